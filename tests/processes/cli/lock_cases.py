@@ -33,6 +33,14 @@ READY = "python3 -c 'import signal as s; s.signal(2, s.SIG_DFL); print(\"ready\"
 TRAP = "exec $W sh -c 'trap \"echo got it; exit 9\" {}; echo ready; while sleep 0.05; do :; done'"
 CLEAN_UP = "import time\ntry:\n print('ready', flush=True)\n while 1: time.sleep(0.05)\nexcept: time.sleep(0.2); print('clean')"
 SYSTEM = f"import os; os.system({'exec ' + READY!r})"
+# A busy machine can repeat a signal, but not each one.
+SIGNAL_GROUP = """import os, signal as s
+s.pthread_sigmask(s.SIG_BLOCK, [1])
+def has_echo():
+    os.killpg(0, 1)
+    s.sigwait([1])
+    return s.sigtimedwait([1], 0.3)
+print('echo' if all(has_echo() for _ in range(30)) else 'no echo')"""
 # The background process answers only when the wrapper has ended.
 LEAVE = "mkfifo a b; $W sh -c 'cat <a >b & exit {}'; code=$?; echo alive >a; echo $code $(cat b); rm a b"
 
@@ -72,6 +80,7 @@ CASES = [
         "mkfifo c; $W sh -c ': >c; exec sleep 600' & cat c; rm c; kill $(</proc/$!/task/$!/children); wait $!; echo $?",
         "143",
     ),
+    Case((), f"exec $W python3 -c {quote(SIGNAL_GROUP)}", "no echo"),
     Case(BOTH, "stty tostop; $W mistyped || echo failed", "failed"),
     Case(("flock",), f"$W {READY}; echo step 2", "ready", -signal.SIGINT, CTRL_C),
     Case(("timeout",), f"exec $W setsid {READY}", "ready", -signal.SIGINT, CTRL_C),

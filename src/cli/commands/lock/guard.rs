@@ -1,6 +1,7 @@
 //! The process between `tercet lock` and its command. It ends the command when it learns of no renewal in time.
 
 use std::ffi::{OsString, c_int};
+use std::io::{BufReader, Read};
 use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
@@ -11,13 +12,15 @@ use std::{fs, io};
 use clap::Args;
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{self, Pid, WaitOptions, WaitStatus};
+use signal_hook::iterator::Signals;
 
+use super::arrivals::{Arrivals, Recipient, Sent};
 use super::messages::{CommandEnded, Order, Stop, receive, send};
 use super::processes::{
     describe, end_descendants, find_descendants, find_group, has_children, kill_descendants, send_to_all,
     stop_job, terminate_descendants,
 };
-use super::signals::{self, STOP_SIGNALS};
+use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::{Started, start};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::is_ignored_by;
@@ -43,6 +46,7 @@ pub struct GuardOptions {
 
 enum News {
     Order(Order),
+    Signal(c_int, Recipient),
     HolderEnded,
     CommandEnded(WaitStatus),
 }
@@ -62,13 +66,16 @@ struct Guard {
     stop: Option<Stop>,
     /// The steps of a script to which the guard has sent SIGINT or SIGQUIT.
     interrupted: Vec<Pid>,
+    /// The command's parent has got one of these two, so probably the whole group has.
+    is_group_interrupted: bool,
+    arrivals: Arrivals,
     /// The command began after this boot time, in this process group.
     started_ns: u64,
     group: libc::pid_t,
 }
 
 pub fn run(options: &GuardOptions) -> Outcome {
-    signals::relay_to_parent()?;
+    let mut own_signals = Signals::new(signals::list_passed())?;
     let holder = open_socket(options.descriptor)?;
     let (sender, news) = channel();
     read_orders(holder.try_clone()?, sender.clone());
@@ -86,7 +93,11 @@ pub fn run(options: &GuardOptions) -> Outcome {
     let program = options.command[0].display();
     let started =
         start(&options.command).map_err(|error| Failure::usage(format!("cannot run {program}: {error}")))?;
-    reap_children(started, sender);
+    reap_children(&started, sender.clone());
+    read_parent_signals(started.parent_signals, sender.clone());
+    std::thread::spawn(move || {
+        own_signals.forever().try_for_each(|number| sender.send(News::Signal(number, Recipient::Guard)))
+    });
     Guard {
         holder,
         news,
@@ -95,6 +106,8 @@ pub fn run(options: &GuardOptions) -> Outcome {
         command: Some(started.command),
         stop: None,
         interrupted: Vec::new(),
+        is_group_interrupted: false,
+        arrivals: Arrivals::default(),
         started_ns: started.since_ns,
         group,
     }
@@ -136,16 +149,29 @@ impl Guard {
 
     /// Waits for one message. Returns the command's status if that is the message.
     fn take_news(&mut self, timeout: Duration) -> Result<Option<WaitStatus>, Loss> {
+        let until_due =
+            self.arrivals.next_due_ns().map(|due_ns| Duration::from_nanos(due_ns.saturating_sub(boot_ns())));
+        let timeout = timeout.min(until_due.unwrap_or(timeout));
         // A guard that was frozen first takes the renewals that have arrived.
         match self.news.recv_timeout(self.time_left().min(timeout)) {
             Ok(News::CommandEnded(status)) => return Ok(Some(status)),
             Ok(News::Order(Order::HeldUntil(until_ns))) => self.until_ns = until_ns,
-            Ok(News::Order(Order::Signal { number, typed_ns })) => self.pass_on(number, typed_ns),
+            Ok(News::Order(Order::Signal { number, typed_ns: Some(typed_ns) })) => {
+                self.pass_on(Sent { number, is_for_group: typed_ns > self.started_ns });
+            }
+            Ok(News::Order(Order::Signal { number, .. })) => {
+                self.arrivals.note(number, Recipient::Holder, boot_ns())
+            }
+            Ok(News::Signal(number, recipient)) => {
+                self.is_group_interrupted |=
+                    matches!(recipient, Recipient::Parent) && KEYBOARD_SIGNALS.contains(&number);
+                self.arrivals.note(number, recipient, boot_ns());
+            }
             Ok(News::Order(Order::Finish(stop))) => self.stop = Some(stop),
             Ok(News::Order(Order::Lost)) => return Err(Loss("the lock is lost")),
             Ok(News::HolderEnded) => return Err(Loss("`tercet lock` has ended")),
             Err(_) if self.time_left().is_zero() => return Err(Loss("the lock was not renewed in time")),
-            Err(_) => {}
+            Err(_) => self.arrivals.take_due(boot_ns()).into_iter().for_each(|sent| self.pass_on(sent)),
         }
         Ok(None)
     }
@@ -162,15 +188,13 @@ impl Guard {
         Duration::from_nanos(self.until_ns.saturating_sub(boot_ns()))
     }
 
-    fn pass_on(&mut self, number: c_int, typed_ns: Option<u64>) {
+    fn pass_on(&mut self, Sent { number, is_for_group }: Sent) {
         let Some(command) = self.command else { return };
-        let group = find_group(command);
-        let has_it_from_terminal = typed_ns > Some(self.started_ns) && group == self.group;
-        if has_it_from_terminal {
+        if is_for_group && find_group(command) == self.group {
             return;
         }
         // Shells and `make` expect that their children get the signals of the keyboard too.
-        let is_of_keyboard = matches!(number, libc::SIGINT | libc::SIGQUIT);
+        let is_of_keyboard = KEYBOARD_SIGNALS.contains(&number);
         let receivers = if is_of_keyboard { stop_job(command) } else { vec![command] };
         if is_of_keyboard {
             self.interrupted.clone_from(&receivers);
@@ -192,8 +216,9 @@ impl Guard {
         let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
         let group = self.group;
         let interrupted = std::mem::take(&mut self.interrupted);
+        let is_group_interrupted = self.is_group_interrupted || stop == Stop::Typed;
         let is_cleaning_up = |pid| {
-            let has_signal = interrupted.contains(&pid) || (stop == Stop::Typed && find_group(pid) == group);
+            let has_signal = interrupted.contains(&pid) || (is_group_interrupted && find_group(pid) == group);
             has_signal && !is_ignored_by(pid, libc::SIGINT)
         };
         // SIGTERM would end the cleanup that SIGINT has begun.
@@ -238,8 +263,15 @@ fn read_orders(holder: UnixStream, news: Sender<News>) {
     });
 }
 
+fn read_parent_signals(parent: UnixStream, news: Sender<News>) {
+    std::thread::spawn(move || {
+        let mut numbers = BufReader::new(parent).bytes().map_while(Result::ok);
+        numbers.try_for_each(|number| news.send(News::Signal(number.into(), Recipient::Parent)))
+    });
+}
+
 /// Orphans of the command become children of the guard, so it waits for all of them.
-fn reap_children(Started { parent, command, .. }: Started, news: Sender<News>) {
+fn reap_children(&Started { parent, command, .. }: &Started, news: Sender<News>) {
     std::thread::spawn(move || {
         loop {
             match process::wait(WaitOptions::UNTRACED) {

@@ -6,6 +6,7 @@
 //!
 //! This process holds the lock. The guard is another process, so it ends the command also if this one is killed or frozen.
 
+mod arrivals;
 pub mod guard;
 mod messages;
 mod processes;
@@ -24,9 +25,10 @@ use std::time::Duration;
 
 use clap::Args;
 use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::Pid;
 
 use self::messages::{CommandEnded, Order, receive, send};
-use self::processes::{adopt_orphans, kill_descendants};
+use self::processes::{adopt_orphans, has_child, kill_descendants, send_to_all};
 use self::signals::Received;
 use crate::Lock;
 use crate::cli::args::connect::{self, TlsOptions};
@@ -80,9 +82,10 @@ pub fn run(options: &LockOptions) -> Outcome {
     let (socket, socket_of_guard) = UnixStream::pair()?;
     let received = Received::pass_on(socket.try_clone()?)?;
     let lock = Arc::new(acquire(options, &received.interrupt).inspect_err(|_| received.end_if_fatal())?);
-    report_renewals(Arc::clone(&lock), socket.try_clone()?);
+    let socket_for_renewals = socket.try_clone()?;
     let ending = start_guard(options, lock.token(), socket_of_guard)
         .map_err(|error| Failure::usage(format!("cannot start the guard of the command: {error}")))
+        .inspect(|guard| report_renewals(Arc::clone(&lock), socket_for_renewals, Pid::from_child(guard)))
         .and_then(|guard| wait_for_guard(guard, &socket, &received));
     let released = lock.release();
     let status = match ending? {
@@ -124,7 +127,7 @@ fn acquire(options: &LockOptions, interrupt: &Interrupt) -> Result<Lock, Failure
     })
 }
 
-fn report_renewals(lock: Arc<Lock>, guard: UnixStream) {
+fn report_renewals(lock: Arc<Lock>, guard: UnixStream, guard_id: Pid) {
     std::thread::spawn(move || {
         let mut known_ns = None;
         while let Some(until_ns) = lock.wait_for_renewal(known_ns) {
@@ -132,6 +135,10 @@ fn report_renewals(lock: Arc<Lock>, guard: UnixStream) {
             known_ns = Some(until_ns);
         }
         send(&guard, Order::Lost);
+        // A stopped guard would let the command run on.
+        if has_child(guard_id) {
+            send_to_all([guard_id].iter(), libc::SIGCONT);
+        }
     });
 }
 
@@ -150,7 +157,6 @@ fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Res
 }
 
 fn wait_for_guard(mut guard: Child, socket: &UnixStream, received: &Received) -> Result<Ending, Failure> {
-    received.guard_id.get_or_init(|| guard.id());
     let ended: Option<CommandEnded> = receive(socket).next();
     send(socket, Order::Finish(received.stop()));
     let status = guard.wait()?;

@@ -85,6 +85,10 @@ fn list_children(parent: Pid) -> Vec<Pid> {
     ids.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)).collect()
 }
 
+pub fn has_child(pid: Pid) -> bool {
+    list_children(process::getpid()).contains(&pid)
+}
+
 /// Stops the wanted descendants of `root`, and returns them with parents first.
 ///
 /// All must have a signal before one runs again. Otherwise the reader of a pipe can succeed, because its writer has died.

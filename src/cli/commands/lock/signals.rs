@@ -1,32 +1,24 @@
 //! The signals that `tercet lock` gets, and passes on to its command.
-//!
-//! Users also signal the child of `tercet lock`, or the parent of the command. Those two processes relay each signal to `tercet lock`.
 
-use std::collections::HashMap;
 use std::ffi::c_int;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
 
 use libc::{SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGPWR, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM};
-use rustix::process::getppid;
+use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
-use signal_hook::iterator::{Signals, SignalsInfo};
 use signal_hook::low_level::siginfo::Cause;
 
 use super::messages::{Order, Stop, send};
-use super::processes::send_to_all;
 use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
 use crate::cli::terminal::output::flush_stderr;
 use crate::client::system::boot_ns;
 
 /// These ask the command to end.
 pub const STOP_SIGNALS: [c_int; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
-
-/// A signal for several processes arrives directly, and by a relay within this time.
-const RELAY_TIME: Duration = Duration::from_millis(250);
+pub const KEYBOARD_SIGNALS: [c_int; 2] = [SIGINT, SIGQUIT];
 
 /// The signals that would end a process, except those that report its own faults.
 pub fn list_passed() -> Vec<c_int> {
@@ -36,35 +28,11 @@ pub fn list_passed() -> Vec<c_int> {
     without_ignored(&signals)
 }
 
-/// For the guard, which these signals must not end.
-pub fn relay_to_parent() -> io::Result<()> {
-    let mut signals = Signals::new(list_passed())?;
-    let parent = getppid();
-    std::thread::spawn(move || {
-        for number in signals.forever().take_while(|_| getppid() == parent) {
-            send_to_all(parent.iter(), number);
-        }
-    });
-    Ok(())
-}
-
-struct Arrival {
-    time: Instant,
-    is_relayed: bool,
-}
-
-impl Arrival {
-    fn repeats(&self, earlier: &Self) -> bool {
-        self.is_relayed != earlier.is_relayed && self.time - earlier.time < RELAY_TIME
-    }
-}
-
 /// What this process has received so far.
 #[derive(Clone, Default)]
 pub struct Received {
     /// Any signal ends the wait for the lock.
     pub interrupt: Interrupt,
-    pub guard_id: Arc<OnceLock<u32>>,
     has_stop: Arc<AtomicBool>,
     has_sigint: Arc<AtomicBool>,
     first_stop: Arc<OnceLock<Stop>>,
@@ -84,17 +52,9 @@ impl Received {
         }
         let shared = received.clone();
         std::thread::spawn(move || {
-            let mut last_passed = HashMap::new();
             for origin in signals.forever() {
                 let number = origin.signal;
-                let is_relayed =
-                    origin.process.is_some_and(|sender| shared.guard_id.get() == Some(&(sender.pid as u32)));
-                let arrival = Arrival { time: Instant::now(), is_relayed };
-                if last_passed.get(&number).is_some_and(|earlier| arrival.repeats(earlier)) {
-                    continue;
-                }
-                last_passed.insert(number, arrival);
-                let is_typed = origin.cause == Cause::Kernel && matches!(number, SIGINT | SIGQUIT);
+                let is_typed = origin.cause == Cause::Kernel && KEYBOARD_SIGNALS.contains(&number);
                 if is_typed || !matches!(number, SIGHUP | SIGINT | SIGTERM) {
                     shared.fatal.get_or_init(|| number);
                 }
@@ -139,18 +99,4 @@ pub fn end_by(number: c_int) {
 pub fn restore_default(number: c_int) {
     // SAFETY: this installs no handler.
     unsafe { libc::signal(number, libc::SIG_DFL) };
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Arrival, Instant, RELAY_TIME};
-
-    #[test]
-    fn only_another_route_repeats_a_signal() {
-        let time = Instant::now();
-        let [direct, relayed] = [false, true].map(|is_relayed| Arrival { time, is_relayed });
-        assert!(relayed.repeats(&direct) && direct.repeats(&relayed));
-        assert!(!relayed.repeats(&relayed) && !direct.repeats(&direct));
-        assert!(!Arrival { time: time + RELAY_TIME, is_relayed: true }.repeats(&direct));
-    }
 }

@@ -7,10 +7,11 @@
 //! * With a parent in another session, a command such as `timeout` gets errors from the terminal.
 //!
 //! So the guard takes a session of its own, and the command gets a parent that stays in the group. That parent only waits, and
-//! relays signals.
+//! reports its signals to the guard.
 
 use std::ffi::{OsString, c_int};
 use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -18,36 +19,38 @@ use std::process::Command;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 
 use super::processes::adopt_orphans;
-use super::signals;
+use super::signals::{self, KEYBOARD_SIGNALS};
 use crate::cli::terminal::inherited;
 use crate::client::system::boot_ns;
 
 /// Linux before 5.9 can't close all descriptors in one call.
 const DESCRIPTORS_MAX: c_int = 1 << 14;
 
-#[derive(Clone, Copy)]
 pub struct Started {
     pub parent: Pid,
     /// It becomes a child of the guard when it has ended.
     pub command: Pid,
     /// From this boot time on, the signals of a terminal reach the command.
     pub since_ns: u64,
+    /// Each byte is a signal that the parent has got.
+    pub parent_signals: UnixStream,
 }
 
 pub fn start(words: &[OsString]) -> io::Result<Started> {
     adopt_orphans()?;
     let (to_command, to_guard) = UnixStream::pair()?;
+    let (parent_signals, signals_out) = UnixStream::pair()?;
     // `spawn` returns only when the command runs, and the guard must have left before.
     let leaving = std::thread::spawn(move || leave_session(&to_command));
     let mut command = Command::new(&words[0]);
     let handled = signals::list_passed();
     // SAFETY: the closure only makes system calls, and allocates nothing.
-    unsafe { command.pre_exec(move || fork_command(&to_guard, &handled)) };
+    unsafe { command.pre_exec(move || fork_command(&to_guard, signals_out.as_raw_fd(), &handled)) };
     let parent = Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?);
     // This closes the other end, in case the parent was killed.
     drop(command);
     let (command, since_ns) = leaving.join().expect("the thread doesn't panic")?;
-    Ok(Started { parent, command, since_ns })
+    Ok(Started { parent, command, since_ns, parent_signals })
 }
 
 /// Returns the id of the command, and the boot time at which it may begin.
@@ -63,7 +66,7 @@ fn leave_session(mut command: &UnixStream) -> io::Result<(Pid, u64)> {
 }
 
 /// Runs in the new parent, and returns only in the command's process.
-fn fork_command(mut guard: &UnixStream, handled: &[c_int]) -> io::Result<()> {
+fn fork_command(mut guard: &UnixStream, signals_out: RawFd, handled: &[c_int]) -> io::Result<()> {
     process::set_parent_process_death_signal(Some(Signal::KILL))?;
     // The handlers of the guard must not run in either process.
     // SAFETY: zeros are a valid set of signals, which the calls fill.
@@ -80,7 +83,7 @@ fn fork_command(mut guard: &UnixStream, handled: &[c_int]) -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     if let Some(command) = Pid::from_raw(forked) {
-        wait_as_parent(command, &all, handled);
+        wait_as_parent(command, &all, signals_out, handled);
     }
     process::set_parent_process_death_signal(Some(Signal::KILL))?;
     guard.write_all(&process::getpid().as_raw_nonzero().get().to_ne_bytes())?;
@@ -91,24 +94,26 @@ fn fork_command(mut guard: &UnixStream, handled: &[c_int]) -> io::Result<()> {
 }
 
 /// Ends with the command, and leaves its exit status to the guard.
-fn wait_as_parent(command: Pid, blocked: &libc::sigset_t, handled: &[c_int]) -> ! {
-    // SAFETY: nothing uses a descriptor after this.
+fn wait_as_parent(command: Pid, blocked: &libc::sigset_t, signals_out: RawFd, handled: &[c_int]) -> ! {
+    // SAFETY: only descriptor 0 is used after this.
     unsafe {
-        if libc::syscall(libc::SYS_close_range, 0, libc::c_uint::MAX, 0) != 0 {
-            for descriptor in 0..DESCRIPTORS_MAX {
+        libc::dup2(signals_out, 0);
+        if libc::syscall(libc::SYS_close_range, 1, libc::c_uint::MAX, 0) != 0 {
+            for descriptor in 1..DESCRIPTORS_MAX {
                 libc::close(descriptor);
             }
         }
     }
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
     while matches!(process::waitid(WaitId::Pid(command), options), Ok(None)) {
-        // SAFETY: zeros are a valid value, which the call fills. A signal from a program has a sender.
+        // SAFETY: zeros are a valid value, which the call fills. The written array has one byte.
         unsafe {
             let mut info: libc::siginfo_t = std::mem::zeroed();
             let number = libc::sigwaitinfo(blocked, &raw mut info);
-            let guard = libc::getppid();
-            if handled.contains(&number) && info.si_code <= libc::SI_USER && info.si_pid() != guard {
-                libc::kill(guard, number);
+            // `tercet lock` recognizes the signals of the keyboard itself.
+            let is_typed = info.si_code == libc::SI_KERNEL && KEYBOARD_SIGNALS.contains(&number);
+            if handled.contains(&number) && !is_typed {
+                libc::write(0, [number as u8].as_ptr().cast(), 1);
             }
         }
     }
