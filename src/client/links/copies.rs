@@ -13,7 +13,7 @@ use super::{LinkRef, Links};
 use crate::base::ids::{ClusterId, NodeId};
 use crate::client::cluster::addresses::{ListedStarts, Starts};
 use crate::client::error::warn::warn;
-use crate::protocol::client::{ClientHelloAccept, ClientMessage, MemberStart};
+use crate::protocol::client::{ClientHelloAccept, ClientMessage, MemberAddress, MemberStart};
 
 /// After the reboot of a machine, one of the two connections is dead. That shows within this many attempts.
 const FAILURES_BEFORE_WARNING: u32 = 3;
@@ -64,12 +64,14 @@ impl Links {
 
     fn is_at_trusted_address(&self, new: LinkRef, accept: &ClientHelloAccept<'_>) -> bool {
         let link = &self.links[new.slot];
-        let reported = self.addresses.of_node(accept.node_id);
-        let is_reported = reported.iter().any(|address| link.has_address(&address.to_string()));
-        // A single node is often behind the NAT of a container.
-        let is_same_single_node =
-            accept.members.len() == 1 && self.addresses.node_at(link.listed()).is_some();
-        self.is_chosen(new) && (is_same_single_node || (is_reported && !self.addresses.has_foreign_address()))
+        let is_known = |member: &MemberAddress<'_>| {
+            self.addresses.of_node(member.node_id).iter().any(|known| known.to_string() == member.address)
+        };
+        let is_reported = accept.members.iter().any(|member| link.has_address(member.address));
+        self.is_chosen(new)
+            && is_reported
+            && accept.members.iter().all(is_known)
+            && !self.addresses.has_foreign_address()
     }
 
     /// Warns of a node that names no known process. `Some`: the reason to close the connection.
