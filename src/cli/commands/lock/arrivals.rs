@@ -3,15 +3,16 @@
 //! The command has the first kind already, and a second SIGTERM would end its cleanup. A signal doesn't say who else got it. But
 //! `tercet lock` and the command's parent are both in that group, and the guard is not. So the guard waits for a moment, and compares.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::ffi::c_int;
 
+use super::signals::STOP_SIGNALS;
 use crate::base::clock::NS_PER_MS;
 
 /// If a process reports later than this, the command gets the signal again.
-const WAIT_NS: u64 = 50 * NS_PER_MS;
+pub const WAIT_NS: u64 = 50 * NS_PER_MS;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Recipient {
     /// `tercet lock`.
     Holder,
@@ -19,56 +20,57 @@ pub enum Recipient {
     Guard,
 }
 
-/// The recent arrivals of one signal.
-#[derive(Default)]
-struct Counts {
+struct Arrival {
+    number: c_int,
     due_ns: u64,
-    holder: usize,
-    parent: usize,
-    guard: usize,
+    recipients: Vec<Recipient>,
 }
 
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sent {
     pub number: c_int,
     pub is_for_group: bool,
 }
 
 #[derive(Default)]
-pub struct Arrivals(BTreeMap<c_int, Counts>);
+pub struct Arrivals(VecDeque<Arrival>);
 
 impl Arrivals {
     pub fn note(&mut self, number: c_int, recipient: Recipient, now_ns: u64) {
-        let counts = self.0.entry(number).or_insert(Counts { due_ns: now_ns + WAIT_NS, ..Counts::default() });
-        match recipient {
-            Recipient::Holder => counts.holder += 1,
-            Recipient::Parent => counts.parent += 1,
-            Recipient::Guard => counts.guard += 1,
+        match self.0.iter_mut().find(|it| it.number == number && !it.recipients.contains(&recipient)) {
+            Some(same) => same.recipients.push(recipient),
+            None => {
+                self.0.push_back(Arrival { number, due_ns: now_ns + WAIT_NS, recipients: vec![recipient] })
+            }
         }
     }
 
     pub fn next_due_ns(&self) -> Option<u64> {
-        self.0.values().map(|counts| counts.due_ns).min()
+        self.0.front().map(|first| first.due_ns)
     }
 
-    /// The signals whose wait is over, in the order of their arrival.
-    pub fn take_due(&mut self, now_ns: u64) -> Vec<Sent> {
-        let mut due = Vec::from_iter(self.0.iter().filter(|(_, counts)| counts.due_ns <= now_ns));
-        due.sort_by_key(|(_, counts)| counts.due_ns);
-        let mut sent = Vec::new();
-        for (&number, &Counts { holder, parent, guard, .. }) in due {
-            // `kill $(pidof tercet)` reaches all three, but not the command.
-            let for_group = holder.min(parent).saturating_sub(guard);
-            let all = holder.max(parent).max(guard);
-            sent.extend((0..all).map(|place| Sent { number, is_for_group: place < for_group }));
+    /// The oldest signal, if its wait is over.
+    pub fn take_due(&mut self, now_ns: u64) -> Option<Sent> {
+        if self.next_due_ns()? > now_ns {
+            return None;
         }
-        self.0.retain(|_, counts| counts.due_ns > now_ns);
-        sent
+        let Arrival { number, recipients, .. } = self.0.pop_front()?;
+        // `kill $(pidof tercet)` reaches all three, but not the command.
+        let is_for_group = recipients.len() == 2 && !recipients.contains(&Recipient::Guard);
+        if is_for_group && STOP_SIGNALS.contains(&number) {
+            // `timeout` signals both its child and its group.
+            self.0.retain(|later| later.number != number);
+        }
+        Some(Sent { number, is_for_group })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::iter::from_fn;
+
+    use libc::{SIGTERM, SIGUSR1, SIGUSR2};
+
     use super::Recipient::{Guard, Holder, Parent};
     use super::{Arrivals, WAIT_NS};
 
@@ -79,17 +81,27 @@ mod tests {
             (&[Parent], &[false]),
             (&[Guard, Guard], &[false, false]),
             (&[Parent, Holder], &[true]),
-            (&[Holder, Holder, Parent], &[true, false]),
+            (&[Holder, Holder, Parent], &[true]),
             (&[Holder, Guard, Parent], &[false]),
         ] {
             let mut arrivals = Arrivals::default();
-            recipients.iter().for_each(|recipient| arrivals.note(15, *recipient, 0));
-            assert_eq!(arrivals.take_due(WAIT_NS - 1), []);
-            assert_eq!(
-                Vec::from_iter(arrivals.take_due(WAIT_NS).iter().map(|it| it.is_for_group)),
-                are_for_group
-            );
-            assert_eq!(arrivals.next_due_ns(), None);
+            recipients.iter().for_each(|recipient| arrivals.note(SIGTERM, *recipient, 0));
+            assert_eq!(arrivals.take_due(WAIT_NS - 1), None);
+            let sent = from_fn(|| arrivals.take_due(WAIT_NS));
+            assert_eq!(Vec::from_iter(sent.map(|it| it.is_for_group)), are_for_group);
+        }
+    }
+
+    #[test]
+    fn signals_keep_their_order_and_distance() {
+        let mut arrivals = Arrivals::default();
+        let signals = [(0, SIGUSR1), (10, SIGUSR2), (20, SIGUSR1)];
+        for (time_ns, number) in signals {
+            arrivals.note(number, Holder, time_ns);
+        }
+        for (time_ns, number) in signals {
+            let sent = from_fn(|| arrivals.take_due(time_ns + WAIT_NS));
+            assert_eq!(Vec::from_iter(sent.map(|it| it.number)), [number]);
         }
     }
 }

@@ -14,14 +14,14 @@ use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{self, Pid, WaitOptions, WaitStatus};
 use signal_hook::iterator::Signals;
 
-use super::arrivals::{Arrivals, Recipient, Sent};
-use super::messages::{CommandEnded, Order, Stop, receive, send};
+use super::arrivals::{Arrivals, Recipient, Sent, WAIT_NS};
+use super::messages::{CommandEnded, Order, receive, send};
 use super::processes::{
-    describe, end_descendants, find_descendants, find_group, has_children, kill_descendants, send_to_all,
-    stop_job, terminate_descendants,
+    describe, end_descendants, find_descendants, find_group, has_children, is_zombie, kill_descendants,
+    send_to_all, stop_job, terminate_descendants,
 };
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
-use super::spawn::{Started, start};
+use super::spawn::start;
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::is_ignored_by;
 use crate::cli::terminal::output::print_stderr;
@@ -62,12 +62,13 @@ struct Guard {
     grace_ns: u64,
     /// `None`: it has ended.
     command: Option<Pid>,
-    /// Known once `tercet lock` has replied to the end of the command.
-    stop: Option<Stop>,
+    /// Whether `tercet lock` was asked to end. It says that after the end of the command.
+    has_holder_stop: Option<bool>,
     /// The steps of a script to which the guard has sent SIGINT or SIGQUIT.
     interrupted: Vec<Pid>,
-    /// The command's parent has got one of these two, so probably the whole group has.
-    is_group_interrupted: bool,
+    /// The last signal that asks the command to end.
+    last_stop: Option<Sent>,
+    parent: Pid,
     arrivals: Arrivals,
     /// The command began after this boot time, in this process group.
     started_ns: u64,
@@ -93,7 +94,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
     let program = options.command[0].display();
     let started =
         start(&options.command).map_err(|error| Failure::usage(format!("cannot run {program}: {error}")))?;
-    reap_children(&started, sender.clone());
+    reap_children(started.command, sender.clone());
     read_parent_signals(started.parent_signals, sender.clone());
     std::thread::spawn(move || {
         own_signals.forever().try_for_each(|number| sender.send(News::Signal(number, Recipient::Guard)))
@@ -104,9 +105,10 @@ pub fn run(options: &GuardOptions) -> Outcome {
         until_ns,
         grace_ns: options.grace_ns,
         command: Some(started.command),
-        stop: None,
+        has_holder_stop: None,
         interrupted: Vec::new(),
-        is_group_interrupted: false,
+        last_stop: None,
+        parent: started.parent,
         arrivals: Arrivals::default(),
         started_ns: started.since_ns,
         group,
@@ -132,17 +134,21 @@ impl Guard {
             if let Some(status) = self.take_news(WAIT_MAX)? {
                 break status;
             }
+            // A stopped parent would not notice the end of the command.
+            if self.command.is_some_and(is_zombie) {
+                send_to_all([self.parent].iter(), libc::SIGCONT);
+            }
         };
         self.command = None;
         send(&self.holder, CommandEnded { status: status.as_raw() });
-        let stop = loop {
-            if let Some(stop) = self.stop {
-                break stop;
+        let has_stop = loop {
+            if let Some(has_stop) = self.has_holder_stop {
+                break has_stop || self.last_stop.is_some();
             }
             self.take_news(WAIT_MAX)?;
         };
-        if (status.signaled() || stop != Stop::None) && has_children() {
-            self.end_leftovers(stop)?;
+        if (status.signaled() || has_stop) && has_children() {
+            self.end_leftovers()?;
         }
         Ok(())
     }
@@ -162,12 +168,8 @@ impl Guard {
             Ok(News::Order(Order::Signal { number, .. })) => {
                 self.arrivals.note(number, Recipient::Holder, boot_ns())
             }
-            Ok(News::Signal(number, recipient)) => {
-                self.is_group_interrupted |=
-                    matches!(recipient, Recipient::Parent) && KEYBOARD_SIGNALS.contains(&number);
-                self.arrivals.note(number, recipient, boot_ns());
-            }
-            Ok(News::Order(Order::Finish(stop))) => self.stop = Some(stop),
+            Ok(News::Signal(number, recipient)) => self.arrivals.note(number, recipient, boot_ns()),
+            Ok(News::Order(Order::Finish { has_stop })) => self.has_holder_stop = Some(has_stop),
             Ok(News::Order(Order::Lost)) => return Err(Loss("the lock is lost")),
             Ok(News::HolderEnded) => return Err(Loss("`tercet lock` has ended")),
             Err(_) if self.time_left().is_zero() => return Err(Loss("the lock was not renewed in time")),
@@ -188,7 +190,11 @@ impl Guard {
         Duration::from_nanos(self.until_ns.saturating_sub(boot_ns()))
     }
 
-    fn pass_on(&mut self, Sent { number, is_for_group }: Sent) {
+    fn pass_on(&mut self, sent: Sent) {
+        let Sent { number, is_for_group } = sent;
+        if STOP_SIGNALS.contains(&number) {
+            self.last_stop = Some(sent);
+        }
         let Some(command) = self.command else { return };
         if is_for_group && find_group(command) == self.group {
             return;
@@ -212,16 +218,26 @@ impl Guard {
     }
 
     /// A shell that a signal ends leaves its current step running. The lock stays while that step cleans up.
-    fn end_leftovers(&mut self, stop: Stop) -> Result<(), Loss> {
+    fn end_leftovers(&mut self) -> Result<(), Loss> {
+        // The signal that has ended the command can still be on its way here.
+        if self.last_stop.is_none() {
+            self.wait_while(Duration::from_nanos(2 * WAIT_NS), has_children)?;
+        }
+        while self.arrivals.next_due_ns().is_some() && self.last_stop.is_none() {
+            self.take_news(CLEANUP_POLL)?;
+        }
         let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
         let group = self.group;
         let interrupted = std::mem::take(&mut self.interrupted);
-        let is_group_interrupted = self.is_group_interrupted || stop == Stop::Typed;
+        let last_stop = self.last_stop;
         let is_cleaning_up = |pid| {
-            let has_signal = interrupted.contains(&pid) || (is_group_interrupted && find_group(pid) == group);
-            has_signal && !is_ignored_by(pid, libc::SIGINT)
+            last_stop.is_some_and(|sent| {
+                let has_signal =
+                    interrupted.contains(&pid) || (sent.is_for_group && find_group(pid) == group);
+                has_signal && !is_ignored_by(pid, sent.number)
+            })
         };
-        // SIGTERM would end the cleanup that SIGINT has begun.
+        // SIGTERM would end the cleanup that the first signal has begun.
         self.wait_while(limit, || {
             has_children() && find_descendants().iter().any(|it| is_cleaning_up(it.pid))
         })?;
@@ -271,16 +287,10 @@ fn read_parent_signals(parent: UnixStream, news: Sender<News>) {
 }
 
 /// Orphans of the command become children of the guard, so it waits for all of them.
-fn reap_children(&Started { parent, command, .. }: &Started, news: Sender<News>) {
+fn reap_children(command: Pid, news: Sender<News>) {
     std::thread::spawn(move || {
         loop {
-            match process::wait(WaitOptions::UNTRACED) {
-                // A stopped parent would not notice the end of the command.
-                Ok(Some((pid, status))) if status.stopped() => {
-                    if pid == parent {
-                        send_to_all([parent].iter(), libc::SIGCONT);
-                    }
-                }
+            match process::wait(WaitOptions::empty()) {
                 Ok(Some((pid, status))) if pid == command => return news.send(News::CommandEnded(status)),
                 Ok(_) | Err(Errno::INTR) => {}
                 // The main thread has ended the command, and reaped it.

@@ -18,16 +18,9 @@ pub enum Order {
         typed_ns: Option<u64>,
     },
     /// The reply to [`CommandEnded`]. A signal for the group can end the command before its order arrives, so the guard waits for this.
-    Finish(Stop),
-}
-
-/// The signal with which somebody has asked `tercet lock` to end.
-#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq)]
-pub enum Stop {
-    None,
-    /// A terminal has sent it to the whole process group.
-    Typed,
-    Other,
+    Finish {
+        has_stop: bool,
+    },
 }
 
 /// From the guard to `tercet lock`: the command has ended while the lock was held.

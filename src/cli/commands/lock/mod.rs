@@ -158,7 +158,7 @@ fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Res
 
 fn wait_for_guard(mut guard: Child, socket: &UnixStream, received: &Received) -> Result<Ending, Failure> {
     let ended: Option<CommandEnded> = receive(socket).next();
-    send(socket, Order::Finish(received.stop()));
+    send(socket, Order::Finish { has_stop: received.has_stop() });
     let status = guard.wait()?;
     match (ended, status.signal()) {
         (Some(ended), _) if status.success() => Ok(Ending::Command(ExitStatus::from_raw(ended.status))),

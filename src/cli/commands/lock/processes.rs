@@ -85,6 +85,11 @@ fn list_children(parent: Pid) -> Vec<Pid> {
     ids.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)).collect()
 }
 
+pub fn is_zombie(pid: Pid) -> bool {
+    let status = fs::read(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
+    String::from_utf8_lossy(&status).contains("\nState:\tZ")
+}
+
 pub fn has_child(pid: Pid) -> bool {
     list_children(process::getpid()).contains(&pid)
 }

@@ -11,7 +11,7 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::Cause;
 
-use super::messages::{Order, Stop, send};
+use super::messages::{Order, send};
 use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
 use crate::cli::terminal::output::flush_stderr;
 use crate::client::system::boot_ns;
@@ -35,7 +35,6 @@ pub struct Received {
     pub interrupt: Interrupt,
     has_stop: Arc<AtomicBool>,
     has_sigint: Arc<AtomicBool>,
-    first_stop: Arc<OnceLock<Stop>>,
     fatal: Arc<OnceLock<c_int>>,
 }
 
@@ -58,9 +57,6 @@ impl Received {
                 if is_typed || !matches!(number, SIGHUP | SIGINT | SIGTERM) {
                     shared.fatal.get_or_init(|| number);
                 }
-                if STOP_SIGNALS.contains(&number) {
-                    shared.first_stop.get_or_init(|| if is_typed { Stop::Typed } else { Stop::Other });
-                }
                 shared.interrupt.set();
                 send(&guard, Order::Signal { number, typed_ns: is_typed.then(boot_ns) });
             }
@@ -72,12 +68,8 @@ impl Received {
         self.has_sigint.load(Ordering::SeqCst)
     }
 
-    pub fn stop(&self) -> Stop {
-        if !self.has_sigint() && !self.has_stop.load(Ordering::SeqCst) {
-            return Stop::None;
-        }
-        // Only the thread learns the sender, and the same handler has woken it.
-        *self.first_stop.wait()
+    pub fn has_stop(&self) -> bool {
+        self.has_sigint() || self.has_stop.load(Ordering::SeqCst)
     }
 
     /// For a command that has not begun. SIGHUP, SIGINT and SIGTERM from a program give the exit code of each interrupted command.

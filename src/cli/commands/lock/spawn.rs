@@ -74,6 +74,10 @@ fn fork_command(mut guard: &UnixStream, signals_out: RawFd, handled: &[c_int]) -
         let mut all: libc::sigset_t = std::mem::zeroed();
         let mut before = all;
         libc::sigfillset(&raw mut all);
+        // The parent stops with `tercet lock`, so that both report a signal at the same time.
+        for number in [libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU] {
+            libc::sigdelset(&raw mut all, number);
+        }
         libc::sigprocmask(libc::SIG_BLOCK, &raw const all, &raw mut before);
         (all, before)
     };
