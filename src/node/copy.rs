@@ -192,6 +192,8 @@ pub struct Restored {
     pub is_whole: bool,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
     pub is_from_node: bool,
+    /// That node has known no later entry to be committed.
+    pub committed: LogIndex,
     /// The directory was already restored.
     pub was_restored: bool,
     /// Its node has run since then.
@@ -329,6 +331,7 @@ pub fn restore_to<D: Disk + Clone>(
         is_rest_damaged: read.last.is_none(),
         is_whole: read.last == Some(last.index),
         is_from_node: read.is_from_node,
+        committed: read.committed,
         was_restored,
         is_used,
         misplaced_event: found.misplaced_event,
@@ -354,6 +357,7 @@ struct Read {
     /// `None` if the log is damaged after the point.
     last: Option<LogIndex>,
     is_from_node: bool,
+    committed: LogIndex,
     archive: ArchiveNeeds,
     /// The entry that begins the tables. Zero: it is deleted.
     tables_since: Option<LogIndex>,
@@ -392,6 +396,7 @@ fn find_point<D: Disk>(
             tables_since = Some(entry.header().index);
         }
     });
+    let committed = verified.as_ref().map_or(LogIndex::ZERO, |report| report.commit_hint);
     let last = match (verified, search.newest()) {
         // A backup gets its hard state at the end.
         (Ok(report), _) if !is_from_node && report.hard_state.term < report.last.term => {
@@ -410,7 +415,10 @@ fn find_point<D: Disk>(
         (Err(error), _) => return Err(explain(error)),
     };
     let found = search.finish().map_err(|why| unusable(&why.to_string()))?;
-    Ok((found, Read { first: first.unwrap_or_default(), last, is_from_node, archive, tables_since }))
+    Ok((
+        found,
+        Read { first: first.unwrap_or_default(), last, is_from_node, committed, archive, tables_since },
+    ))
 }
 
 fn has_started<D: Disk>(place: &NewNode<'_, D>) -> Result<bool, NodeFailure> {

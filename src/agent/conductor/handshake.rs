@@ -566,7 +566,7 @@ impl<N: Net> Conductor<N> {
         {
             let text = format!(
                 "it calls itself node {peer}, but this node has no connection to it at {}. If node {peer} has moved, correct the \
-                 `nodes` list. If it is a copy, stop it",
+                 `nodes` list. If the process at that address is another one, stop this copy",
                 dial.address()
             );
             if self.recent_warnings.should_log(&text, self.now_ns) {

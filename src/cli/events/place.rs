@@ -113,6 +113,9 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
         return parse_unix_time(seconds)
             .ok_or_else(|| Some("use @ and the seconds since 1970, as in @1797487200".to_owned()));
     }
+    if text.parse().is_ok_and(|number: u32| (20_000_101..21_000_000).contains(&number)) {
+        return Err(Some("write a date with hyphens, as in 2027-01-04T16:30:00Z".to_owned()));
+    }
     if let Ok(number) = text.parse() {
         return Err((number > BEYOND_MAX).then(|| format!("for a time, use {}", unix_time_text(number))));
     }

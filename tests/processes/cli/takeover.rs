@@ -48,6 +48,26 @@ fn old_files_stay_in_a_subdirectory() {
 }
 
 #[test]
+fn restore_warns_of_an_uncommitted_point() {
+    let mut cluster = TestCluster::start_with(2, |settings| settings.election.missed_heartbeats = 100);
+    cluster.publish("first\n");
+    cluster.publish("second\n");
+    let leader = cluster.leader();
+    let client = tercet::Cluster::new(&cluster.server(leader)).unwrap();
+    let mut publisher = client.with_timeout(std::time::Duration::from_secs(2)).anonymous_publisher().unwrap();
+    cluster.nodes[1 - leader].signal(rustix::process::Signal::STOP);
+    assert!(publisher.publish(tercet::Event::new("t", "uncommitted")).is_err());
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    let node = &cluster.nodes[leader];
+    for (offset, has_warning) in [("1", false), ("3", true)] {
+        let new = cluster.path(offset);
+        let options = ["--data-dir", new.to_str().unwrap(), "--until", offset];
+        let stderr = restore(&node.data_dir, node.config(), &options).expect_code(0).stderr;
+        assert_eq!(stderr.contains("was committed"), has_warning, "{stderr}");
+    }
+}
+
+#[test]
 fn root_restores_for_the_owner_of_the_input() {
     const SERVICE_USER: u32 = 10_001;
     let mut cluster = TestCluster::start(1);

@@ -334,7 +334,8 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     owner::copy_owner(&find_backup(&options.input), &options.node.config, &settings.data_dir, &new_parents)?;
     let offset = restored.last.last_offset();
     let dir = settings.data_dir.display();
-    for warning in find_warning(&restored, until, &options.input).iter().chain(&restored.archive_warnings) {
+    let warnings = [explain_uncommitted, find_warning].map(|find| find(&restored, until, &options.input));
+    for warning in warnings.iter().flatten().chain(&restored.archive_warnings) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
     if restored.has_later_rules && restored.is_from_node && settings.nodes.len() > 1 {
@@ -379,6 +380,23 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
         ))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A deposed leader has entries that the cluster has replaced.
+fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Option<String> {
+    let deciding_entry = match until {
+        // This has a warning of its own.
+        Until::End => return None,
+        Until::Time(_) if !restored.is_whole => restored.last.header.index.next(),
+        _ => restored.last.header.index,
+    };
+    (restored.is_from_node && deciding_entry > restored.committed).then(|| {
+        format!(
+            "{} does not show that entry {deciding_entry} was committed, so the old cluster can have other events at the end. If \
+             other directories remain, use the one whose last entry has the highest term",
+            input.display()
+        )
+    })
 }
 
 /// Why the new cluster can have fewer events than the user expects.
