@@ -41,6 +41,11 @@ def has_echo():
     s.sigwait([1])
     return s.sigtimedwait([1], 0.3)
 print('echo' if all(has_echo() for _ in range(30)) else 'no echo')"""
+BURST = """import os, signal as s
+s.pthread_sigmask(s.SIG_BLOCK, [s.SIGRTMIN])
+for _ in range(50): os.kill(os.getsid(0), s.SIGRTMIN)
+for _ in range(50): s.sigwait([s.SIGRTMIN])
+print('all have arrived')"""
 # The background process answers only when the wrapper has ended.
 LEAVE = "mkfifo a b; $W sh -c 'cat <a >b & exit {}'; code=$?; echo alive >a; echo $code $(cat b); rm a b"
 
@@ -81,6 +86,8 @@ CASES = [
         "143",
     ),
     Case((), f"exec $W python3 -c {quote(SIGNAL_GROUP)}", "no echo"),
+    Case((), "exec $W sh -c '(kill -STOP $$; sleep 0.1; kill 0) & wait'", "", 143),
+    Case((), f"exec $W python3 -c {quote(BURST)}", "all have arrived"),
     Case(BOTH, "stty tostop; $W mistyped || echo failed", "failed"),
     Case(("flock",), f"$W {READY}; echo step 2", "ready", -signal.SIGINT, CTRL_C),
     Case(("timeout",), f"exec $W setsid {READY}", "ready", -signal.SIGINT, CTRL_C),

@@ -9,7 +9,7 @@ use std::ffi::c_int;
 use super::signals::STOP_SIGNALS;
 use crate::base::clock::NS_PER_MS;
 
-/// If a process reports later than this, the command gets the signal again.
+/// A sender needs time to signal several processes.
 pub const WAIT_NS: u64 = 50 * NS_PER_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,9 +49,11 @@ impl Arrivals {
         self.0.front().map(|first| first.due_ns)
     }
 
-    /// The oldest signal, if its wait is over.
-    pub fn take_due(&mut self, now_ns: u64) -> Option<Sent> {
-        if self.next_due_ns()? > now_ns {
+    /// The oldest signal, if its wait is over. It waits again unless all recipients `have_reported` what they have got.
+    pub fn take_due(&mut self, now_ns: u64, have_reported: impl FnOnce() -> bool) -> Option<Sent> {
+        let first = self.0.front_mut().filter(|first| first.due_ns <= now_ns)?;
+        if first.recipients.len() == 1 && !have_reported() {
+            first.due_ns = now_ns + WAIT_NS / 10;
             return None;
         }
         let Arrival { number, recipients, .. } = self.0.pop_front()?;
@@ -86,10 +88,19 @@ mod tests {
         ] {
             let mut arrivals = Arrivals::default();
             recipients.iter().for_each(|recipient| arrivals.note(SIGTERM, *recipient, 0));
-            assert_eq!(arrivals.take_due(WAIT_NS - 1), None);
-            let sent = from_fn(|| arrivals.take_due(WAIT_NS));
+            assert_eq!(arrivals.take_due(WAIT_NS - 1, || true), None);
+            let sent = from_fn(|| arrivals.take_due(WAIT_NS, || true));
             assert_eq!(Vec::from_iter(sent.map(|it| it.is_for_group)), are_for_group);
         }
+    }
+
+    #[test]
+    fn signal_waits_for_a_stalled_process() {
+        let mut arrivals = Arrivals::default();
+        arrivals.note(SIGTERM, Parent, 0);
+        assert_eq!(arrivals.take_due(WAIT_NS, || false), None);
+        arrivals.note(SIGTERM, Holder, 9 * WAIT_NS);
+        assert!(arrivals.take_due(9 * WAIT_NS, || true).unwrap().is_for_group);
     }
 
     #[test]
@@ -100,7 +111,7 @@ mod tests {
             arrivals.note(number, Holder, time_ns);
         }
         for (time_ns, number) in signals {
-            let sent = from_fn(|| arrivals.take_due(time_ns + WAIT_NS));
+            let sent = from_fn(|| arrivals.take_due(time_ns + WAIT_NS, || true));
             assert_eq!(Vec::from_iter(sent.map(|it| it.number)), [number]);
         }
     }

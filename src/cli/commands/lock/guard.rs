@@ -1,7 +1,6 @@
 //! The process between `tercet lock` and its command. It ends the command when it learns of no renewal in time.
 
 use std::ffi::{OsString, c_int};
-use std::io::{BufReader, Read};
 use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
@@ -12,13 +11,12 @@ use std::{fs, io};
 use clap::Args;
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::process::{self, Pid, WaitOptions, WaitStatus};
-use signal_hook::iterator::Signals;
 
 use super::arrivals::{Arrivals, Recipient, Sent, WAIT_NS};
 use super::messages::{CommandEnded, Order, receive, send};
 use super::processes::{
-    describe, end_descendants, find_descendants, find_group, has_children, is_zombie, kill_descendants,
-    send_to_all, stop_job, terminate_descendants,
+    GUARD_NAME, describe, end_descendants, find_descendants, find_group, has_children, is_idle, is_zombie,
+    kill_descendants, send_to_all, stop_job, terminate_descendants,
 };
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::start;
@@ -66,7 +64,7 @@ struct Guard {
     has_holder_stop: Option<bool>,
     /// The steps of a script to which the guard has sent SIGINT or SIGQUIT.
     interrupted: Vec<Pid>,
-    /// The last signal that asks the command to end.
+    /// The last signal that asks the command to end. One for the whole group stays.
     last_stop: Option<Sent>,
     parent: Pid,
     arrivals: Arrivals,
@@ -76,7 +74,8 @@ struct Guard {
 }
 
 pub fn run(options: &GuardOptions) -> Outcome {
-    let mut own_signals = Signals::new(signals::list_passed())?;
+    let own_signals = signals::receive_each(signals::list_passed())?;
+    rustix::thread::set_name(GUARD_NAME).map_err(io::Error::from)?;
     let holder = open_socket(options.descriptor)?;
     let (sender, news) = channel();
     read_orders(holder.try_clone()?, sender.clone());
@@ -95,10 +94,8 @@ pub fn run(options: &GuardOptions) -> Outcome {
     let started =
         start(&options.command).map_err(|error| Failure::usage(format!("cannot run {program}: {error}")))?;
     reap_children(started.command, sender.clone());
-    read_parent_signals(started.parent_signals, sender.clone());
-    std::thread::spawn(move || {
-        own_signals.forever().try_for_each(|number| sender.send(News::Signal(number, Recipient::Guard)))
-    });
+    report_signals(signals::read_numbers(started.parent_signals), Recipient::Parent, sender.clone());
+    report_signals(own_signals, Recipient::Guard, sender);
     Guard {
         holder,
         news,
@@ -173,7 +170,7 @@ impl Guard {
             Ok(News::Order(Order::Lost)) => return Err(Loss("the lock is lost")),
             Ok(News::HolderEnded) => return Err(Loss("`tercet lock` has ended")),
             Err(_) if self.time_left().is_zero() => return Err(Loss("the lock was not renewed in time")),
-            Err(_) => self.arrivals.take_due(boot_ns()).into_iter().for_each(|sent| self.pass_on(sent)),
+            Err(_) => self.pass_on_if_due(),
         }
         Ok(None)
     }
@@ -190,13 +187,27 @@ impl Guard {
         Duration::from_nanos(self.until_ns.saturating_sub(boot_ns()))
     }
 
+    fn pass_on_if_due(&mut self) {
+        let parent = self.command.map(|_| self.parent);
+        let have_reported = || {
+            // Somebody may have stopped only the parent.
+            let busy_parent = parent.filter(|parent| !is_idle(*parent));
+            send_to_all(busy_parent.iter(), libc::SIGCONT);
+            busy_parent.is_none() && process::getppid().is_none_or(is_idle)
+        };
+        if let Some(sent) = self.arrivals.take_due(boot_ns(), have_reported) {
+            self.pass_on(sent);
+        }
+    }
+
     fn pass_on(&mut self, sent: Sent) {
         let Sent { number, is_for_group } = sent;
-        if STOP_SIGNALS.contains(&number) {
+        if STOP_SIGNALS.contains(&number) && self.last_stop.is_none_or(|last| !last.is_for_group) {
             self.last_stop = Some(sent);
         }
         let Some(command) = self.command else { return };
         if is_for_group && find_group(command) == self.group {
+            self.wake_after(number);
             return;
         }
         // Shells and `make` expect that their children get the signals of the keyboard too.
@@ -211,9 +222,18 @@ impl Guard {
                 "warning: process {pid} belongs to another user; send it signal {number} yourself"
             ));
         }
-        // This also wakes a command that was suspended, which would keep the lock for ever.
-        if STOP_SIGNALS.contains(&number) {
+        if is_of_keyboard {
             send_to_all(receivers.iter().rev(), libc::SIGCONT);
+        }
+        self.wake_after(number);
+    }
+
+    /// A suspended command would never act on this signal, and keep the lock for ever.
+    fn wake_after(&self, number: c_int) {
+        if STOP_SIGNALS.contains(&number) {
+            let job =
+                find_descendants().into_iter().map(|it| it.pid).filter(|pid| find_group(*pid) == self.group);
+            send_to_all(Vec::from_iter(job.chain(self.command)).iter(), libc::SIGCONT);
         }
     }
 
@@ -279,11 +299,12 @@ fn read_orders(holder: UnixStream, news: Sender<News>) {
     });
 }
 
-fn read_parent_signals(parent: UnixStream, news: Sender<News>) {
-    std::thread::spawn(move || {
-        let mut numbers = BufReader::new(parent).bytes().map_while(Result::ok);
-        numbers.try_for_each(|number| news.send(News::Signal(number.into(), Recipient::Parent)))
-    });
+fn report_signals(
+    mut numbers: impl Iterator<Item = c_int> + Send + 'static,
+    recipient: Recipient,
+    news: Sender<News>,
+) {
+    std::thread::spawn(move || numbers.try_for_each(|number| news.send(News::Signal(number, recipient))));
 }
 
 /// Orphans of the command become children of the guard, so it waits for all of them.

@@ -1,6 +1,6 @@
 //! Finds and ends the processes of a command. A process group would miss those that have left it, so this follows their parents.
 
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 use std::time::{Duration, Instant};
 use std::{fmt, fs, io};
 
@@ -10,6 +10,7 @@ use rustix::process::{self, Pid, WaitOptions};
 use crate::cli::events::rows::escape;
 use crate::client::system::boot_ns;
 
+pub const GUARD_NAME: &CStr = c"lock-guard";
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A killed process needs time to free its memory.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,20 +75,38 @@ fn send_signal(pid: Pid, number: c_int) -> bool {
     result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::PermissionDenied
 }
 
+/// Threads that end meanwhile are left out.
+fn read_of_threads(pid: Pid, file: &str) -> impl Iterator<Item = Vec<u8>> {
+    let threads =
+        fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
+    threads.flat_map(move |thread| fs::read(thread.path().join(file)))
+}
+
 fn list_children(parent: Pid) -> Vec<Pid> {
     // A search of all processes is the last resort: a short step of a script can end meanwhile, and Bash then ignores SIGINT.
     if fs::metadata("/proc/thread-self/children").is_err() {
         return find_descendants().iter().filter(|it| it.parent == parent).map(|it| it.pid).collect();
     }
-    let threads =
-        fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())).into_iter().flatten().flatten();
-    let ids: String = threads.flat_map(|thread| fs::read_to_string(thread.path().join("children"))).collect();
-    ids.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)).collect()
+    let ids = Vec::from_iter(read_of_threads(parent, "children").flatten());
+    String::from_utf8_lossy(&ids)
+        .split_whitespace()
+        .filter_map(|id| Pid::from_raw(id.parse().ok()?))
+        .collect()
+}
+
+/// The states of a process's threads, as `ps` shows them.
+fn read_states(pid: Pid) -> Vec<u8> {
+    let state = |stat: Vec<u8>| stat.rsplit(|byte| *byte == b')').next()?.get(1).copied();
+    read_of_threads(pid, "stat").filter_map(state).collect()
 }
 
 pub fn is_zombie(pid: Pid) -> bool {
-    let status = fs::read(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
-    String::from_utf8_lossy(&status).contains("\nState:\tZ")
+    read_states(pid) == b"Z"
+}
+
+/// A signal wakes a process. So one that sleeps, or has ended, has handled its signals.
+pub fn is_idle(pid: Pid) -> bool {
+    read_states(pid).iter().all(|state| b"SZ".contains(state))
 }
 
 pub fn has_child(pid: Pid) -> bool {
@@ -121,8 +140,18 @@ fn stop_descendants() -> Vec<Process> {
 /// Returns the processes to which it has sent SIGTERM.
 pub fn terminate_descendants() -> Vec<Process> {
     let mut descendants = stop_descendants();
-    descendants.retain(|descendant| send_signal(descendant.pid, libc::SIGTERM));
-    send_to_all(descendants.iter().rev().map(|it| &it.pid), libc::SIGCONT);
+    let stopped = Vec::from_iter(descendants.iter().map(|it| it.pid));
+    // A nested `tercet lock` passes the signal on to its own command.
+    let mut nested = Vec::new();
+    for Process { pid, parent, name } in &descendants {
+        if nested.contains(parent)
+            || (name.as_bytes() == GUARD_NAME.to_bytes() && *parent != process::getpid())
+        {
+            nested.push(*pid);
+        }
+    }
+    descendants.retain(|it| !nested.contains(&it.pid) && send_signal(it.pid, libc::SIGTERM));
+    send_to_all(stopped.iter().rev(), libc::SIGCONT);
     descendants
 }
 

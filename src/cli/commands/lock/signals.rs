@@ -1,7 +1,7 @@
 //! The signals that `tercet lock` gets, and passes on to its command.
 
 use std::ffi::c_int;
-use std::io;
+use std::io::{self, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -28,6 +28,23 @@ pub fn list_passed() -> Vec<c_int> {
     without_ignored(&signals)
 }
 
+/// Handles these signals, and returns each arrival. The iterators of `signal_hook` drop a part of a burst.
+pub fn receive_each(numbers: Vec<c_int>) -> io::Result<impl Iterator<Item = c_int>> {
+    let (reader, writer) = io::pipe()?;
+    let writer = Arc::new(writer);
+    for number in numbers {
+        let writer = Arc::clone(&writer);
+        // SAFETY: the handler makes one system call, and allocates nothing.
+        unsafe { signal_hook::low_level::register(number, move || drop((&*writer).write(&[number as u8])))? };
+    }
+    Ok(read_numbers(reader))
+}
+
+/// Each byte is a signal.
+pub fn read_numbers(source: impl Read) -> impl Iterator<Item = c_int> {
+    BufReader::new(source).bytes().map_while(Result::ok).map(c_int::from)
+}
+
 /// What this process has received so far.
 #[derive(Clone, Default)]
 pub struct Received {
@@ -43,25 +60,33 @@ impl Received {
     pub fn pass_on(guard: UnixStream) -> io::Result<Self> {
         let received = Self::default();
         let passed = list_passed();
-        let mut signals = SignalsInfo::<WithOrigin>::new(&passed)?;
+        let (of_keyboard, others): (Vec<c_int>, _) =
+            passed.iter().partition(|it| KEYBOARD_SIGNALS.contains(it));
+        let mut of_keyboard = SignalsInfo::<WithOrigin>::new(of_keyboard)?;
+        let others = receive_each(others)?;
         // The handler sets these flags, because the command can end before the thread runs.
         for number in passed.into_iter().filter(|number| STOP_SIGNALS.contains(number)) {
             let flag = if number == SIGINT { &received.has_sigint } else { &received.has_stop };
             signal_hook::flag::register(number, Arc::clone(flag))?;
         }
         let shared = received.clone();
+        let socket = guard.try_clone()?;
+        std::thread::spawn(move || others.for_each(|number| shared.report(number, false, &socket)));
+        let shared = received.clone();
         std::thread::spawn(move || {
-            for origin in signals.forever() {
-                let number = origin.signal;
-                let is_typed = origin.cause == Cause::Kernel && KEYBOARD_SIGNALS.contains(&number);
-                if is_typed || !matches!(number, SIGHUP | SIGINT | SIGTERM) {
-                    shared.fatal.get_or_init(|| number);
-                }
-                shared.interrupt.set();
-                send(&guard, Order::Signal { number, typed_ns: is_typed.then(boot_ns) });
+            for origin in of_keyboard.forever() {
+                shared.report(origin.signal, origin.cause == Cause::Kernel, &guard);
             }
         });
         Ok(received)
+    }
+
+    fn report(&self, number: c_int, is_typed: bool, guard: &UnixStream) {
+        if is_typed || !matches!(number, SIGHUP | SIGINT | SIGTERM) {
+            self.fatal.get_or_init(|| number);
+        }
+        self.interrupt.set();
+        send(guard, Order::Signal { number, typed_ns: is_typed.then(boot_ns) });
     }
 
     pub fn has_sigint(&self) -> bool {
