@@ -71,6 +71,17 @@ fn ended_pipeline_never_succeeds() {
 }
 
 #[test]
+fn later_signal_ends_the_step_at_once() {
+    let cluster = TestCluster::start(1);
+    let running =
+        lock(&cluster, &["--expire", "1h"], "trap : HUP; kill -HUP 0; sleep 1; sleep 600 & echo > $0; wait");
+    wait_started(&cluster);
+    running.signal(Signal::TERM);
+    let stderr = running.wait().expect_code(143).stderr;
+    assert!(stderr.contains("so it is not passed on") && stderr.contains("sent SIGTERM"), "{stderr}");
+}
+
+#[test]
 fn taken_lock_runs_no_command() {
     let cluster = TestCluster::start(1);
     let mut locks = client(&cluster).table("locks").expect("a name");

@@ -6,6 +6,7 @@ The argument is the program `tercet`. Its lock lasts an hour, so a case that doe
 import contextlib
 import os
 import pty
+import re
 import resource
 import select
 import signal
@@ -174,8 +175,8 @@ def check(case, wrapper, has_terminal):
         raise
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     os.close(stream)
-    # A busy machine can delay the release.
-    output = "\n".join(line for line in output.splitlines() if "warning: the release of" not in line)
+    # A busy machine can delay the release, and the end of a command after a signal for its group.
+    output = re.sub("^.*warning: (the release of|signal .* seems).*\n", "", output, flags=re.MULTILINE)
     assert (code, output.rstrip().endswith(case.output)) == (case.code, True), (code, output)
 
 

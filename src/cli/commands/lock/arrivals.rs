@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::ffi::c_int;
 
-use super::signals::STOP_SIGNALS;
 use crate::base::clock::NS_PER_MS;
 
 /// A sender needs time to signal several processes.
@@ -18,6 +17,8 @@ pub enum Recipient {
     Holder,
     Parent,
     Guard,
+    /// The whole group, because the signal comes from the keyboard.
+    Group,
 }
 
 struct Arrival {
@@ -30,6 +31,8 @@ struct Arrival {
 pub struct Sent {
     pub number: c_int,
     pub is_for_group: bool,
+    /// Otherwise, a signal for just the two processes looks like one for the group.
+    pub is_typed: bool,
 }
 
 #[derive(Default)]
@@ -57,13 +60,14 @@ impl Arrivals {
             return None;
         }
         let Arrival { number, recipients, .. } = self.0.pop_front()?;
+        let is_typed = recipients.contains(&Recipient::Group);
         // `kill $(pidof tercet)` reaches all three, but not the command.
-        let is_for_group = recipients.len() == 2 && !recipients.contains(&Recipient::Guard);
-        if is_for_group && STOP_SIGNALS.contains(&number) {
-            // `timeout` signals both its child and its group.
+        let is_for_group = is_typed || (recipients.len() == 2 && !recipients.contains(&Recipient::Guard));
+        if is_for_group && number < libc::SIGRTMIN() {
+            // `timeout` signals both its child and its group. Only real-time signals are counted.
             self.0.retain(|later| later.number != number);
         }
-        Some(Sent { number, is_for_group })
+        Some(Sent { number, is_for_group, is_typed })
     }
 }
 
@@ -73,7 +77,7 @@ mod tests {
 
     use libc::{SIGTERM, SIGUSR1, SIGUSR2};
 
-    use super::Recipient::{Guard, Holder, Parent};
+    use super::Recipient::{Group, Guard, Holder, Parent};
     use super::{Arrivals, WAIT_NS};
 
     #[test]
@@ -81,6 +85,7 @@ mod tests {
         for (recipients, are_for_group) in [
             (&[Holder][..], &[false][..]),
             (&[Parent], &[false]),
+            (&[Group, Holder], &[true]),
             (&[Guard, Guard], &[false, false]),
             (&[Parent, Holder], &[true]),
             (&[Holder, Holder, Parent], &[true]),

@@ -64,7 +64,7 @@ struct Guard {
     has_holder_stop: Option<bool>,
     /// The steps of a script to which the guard has sent SIGINT or SIGQUIT.
     interrupted: Vec<Pid>,
-    /// The last signal that asks the command to end. One for the whole group stays.
+    /// The last signal that asks the command to end.
     last_stop: Option<Sent>,
     parent: Pid,
     arrivals: Arrivals,
@@ -159,11 +159,10 @@ impl Guard {
         match self.news.recv_timeout(self.time_left().min(timeout)) {
             Ok(News::CommandEnded(status)) => return Ok(Some(status)),
             Ok(News::Order(Order::HeldUntil(until_ns))) => self.until_ns = until_ns,
-            Ok(News::Order(Order::Signal { number, typed_ns: Some(typed_ns) })) => {
-                self.pass_on(Sent { number, is_for_group: typed_ns > self.started_ns });
-            }
-            Ok(News::Order(Order::Signal { number, .. })) => {
-                self.arrivals.note(number, Recipient::Holder, boot_ns())
+            Ok(News::Order(Order::Signal { number, typed_ns })) => {
+                let recipient =
+                    if typed_ns > Some(self.started_ns) { Recipient::Group } else { Recipient::Holder };
+                self.arrivals.note(number, recipient, boot_ns());
             }
             Ok(News::Signal(number, recipient)) => self.arrivals.note(number, recipient, boot_ns()),
             Ok(News::Order(Order::Finish { has_stop })) => self.has_holder_stop = Some(has_stop),
@@ -201,13 +200,20 @@ impl Guard {
     }
 
     fn pass_on(&mut self, sent: Sent) {
-        let Sent { number, is_for_group } = sent;
-        if STOP_SIGNALS.contains(&number) && self.last_stop.is_none_or(|last| !last.is_for_group) {
+        let Sent { number, is_for_group, is_typed } = sent;
+        if STOP_SIGNALS.contains(&number) {
+            self.interrupted.clear();
             self.last_stop = Some(sent);
         }
         let Some(command) = self.command else { return };
         if is_for_group && find_group(command) == self.group {
             self.wake_after(number);
+            if !is_typed {
+                print_stderr(format_args!(
+                    "warning: signal {number} seems to be for the whole process group, so it is not passed on; if the command has \
+                     not got it, send it only to `tercet lock`"
+                ));
+            }
             return;
         }
         // Shells and `make` expect that their children get the signals of the keyboard too.
@@ -240,10 +246,12 @@ impl Guard {
     /// A shell that a signal ends leaves its current step running. The lock stays while that step cleans up.
     fn end_leftovers(&mut self) -> Result<(), Loss> {
         // The signal that has ended the command can still be on its way here.
-        if self.last_stop.is_none() {
+        let is_just_passed_on = self.last_stop.is_some_and(|last| !last.is_for_group);
+        if !is_just_passed_on {
             self.wait_while(Duration::from_nanos(2 * WAIT_NS), has_children)?;
         }
-        while self.arrivals.next_due_ns().is_some() && self.last_stop.is_none() {
+        let until_ns = boot_ns() + 20 * WAIT_NS;
+        while self.arrivals.next_due_ns().is_some_and(|due_ns| due_ns < until_ns) {
             self.take_news(CLEANUP_POLL)?;
         }
         let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
