@@ -82,6 +82,17 @@ fn later_signal_ends_the_step_at_once() {
 }
 
 #[test]
+fn signal_for_an_ending_command_is_reported() {
+    let cluster = TestCluster::start(1);
+    // On a busy machine, the signal can still arrive in time.
+    let ended = wait_for("a late signal", || {
+        let ended = lock(&cluster, &[], "kill $PPID; exec sleep 0.01").wait();
+        ended.stderr.contains("before signal 15 was passed on").then_some(ended)
+    });
+    ended.expect_code(0);
+}
+
+#[test]
 fn taken_lock_runs_no_command() {
     let cluster = TestCluster::start(1);
     let mut locks = client(&cluster).table("locks").expect("a name");

@@ -65,7 +65,10 @@ impl Arrivals {
         let is_for_group = is_typed || (recipients.len() == 2 && !recipients.contains(&Recipient::Guard));
         if is_for_group && number < libc::SIGRTMIN() {
             // `timeout` signals both its child and its group. Only real-time signals are counted.
-            self.0.retain(|later| later.number != number);
+            let is_copy = |later: &Arrival| later.number == number && later.recipients == [Recipient::Holder];
+            if let Some(place) = self.0.iter().position(is_copy) {
+                self.0.remove(place);
+            }
         }
         Some(Sent { number, is_for_group, is_typed })
     }
@@ -85,6 +88,7 @@ mod tests {
         for (recipients, are_for_group) in [
             (&[Holder][..], &[false][..]),
             (&[Parent], &[false]),
+            (&[Parent, Holder, Parent, Holder], &[true, true]),
             (&[Group, Holder], &[true]),
             (&[Guard, Guard], &[false, false]),
             (&[Parent, Holder], &[true]),

@@ -20,6 +20,7 @@ use super::processes::{
 };
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::start;
+use crate::base::clock::NS_PER_S;
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::is_ignored_by;
 use crate::cli::terminal::output::print_stderr;
@@ -66,11 +67,14 @@ struct Guard {
     interrupted: Vec<Pid>,
     /// The last signal that asks the command to end.
     last_stop: Option<Sent>,
+    /// The signal that has killed the command.
+    fatal_signal: Option<c_int>,
     parent: Pid,
     arrivals: Arrivals,
     /// The command began after this boot time, in this process group.
     started_ns: u64,
     group: libc::pid_t,
+    has_command_left_group: bool,
 }
 
 pub fn run(options: &GuardOptions) -> Outcome {
@@ -105,10 +109,12 @@ pub fn run(options: &GuardOptions) -> Outcome {
         has_holder_stop: None,
         interrupted: Vec::new(),
         last_stop: None,
+        fatal_signal: None,
         parent: started.parent,
         arrivals: Arrivals::default(),
         started_ns: started.since_ns,
         group,
+        has_command_left_group: false,
     }
     .watch()
 }
@@ -137,6 +143,7 @@ impl Guard {
             }
         };
         self.command = None;
+        self.fatal_signal = status.terminating_signal();
         send(&self.holder, CommandEnded { status: status.as_raw() });
         let has_stop = loop {
             if let Some(has_stop) = self.has_holder_stop {
@@ -146,6 +153,15 @@ impl Guard {
         };
         if (status.signaled() || has_stop) && has_children() {
             self.end_leftovers()?;
+        }
+        self.finish_arrivals()
+    }
+
+    /// Decides about the signals that still wait. A steady stream of them doesn't keep the lock.
+    fn finish_arrivals(&mut self) -> Result<(), Loss> {
+        let until_ns = boot_ns() + NS_PER_S;
+        while self.arrivals.next_due_ns().is_some_and(|due_ns| due_ns < until_ns) {
+            self.take_news(CLEANUP_POLL)?;
         }
         Ok(())
     }
@@ -162,9 +178,9 @@ impl Guard {
             Ok(News::Order(Order::Signal { number, typed_ns })) => {
                 let recipient =
                     if typed_ns > Some(self.started_ns) { Recipient::Group } else { Recipient::Holder };
-                self.arrivals.note(number, recipient, boot_ns());
+                self.note_signal(number, recipient);
             }
-            Ok(News::Signal(number, recipient)) => self.arrivals.note(number, recipient, boot_ns()),
+            Ok(News::Signal(number, recipient)) => self.note_signal(number, recipient),
             Ok(News::Order(Order::Finish { has_stop })) => self.has_holder_stop = Some(has_stop),
             Ok(News::Order(Order::Lost)) => return Err(Loss("the lock is lost")),
             Ok(News::HolderEnded) => return Err(Loss("`tercet lock` has ended")),
@@ -199,14 +215,33 @@ impl Guard {
         }
     }
 
+    const fn has_reached_command(&self, sent: Sent) -> bool {
+        sent.is_for_group && !self.has_command_left_group
+    }
+
+    fn note_signal(&mut self, number: c_int, recipient: Recipient) {
+        // The group of a command that has just ended is not known.
+        if let Some(group) = self.command.map(find_group).filter(|group| *group >= 0) {
+            self.has_command_left_group = group != self.group;
+        }
+        self.arrivals.note(number, recipient, boot_ns());
+    }
+
     fn pass_on(&mut self, sent: Sent) {
-        let Sent { number, is_for_group, is_typed } = sent;
+        let Sent { number, is_typed, .. } = sent;
         if STOP_SIGNALS.contains(&number) {
             self.interrupted.clear();
             self.last_stop = Some(sent);
         }
-        let Some(command) = self.command else { return };
-        if is_for_group && find_group(command) == self.group {
+        let Some(command) = self.command else {
+            if !self.has_reached_command(sent) && self.fatal_signal != Some(number) {
+                print_stderr(format_args!(
+                    "warning: the command has ended before signal {number} was passed on; check what it has done"
+                ));
+            }
+            return;
+        };
+        if self.has_reached_command(sent) {
             self.wake_after(number);
             if !is_typed {
                 print_stderr(format_args!(
@@ -250,10 +285,7 @@ impl Guard {
         if !is_just_passed_on {
             self.wait_while(Duration::from_nanos(2 * WAIT_NS), has_children)?;
         }
-        let until_ns = boot_ns() + 20 * WAIT_NS;
-        while self.arrivals.next_due_ns().is_some_and(|due_ns| due_ns < until_ns) {
-            self.take_news(CLEANUP_POLL)?;
-        }
+        self.finish_arrivals()?;
         let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
         let group = self.group;
         let interrupted = std::mem::take(&mut self.interrupted);

@@ -157,7 +157,10 @@ pub fn terminate_descendants() -> Vec<Process> {
 
 /// Sends SIGTERM, and SIGKILL at this boot time.
 pub fn end_descendants(kill_ns: u64) -> Result<(), Survivors> {
-    terminate_descendants();
+    // A nested `tercet lock` may have no time to pass the signal on.
+    let all = Vec::from_iter(stop_descendants().iter().map(|it| it.pid));
+    send_to_all(all.iter(), libc::SIGTERM);
+    send_to_all(all.iter().rev(), libc::SIGCONT);
     while has_children() && boot_ns() < kill_ns {
         std::thread::sleep(POLL_INTERVAL);
     }
