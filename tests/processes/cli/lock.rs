@@ -93,6 +93,16 @@ fn signal_for_an_ending_command_is_reported() {
 }
 
 #[test]
+fn sigint_for_children_gets_a_warning() {
+    let cluster = TestCluster::start(1);
+    let running = lock(&cluster, &[], "exec timeout 600 sh -c \"echo > $0; exec sleep 600\"");
+    wait_started(&cluster);
+    running.signal(Signal::INT);
+    let stderr = running.wait().stderr;
+    assert!(stderr.contains("can arrive twice"), "{stderr}");
+}
+
+#[test]
 fn taken_lock_runs_no_command() {
     let cluster = TestCluster::start(1);
     let mut locks = client(&cluster).table("locks").expect("a name");

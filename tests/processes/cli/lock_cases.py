@@ -176,7 +176,7 @@ def check(case, wrapper, has_terminal):
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     os.close(stream)
     # A busy machine can delay the release, and the end of a command after a signal for its group.
-    output = re.sub("^.*warning: (the release of|signal .* seems).*\n", "", output, flags=re.MULTILINE)
+    output = re.sub("^.*warning: (the release of|signal .* (seems|also goes)).*\n", "", output, flags=re.MULTILINE)
     assert (code, output.rstrip().endswith(case.output)) == (case.code, True), (code, output)
 
 

@@ -16,7 +16,7 @@ use super::arrivals::{Arrivals, Recipient, Sent, WAIT_NS};
 use super::messages::{CommandEnded, Order, receive, send};
 use super::processes::{
     GUARD_NAME, describe, end_descendants, find_descendants, find_group, has_children, is_idle, is_zombie,
-    kill_descendants, send_to_all, stop_job, terminate_descendants,
+    kill_descendants, list_children, send_to_all, stop_job, terminate_descendants,
 };
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::start;
@@ -256,6 +256,7 @@ impl Guard {
         let receivers = if is_of_keyboard { stop_job(command) } else { vec![command] };
         if is_of_keyboard {
             self.interrupted.clone_from(&receivers);
+            warn_of_children(command, number);
         }
         for pid in send_to_all(receivers.iter(), number) {
             let pid = pid.as_raw_nonzero();
@@ -319,6 +320,16 @@ impl Guard {
             });
         }
         Ok(())
+    }
+}
+
+/// Nothing shows whether the command is a shell, which needs this, or a wrapper such as `timeout`.
+fn warn_of_children(command: Pid, number: c_int) {
+    if !list_children(command).is_empty() {
+        print_stderr(format_args!(
+            "warning: signal {number} also goes to the command's children in its process group. Behind a wrapper such as `timeout`, \
+             it can arrive twice or not at all; use SIGTERM there"
+        ));
     }
 }
 

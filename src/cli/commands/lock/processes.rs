@@ -82,7 +82,7 @@ fn read_of_threads(pid: Pid, file: &str) -> impl Iterator<Item = Vec<u8>> {
     threads.flat_map(move |thread| fs::read(thread.path().join(file)))
 }
 
-fn list_children(parent: Pid) -> Vec<Pid> {
+pub fn list_children(parent: Pid) -> Vec<Pid> {
     // A search of all processes is the last resort: a short step of a script can end meanwhile, and Bash then ignores SIGINT.
     if fs::metadata("/proc/thread-self/children").is_err() {
         return find_descendants().iter().filter(|it| it.parent == parent).map(|it| it.pid).collect();
