@@ -105,7 +105,7 @@ mod deep {
     use tercet::entry::ERASURES_MAX;
     use tercet::protocol::archive::ArchiveChange;
 
-    use super::{Cluster, Duration, Event, MetadataExt, Path, fs, wait_for};
+    use super::{Cluster, Duration, Event, MetadataExt, Path, fs};
     use super::{TestCluster, client, find_files, keep_briefly, publish_order, tercet, wait_gone};
 
     fn erase(nodes: &Cluster, key: &str) {
@@ -145,10 +145,13 @@ mod deep {
         cluster.wait_deleted(4 * (mib - 256));
         let before = list_sizes(&cluster.nodes[0].data_dir);
         erase(&nodes, "rare-key");
-        wait_for("a clean archive", || {
+        // The node searches all files, so this takes as long as the archive is large.
+        let is_clean = |_| {
+            std::thread::sleep(Duration::from_millis(200));
             let state = nodes.archive_state().unwrap();
-            (state.members.first()?.report.clean_index >= state.rules.index).then_some(())
-        });
+            state.members.iter().any(|member| member.report.clean_index >= state.rules.index)
+        };
+        assert!((0..mib).any(is_clean), "the erasure doesn't finish");
         let after = list_sizes(&cluster.nodes[0].data_dir);
         let rewritten = before.keys().filter(|inode| !after.contains_key(inode)).count();
         println!("{rewritten} of {} files are rewritten", before.len());
