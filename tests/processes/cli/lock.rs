@@ -103,6 +103,21 @@ fn sigint_for_children_gets_a_warning() {
 }
 
 #[test]
+fn sigint_after_the_command_ends_the_script() {
+    let cluster = TestCluster::start(1);
+    // The step gets SIGTERM only when `tercet lock` knows of the command's end.
+    let script = "(trap 'echo > $0' TERM; kill -9 $$; until [ -e $0.done ]; do sleep 0.05; done) & wait";
+    let running = lock(&cluster, &["--expire", "1h"], script);
+    wait_started(&cluster);
+    running.signal(Signal::PIPE);
+    running.signal(Signal::INT);
+    fs::write(cluster.path("out.done"), "").expect("a writable directory");
+    let ended = running.wait();
+    assert_eq!(ended.code, None);
+    assert!(ended.stderr.contains("signal 13 is not passed on"), "{}", ended.stderr);
+}
+
+#[test]
 fn taken_lock_runs_no_command() {
     let cluster = TestCluster::start(1);
     let mut locks = client(&cluster).table("locks").expect("a name");

@@ -83,10 +83,16 @@ pub fn run(options: &LockOptions) -> Outcome {
     let received = Received::pass_on(socket.try_clone()?)?;
     let lock = Arc::new(acquire(options, &received.interrupt).inspect_err(|_| received.end_if_fatal())?);
     let socket_for_renewals = socket.try_clone()?;
+    let mut had_sigint_while_running = false;
     let ending = start_guard(options, lock.token(), socket_of_guard)
         .map_err(|error| Failure::usage(format!("cannot start the guard of the command: {error}")))
         .inspect(|guard| report_renewals(Arc::clone(&lock), socket_for_renewals, Pid::from_child(guard)))
-        .and_then(|guard| wait_for_guard(guard, &socket, &received));
+        .and_then(|guard| {
+            let ended = receive(&socket).next();
+            had_sigint_while_running = received.has_sigint();
+            send(&socket, Order::Finish { has_stop: received.has_stop() });
+            wait_for_guard(guard, ended)
+        });
     let released = lock.release();
     let status = match ending? {
         Ending::Command(status) => status,
@@ -100,7 +106,8 @@ pub fn run(options: &LockOptions) -> Outcome {
     if let Err(error) = &released {
         print_stderr(format_args!("tercet: {error}"));
     }
-    if status.signal() == Some(libc::SIGINT) && received.has_sigint() {
+    let has_command_handled_it = had_sigint_while_running && status.signal() != Some(libc::SIGINT);
+    if received.has_sigint() && !has_command_handled_it {
         signals::end_by(libc::SIGINT);
     }
     Ok(ExitCode::from(if released.is_ok() { to_exit_code(status) } else { UNAVAILABLE }))
@@ -156,9 +163,7 @@ fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Res
         .spawn()
 }
 
-fn wait_for_guard(mut guard: Child, socket: &UnixStream, received: &Received) -> Result<Ending, Failure> {
-    let ended: Option<CommandEnded> = receive(socket).next();
-    send(socket, Order::Finish { has_stop: received.has_stop() });
+fn wait_for_guard(mut guard: Child, ended: Option<CommandEnded>) -> Result<Ending, Failure> {
     let status = guard.wait()?;
     match (ended, status.signal()) {
         (Some(ended), _) if status.success() => Ok(Ending::Command(ExitStatus::from_raw(ended.status))),

@@ -13,7 +13,7 @@ use signal_hook::low_level::siginfo::Cause;
 
 use super::messages::{Order, send};
 use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
-use crate::cli::terminal::output::flush_stderr;
+use crate::cli::terminal::output::{flush_stderr, print_stderr};
 use crate::client::system::boot_ns;
 
 /// These ask the command to end.
@@ -22,7 +22,7 @@ pub const KEYBOARD_SIGNALS: [c_int; 2] = [SIGINT, SIGQUIT];
 
 /// The signals that would end a process, except those that report its own faults.
 pub fn list_passed() -> Vec<c_int> {
-    let mut signals = vec![SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGIO, SIGPWR];
+    let mut signals = vec![SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGIO, SIGPWR, libc::SIGXCPU];
     signals.extend(STOP_SIGNALS);
     signals.extend(libc::SIGRTMIN()..=libc::SIGRTMAX());
     without_ignored(&signals)
@@ -45,6 +45,22 @@ pub fn read_numbers(source: impl Read) -> impl Iterator<Item = c_int> {
     BufReader::new(source).bytes().map_while(Result::ok).map(c_int::from)
 }
 
+/// The kernel also sends these two for the writes of this process, so they are not passed on.
+fn warn_of_write_signals() -> io::Result<()> {
+    let mut signals = SignalsInfo::<WithOrigin>::new([libc::SIGPIPE, libc::SIGXFSZ])?;
+    std::thread::spawn(move || {
+        for origin in signals.forever() {
+            if origin.process.is_some_and(|sender| sender.pid as u32 != std::process::id()) {
+                print_stderr(format_args!(
+                    "warning: signal {} is not passed on; send it to the command",
+                    origin.signal
+                ));
+            }
+        }
+    });
+    Ok(())
+}
+
 /// What this process has received so far.
 #[derive(Clone, Default)]
 pub struct Received {
@@ -58,6 +74,7 @@ pub struct Received {
 impl Received {
     /// From now on, each signal becomes an order for the guard.
     pub fn pass_on(guard: UnixStream) -> io::Result<Self> {
+        warn_of_write_signals()?;
         let received = Self::default();
         let passed = list_passed();
         let (of_keyboard, others): (Vec<c_int>, _) =
