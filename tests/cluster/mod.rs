@@ -513,7 +513,7 @@ impl TestCluster {
         self.nodes.len() - 1
     }
 
-    fn new_node(&self, knows_first: bool, change: &impl Fn(&mut Settings)) -> (TestNode, NodeAddresses) {
+    pub fn new_node(&self, knows_first: bool, change: &impl Fn(&mut Settings)) -> (TestNode, NodeAddresses) {
         let id = self.nodes.iter().map(|node| node.id).max().expect("a node") + 1;
         let pair = free_addresses(2);
         let own = NodeAddresses { id: NodeId(id), client: pair[0].into(), peer: pair[1].into() };

@@ -105,7 +105,7 @@ mod deep {
     use tercet::entry::ERASURES_MAX;
     use tercet::protocol::archive::ArchiveChange;
 
-    use super::{Cluster, Duration, Event, MetadataExt, Path, fs};
+    use super::{Cluster, Duration, Event, MetadataExt, Path, fs, run};
     use super::{TestCluster, client, find_files, keep_briefly, publish_order, tercet, wait_gone};
 
     fn erase(nodes: &Cluster, key: &str) {
@@ -125,7 +125,7 @@ mod deep {
     fn erasures_leave_a_large_archive_alone() {
         const FILE_BYTES: u64 = 64 << 20;
         let mib = std::env::var("TEST_ARCHIVE_MIB").map_or(512, |text| text.parse().unwrap());
-        let mut cluster = TestCluster::start_with(1, |settings| {
+        let cluster = TestCluster::start_with(1, |settings| {
             settings.log.segment_bytes = FILE_BYTES;
             settings.log.retention_bytes = Some(2 * FILE_BYTES);
         });
@@ -158,7 +158,17 @@ mod deep {
         assert_eq!(rewritten, 1);
 
         let started = Instant::now();
-        cluster.add_standby();
+        let (mut node, own) = cluster.new_node(true, &|_| ());
+        run(&["format", "--join", "--config", node.config()]).expect_code(0);
+        node.start();
+        // The command waits for the copy.
+        let add = format!(
+            "member add --standby --node 2 --client {} --peer {} --servers {}",
+            own.client,
+            own.peer,
+            cluster.servers()
+        );
+        let _adding = crate::cluster::spawn(&Vec::from_iter(add.split(' ')));
         let is_copied_after_erasure = |number: &u64| {
             erase(&nodes, &format!("key-{}", prng.below(4 * mib)));
             std::thread::sleep(Duration::from_secs(number + 1).saturating_sub(started.elapsed()));
@@ -169,7 +179,7 @@ mod deep {
         };
         let erasures = (0..600).find(is_copied_after_erasure).expect("the new node finishes its copy");
         println!("the copy has taken {:?}, beside {erasures} erasures", started.elapsed());
-        assert!(list_sizes(&cluster.nodes[1].data_dir).values().sum::<u64>() > (mib / 3) << 20);
+        assert!(list_sizes(&node.data_dir).values().sum::<u64>() > (mib / 3) << 20);
     }
 
     #[test]
