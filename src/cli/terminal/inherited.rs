@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// For stdin, stdout and stderr.
 static WAS_CLOSED: [AtomicBool; 3] = [const { AtomicBool::new(false) }; 3];
-static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
+/// This process changes the action of these signals, even if they were ignored.
+const WRITE_SIGNALS: [libc::c_int; 2] = [libc::SIGPIPE, libc::SIGXFSZ];
+static WAS_IGNORED: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
 
 /// Runs before Rust's start.
 // SAFETY: the C library calls the functions of this section, which can have no arguments. This one makes only system calls.
@@ -19,13 +21,15 @@ extern "C" fn record() {
         // SAFETY: this request takes no memory, and changes nothing.
         was_closed.store(unsafe { libc::fcntl(descriptor, libc::F_GETFD) } < 0, Ordering::Relaxed);
     }
-    // SAFETY: zeros are a valid action. Without a new one, the call only fills it.
-    let action = unsafe {
-        let mut action: libc::sigaction = std::mem::zeroed();
-        libc::sigaction(libc::SIGPIPE, std::ptr::null(), &raw mut action);
-        action
-    };
-    WAS_SIGPIPE_IGNORED.store(action.sa_sigaction == libc::SIG_IGN, Ordering::Relaxed);
+    for (number, was_ignored) in WRITE_SIGNALS.into_iter().zip(&WAS_IGNORED) {
+        // SAFETY: zeros are a valid action. Without a new one, the call only fills it.
+        let action = unsafe {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            libc::sigaction(number, std::ptr::null(), &raw mut action);
+            action
+        };
+        was_ignored.store(action.sa_sigaction == libc::SIG_IGN, Ordering::Relaxed);
+    }
 }
 
 /// Whether stdout was closed when the program started, as by `>&-`.
@@ -43,8 +47,10 @@ pub fn pass_to(command: &mut Command) -> &mut Command {
                     libc::close(descriptor);
                 }
             }
-            if WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed) {
-                libc::signal(libc::SIGPIPE, libc::SIG_IGN);
+            for (number, was_ignored) in WRITE_SIGNALS.into_iter().zip(&WAS_IGNORED) {
+                if was_ignored.load(Ordering::Relaxed) {
+                    libc::signal(number, libc::SIG_IGN);
+                }
             }
             Ok(())
         })

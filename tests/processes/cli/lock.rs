@@ -106,7 +106,8 @@ fn sigint_for_children_gets_a_warning() {
 fn sigint_after_the_command_ends_the_script() {
     let cluster = TestCluster::start(1);
     // The step gets SIGTERM only when `tercet lock` knows of the command's end.
-    let script = "(trap 'echo > $0' TERM; kill -9 $$; until [ -e $0.done ]; do sleep 0.05; done) & wait";
+    let script = "trap : INT; kill -INT 0; sleep 0.5; \
+                  (trap 'echo > $0' TERM; kill -9 $$; until [ -e $0.done ]; do sleep 0.05; done) & wait";
     let running = lock(&cluster, &["--expire", "1h"], script);
     wait_started(&cluster);
     running.signal(Signal::PIPE);

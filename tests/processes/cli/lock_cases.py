@@ -47,6 +47,8 @@ s.pthread_sigmask(s.SIG_BLOCK, [s.SIGRTMIN])
 for _ in range(50): os.kill(os.getsid(0), s.SIGRTMIN)
 for _ in range(50): s.sigwait([s.SIGRTMIN])
 print('all have arrived')"""
+PAUSE_WORKER = """sleep 600 & kill -STOP $!; trap 'got=1' HUP; kill -HUP $PPID
+until [ $got ]; do sleep 0.3; done; grep State /proc/$!/status; kill -9 $!; wait"""
 # The background process answers only when the wrapper has ended.
 LEAVE = "mkfifo a b; $W sh -c 'cat <a >b & exit {}'; code=$?; echo alive >a; echo $code $(cat b); rm a b"
 
@@ -89,6 +91,8 @@ CASES = [
     Case((), f"exec $W python3 -c {quote(SIGNAL_GROUP)}", "no echo"),
     Case((), "exec $W sh -c '(kill -STOP $$; sleep 0.1; kill 0) & wait'", "", 143),
     Case((), f"exec $W python3 -c {quote(BURST)}", "all have arrived"),
+    Case(BOTH, "trap '' XFSZ; $W sh -c 'kill -XFSZ $$; echo ignored'", "ignored"),
+    Case((), f"exec $W sh -c {quote(PAUSE_WORKER)}", "(stopped)"),
     Case(BOTH, "stty tostop; $W mistyped || echo failed", "failed"),
     Case(("flock",), f"$W {READY}; echo step 2", "ready", -signal.SIGINT, CTRL_C),
     Case(("timeout",), f"exec $W setsid {READY}", "ready", -signal.SIGINT, CTRL_C),

@@ -15,8 +15,8 @@ use rustix::process::{self, Pid, WaitOptions, WaitStatus};
 use super::arrivals::{Arrivals, Recipient, Sent, WAIT_NS};
 use super::messages::{CommandEnded, Order, receive, send};
 use super::processes::{
-    GUARD_NAME, describe, end_descendants, find_descendants, find_group, has_children, is_idle, is_zombie,
-    kill_descendants, list_children, send_to_all, stop_job, terminate_descendants,
+    GUARD_NAME, describe, end_descendants, find_descendants, find_group, has_children, is_idle, is_stopped,
+    is_zombie, kill_descendants, list_children, send_to_all, stop_job, terminate_descendants,
 };
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::start;
@@ -270,9 +270,9 @@ impl Guard {
         self.wake_after(number);
     }
 
-    /// A suspended command would never act on this signal, and keep the lock for ever.
+    /// A suspended command would never act on this signal, and keep the lock for ever. A running one may have paused its workers.
     fn wake_after(&self, number: c_int) {
-        if STOP_SIGNALS.contains(&number) {
+        if STOP_SIGNALS.contains(&number) && self.command.is_some_and(is_stopped) {
             let job =
                 find_descendants().into_iter().map(|it| it.pid).filter(|pid| find_group(*pid) == self.group);
             send_to_all(Vec::from_iter(job.chain(self.command)).iter(), libc::SIGCONT);

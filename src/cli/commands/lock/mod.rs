@@ -89,8 +89,9 @@ pub fn run(options: &LockOptions) -> Outcome {
         .inspect(|guard| report_renewals(Arc::clone(&lock), socket_for_renewals, Pid::from_child(guard)))
         .and_then(|guard| {
             let ended = receive(&socket).next();
-            had_sigint_while_running = received.has_sigint();
-            send(&socket, Order::Finish { has_stop: received.has_stop() });
+            let has_stop = received.has_stop();
+            had_sigint_while_running = received.take_sigint();
+            send(&socket, Order::Finish { has_stop });
             wait_for_guard(guard, ended)
         });
     let released = lock.release();
@@ -106,8 +107,8 @@ pub fn run(options: &LockOptions) -> Outcome {
     if let Err(error) = &released {
         print_stderr(format_args!("tercet: {error}"));
     }
-    let has_command_handled_it = had_sigint_while_running && status.signal() != Some(libc::SIGINT);
-    if received.has_sigint() && !has_command_handled_it {
+    let has_killed_command = had_sigint_while_running && status.signal() == Some(libc::SIGINT);
+    if has_killed_command || received.take_sigint() {
         signals::end_by(libc::SIGINT);
     }
     Ok(ExitCode::from(if released.is_ok() { to_exit_code(status) } else { UNAVAILABLE }))

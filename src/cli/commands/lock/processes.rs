@@ -100,6 +100,10 @@ fn read_states(pid: Pid) -> Vec<u8> {
     read_of_threads(pid, "stat").filter_map(state).collect()
 }
 
+pub fn is_stopped(pid: Pid) -> bool {
+    read_states(pid).contains(&b'T')
+}
+
 pub fn is_zombie(pid: Pid) -> bool {
     read_states(pid) == b"Z"
 }

@@ -106,12 +106,13 @@ impl Received {
         send(guard, Order::Signal { number, typed_ns: is_typed.then(boot_ns) });
     }
 
-    pub fn has_sigint(&self) -> bool {
-        self.has_sigint.load(Ordering::SeqCst)
+    /// Whether SIGINT has arrived since the last call.
+    pub fn take_sigint(&self) -> bool {
+        self.has_sigint.swap(false, Ordering::SeqCst)
     }
 
     pub fn has_stop(&self) -> bool {
-        self.has_sigint() || self.has_stop.load(Ordering::SeqCst)
+        self.has_sigint.load(Ordering::SeqCst) || self.has_stop.load(Ordering::SeqCst)
     }
 
     /// For a command that has not begun. SIGHUP, SIGINT and SIGTERM from a program give the exit code of each interrupted command.
