@@ -92,6 +92,8 @@ impl Warnings {
         // On a busy machine, the leader can answer late.
         let warnings =
             text.lines().filter(|line| line.contains("warning") && !line.contains("no leader within"));
+        // This one is about the events before the new start.
+        let warnings = warnings.filter(|line| !line.contains("skips any unread events"));
         let given_up = warnings.clone().filter(|line| line.contains(GIVEN_UP)).count();
         Self { given_up, is_start_deleted: warnings.count() > 0, text: text.to_owned() }
     }

@@ -295,9 +295,18 @@ impl Model {
         match to {
             Start::Earliest => {
                 let is_stopped = self.lacks(consumer, Fate::Deleted) || self.lacks(consumer, Fate::GivenUp);
-                let may_be_stopped = consumer.next < self.certain_from(&consumer.filter);
+                let certain_from = self.certain_from(&consumer.filter);
+                // An earlier reset can have moved it there, and the same command again must repeat nothing.
+                let has_just_passed =
+                    consumer.next == certain_from && !matches!(consumer.passing, Passing::Nothing);
+                let may_be_stopped = consumer.next < certain_from || has_just_passed;
                 let continues = is_stopped || (may_be_stopped && !has_gone_back);
-                self.start_passing(consumer, if continues { consumer.next } else { 1 })
+                let mut reader = self.start_passing(consumer, if continues { consumer.next } else { 1 });
+                // If no earlier event is stored, it has started again at the same offset.
+                if has_just_passed && continues && !self.lost.is_empty() {
+                    reader.given_up_warning = Need::Maybe;
+                }
+                reader
             }
             Start::Offset(offset) => {
                 let next_loss = (offset..self.log_start).find(|it| self.is_lost(*it));
