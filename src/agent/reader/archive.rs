@@ -167,6 +167,15 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
     }
 
+    /// After a start, a search can come before the first step. It would take each file that reaches into the log for a gap.
+    pub(super) fn prepare_archive_for_search(&mut self) {
+        self.follow_rules();
+        if self.archiving.is_ready {
+            let checked = self.archiving.archive.check_proofs(&mut self.log, LogIndex::ZERO, false);
+            self.check(&checked);
+        }
+    }
+
     /// Call this before a change takes entries out of the log.
     pub(super) fn prepare_archive_for(&mut self, change: &CatalogChange<D::File>) {
         let archive = &mut self.archiving.archive;

@@ -367,7 +367,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     ) -> Result<T, ColdReadError> {
         self.apply_segment_changes();
         let log_start = self.log_start();
-        self.follow_rules();
+        self.prepare_archive_for_search();
         let Self { log, lists, archiving, matches, counters, clock, .. } = self;
         let (end_ns, mut damage) = (clock.now_ns() + SEARCH_NS, Vec::new());
         let (archive, is_ready) = (&mut archiving.archive, archiving.is_ready);

@@ -155,7 +155,11 @@ fn consumer_in_the_archive_is_behind_after_a_restart() {
     tercet(&cluster, "subscribe --consumer mailer --topic orders.* --count 1").expect_code(0);
     archive_orders(&cluster, &["cyd"]);
     cluster.kill_and_restart();
-    let status = client(&cluster).consumer_status("mailer").unwrap();
+    // The time is unknown until the node has loaded its archive.
+    let status = wait_for("a known time", || {
+        let status = client(&cluster).consumer_status("mailer").unwrap();
+        status.time_waiting.is_some().then_some(status)
+    });
     assert!(status.time_waiting > Some(std::time::Duration::ZERO), "{status:?}");
     assert!(status.time_behind >= status.time_waiting, "{status:?}");
 }
