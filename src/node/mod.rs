@@ -8,6 +8,7 @@
 
 mod archive_copy;
 mod archive_import;
+mod archive_names;
 mod copy;
 mod error;
 mod format;
@@ -31,6 +32,7 @@ pub use self::archive_copy::{
     ArchiveNeeds, fill_archive, find_damage, find_gaps, open_archive, visit_archive, write_backup_rules,
 };
 pub use archive_import::import_archive;
+pub use archive_names::ArchiveNames;
 pub use copy::{
     LogCopy, NewNode, REPLACED_NAME, Restored, add_deleted_topics, find_backup, remove_copy, restore,
     restore_to,
@@ -174,8 +176,16 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             repaired_entries: 0,
             _http: http.transpose()?,
         };
+        if let Some(warning) = node.archive_names().check() {
+            tracing::warn!("{warning}");
+        }
         let report = node.launch()?;
+        node.archive_names().remove().map_err(LogError::from)?;
         Ok((node, report))
+    }
+
+    fn archive_names(&self) -> ArchiveNames<'_, D> {
+        ArchiveNames::new(&self.disk, &self.settings.data_dir)
     }
 
     fn launch(&mut self) -> Result<StartReport, NodeFailure> {
@@ -409,7 +419,17 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
     /// error if the node failed.
     pub fn shut_down(mut self) -> Option<Fatal> {
         self.monitor.set_stopping();
-        self.manager.take().and_then(Self::end)
+        self.stop()
+    }
+
+    fn stop(&mut self) -> Option<Fatal> {
+        let fatal = Self::end(self.manager.take()?);
+        if fatal.is_none()
+            && let Err(error) = self.archive_names().write()
+        {
+            tracing::warn!("{error}; the next start won't notice files that are copied into the archive");
+        }
+        fatal
     }
 
     fn end(manager: NodeThreads) -> Option<Fatal> {
@@ -427,7 +447,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
 
 impl<D: Disk + Clone + 'static> Drop for RunningNode<D> {
     fn drop(&mut self) {
-        if let Some(fatal) = self.manager.take().and_then(Self::end) {
+        if let Some(fatal) = self.stop() {
             tracing::error!("node {} failed: {}", self.settings.node_id, fatal.line());
         }
         self.services.iter().flatten().for_each(ServiceThread::wait_for_end);

@@ -492,6 +492,13 @@ fn import_takes_only_the_same_history() {
     assert_eq!(import(&same).expect_code(0).stderr, "");
     cluster.nodes[0].start();
     assert_eq!(tercet(&cluster, "subscribe --topic orders --count 1").expect_code(0).text(), "bob\n");
+
+    let warning = "copied into the archive";
+    assert!(!cluster.nodes[0].wait_log("").contains(warning));
+    cluster.nodes[0].stop();
+    copy_dir(&lost.join("group-0/archive"), &data_dir.join("group-0/archive"));
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_log(warning);
 }
 
 #[test]

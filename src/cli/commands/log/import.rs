@@ -17,7 +17,8 @@ use crate::entry::Span;
 use crate::log::layout::LOCK_NAME;
 use crate::log::{Disk, RealDisk, read_checkpoints, read_entries};
 use crate::node::{
-    self, ArchiveNeeds, Lineage, NO_NODE, NodeFailure, find_backup, find_gaps, log_options, read_first_stored,
+    self, ArchiveNames, ArchiveNeeds, Lineage, NO_NODE, NodeFailure, find_backup, find_gaps, log_options,
+    read_first_stored,
 };
 
 #[derive(Args)]
@@ -58,7 +59,15 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
             next.prev()
         ));
     }
-    let count = node::import_archive(&mut archive, needs.first_stored, input, of_input.commit_hint)?;
+    let names = ArchiveNames::new(&RealDisk, data_dir);
+    if let Some(warning) = names.check() {
+        output::print_stderr(format_args!("warning: {warning}"));
+    }
+    let imported = node::import_archive(&mut archive, needs.first_stored, input, of_input.commit_hint);
+    // A failed import can have written files too.
+    let listed = names.write();
+    let count = imported?;
+    listed.map_err(Failure::usage)?;
     output::print_stdout(format_args!(
         "imported the kept events of {}\n",
         counted(count, "offset", "offsets")
