@@ -324,7 +324,17 @@ impl<'a> Campaign<'a> {
         let end = statuses[0].last_offset.unwrap_or(0);
         let mut most = 0;
         for node in &cluster.nodes {
-            let faults = self.read_node(node.direct, from, end, written)?;
+            // A trim waits only for a majority of the archives, so this node's can still lack the last segment.
+            let faults = cluster.until("the node can read all events", TIMEOUT, |_| {
+                match self.read_node(node.direct, from, end, written) {
+                    Err(LabError::Client(Error::ReadFailed { text, .. }))
+                        if text.contains("its archive lacks") =>
+                    {
+                        Ok(None)
+                    }
+                    read => read.map(Some),
+                }
+            })?;
             most = most.max(faults.lost);
             let else_wrong = faults.sum() - faults.lost;
             if else_wrong > 0 || (faults.lost > 0 && self.options.keeps_all_events()) {
