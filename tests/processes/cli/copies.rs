@@ -44,6 +44,17 @@ fn make_copies(cluster: &TestCluster, kind: Kind, round: usize) -> Vec<TestNode>
     (0..3).filter(|place| matches!(kind, Kind::Staging) || *place == round % 3).map(copy).collect()
 }
 
+/// A copy of node 3 that reaches no real node, and so accepts clients.
+fn make_isolated_copy(cluster: &TestCluster) -> TestNode {
+    let copy = make_copies(cluster, Kind::Clone, 2).remove(0);
+    let mut settings = Settings::from_file(&copy.config).expect("valid settings");
+    for node in &mut settings.nodes[..2] {
+        node.peer = unused_address().parse().expect("an address");
+    }
+    std::fs::write(&copy.config, settings.render()).expect("a writable file");
+    copy
+}
+
 /// Publishes numbered lines during `work`, and returns them.
 fn with_load(servers: &str, work: impl FnOnce()) -> String {
     let mut publisher = spawn(&["publish", "--servers", servers, "--topic", "t"]);
@@ -141,11 +152,7 @@ fn client_of_a_copy_never_reaches_the_cluster() {
 fn client_of_a_stopped_copy_stays_away_too() {
     let cluster = TestCluster::start(3);
     cluster.wait_in_sync();
-    let mut copy = make_copies(&cluster, Kind::Clone, 2).remove(0);
-    // The copy reaches no real node, so it accepts clients.
-    let mut settings = Settings::from_file(&copy.config).unwrap();
-    settings.nodes[..2].iter_mut().for_each(|node| node.peer = unused_address().parse().unwrap());
-    std::fs::write(&copy.config, settings.render()).unwrap();
+    let mut copy = make_isolated_copy(&cluster);
     copy.start();
     let mut publisher =
         spawn(&["publish", "--servers", &copy.client.to_string(), "--topic", "t", "--timeout", "4s"]);
@@ -199,10 +206,7 @@ fn commands_stay_out_of_a_cluster_with_equal_settings() {
     let mut cluster = TestCluster::start(3);
     cluster.publish("old\n");
     cluster.wait_in_sync();
-    let mut old = make_copies(&cluster, Kind::Clone, 2).remove(0);
-    let mut settings = Settings::from_file(&old.config).unwrap();
-    settings.nodes[..2].iter_mut().for_each(|node| node.peer = unused_address().parse().unwrap());
-    std::fs::write(&old.config, settings.render()).unwrap();
+    let mut old = make_isolated_copy(&cluster);
     cluster.format_again();
     cluster.publish("new\n");
     cluster.nodes[2].stop();

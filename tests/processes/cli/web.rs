@@ -511,7 +511,8 @@ fn clients_that_take_nothing_delay_no_others() {
     assert!(stuck.iter().all(|(status, _)| status == "200"));
     let line = "x".repeat(1 << 20) + "\n";
     assert_eq!(web.post("/v1/events?topic=t&lines=true", line.repeat(8)).0, 200);
-    assert_eq!(web.get("/v1/events?topic=t").1.lines().count(), 8);
+    let (status, events) = web.get("/v1/events?topic=t");
+    assert_eq!((status, events.lines().count()), (200, 8), "{events:.300}");
     assert_eq!(web.get("/v1/events?follow=true").0, 503, "all streams are in use");
     let memory =
         std::fs::read_to_string(format!("/proc/{}/status", web.child.id())).expect("a running process");
