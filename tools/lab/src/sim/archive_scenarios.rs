@@ -40,6 +40,14 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "full-follower",
+        about: "a rule is stopped while the log of a follower becomes full, so that node knows the change only in memory",
+        adjust: keep_little_of_one_publisher,
+        script: Some(stop_rule_at_full_follower),
+        reaches: &[rare::FULL_ARCHIVES_FREED],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "quiet-archive",
         about: "a log with few events is trimmed by age, while the segments of the nodes end at different times",
         adjust: |plan| {
@@ -122,7 +130,11 @@ fn delete_soon_under_little_load(plan: &mut Plan) {
 
 impl Cluster {
     fn has_rule(&self, place: usize) -> bool {
-        self.nodes[place].serving().is_some_and(|it| !it.batcher.archive_rules().0.rules.is_empty())
+        self.count_rules(place) > 0
+    }
+
+    fn count_rules(&self, place: usize) -> usize {
+        self.nodes[place].serving().map_or(0, |it| it.batcher.archive_rules().0.rules.len())
     }
 
     fn find_next_offset(&self, place: usize) -> Offset {
@@ -134,7 +146,7 @@ impl Cluster {
         // Any node can lack a part of the archive for a while.
         self.world.borrow_mut().causes.has_bad_disks = true;
         self.reach_leader()?;
-        self.repeat_job("a rule", Job::KeepAll { age_ns: FOREVER_NS }, Self::has_rule)?;
+        self.repeat_job("a rule", Job::Keep { pattern: "*", age_ns: FOREVER_NS }, Self::has_rule)?;
         self.reach_leader()
     }
 
@@ -188,14 +200,50 @@ fn fill_disks_and_stop_rule(cluster: &mut Cluster) -> Result<(), Violation> {
         acknowledged = cluster.acknowledgements;
         cluster.run_for(3 * NS_PER_S)?;
     }
-    let stopped =
-        cluster.repeat_job("", Job::KeepAll { age_ns: 0 }, |cluster, leader| !cluster.has_rule(leader));
+    let stopped = cluster
+        .repeat_job("", Job::Keep { pattern: "*", age_ns: 0 }, |cluster, leader| !cluster.has_rule(leader));
     if stopped.is_err() && !cluster.archives.rules.rules.is_empty() {
         return Err(Violation::new(PROMISE, "no leader commits the change"));
     }
     stopped?;
     cluster
         .expect(PROMISE, "publishers still wait", |cluster| cluster.acknowledgements > acknowledged + 200)?;
+    cluster.coverage.count(rare::FULL_ARCHIVES_FREED);
+    Ok(())
+}
+
+fn count_archive_bytes(node: &SimNode) -> u64 {
+    let parse = |path: PathBuf| FileName::parse(path.file_name()?.to_str()?);
+    node.disk.files().into_iter().filter_map(parse).map(|name| name.header.file_bytes).sum()
+}
+
+/// A second rule stays, so the follower needs its reserve to write each file again.
+fn stop_rule_at_full_follower(cluster: &mut Cluster) -> Result<(), Violation> {
+    const ARCHIVE_BYTES: u64 = 512 << 10;
+    let follower = (cluster.keep_all()? + 1) % 3;
+    let second = Job::Keep { pattern: "quakes", age_ns: FOREVER_NS };
+    cluster.repeat_job("a second rule", second, |cluster, leader| cluster.count_rules(leader) == 2)?;
+    cluster
+        .reach("a large archive", |cluster| count_archive_bytes(&cluster.nodes[follower]) > ARCHIVE_BYTES)?;
+
+    // The entries for several segments, and then the change, wait for the follower's disk.
+    cluster.nodes[follower].stalled_until_ns = cluster.now_ns() + PATIENCE_NS;
+    let mut prng = Prng::new(cluster.world.borrow().trace());
+    let other = (follower + 1) % 3;
+    let grown_bytes = count_archive_bytes(&cluster.nodes[other]) + prng.between(0, ARCHIVE_BYTES);
+    cluster.reach("more entries", |cluster| count_archive_bytes(&cluster.nodes[other]) >= grown_bytes)?;
+    let stop = Job::Keep { pattern: "*", age_ns: 0 };
+    cluster.repeat_job("a stopped rule", stop, |cluster, leader| cluster.count_rules(leader) == 1)?;
+    let node = &mut cluster.nodes[follower];
+    node.disk.set_capacity(node.disk.allocated_bytes());
+    node.stalled_until_ns = 0;
+
+    let full_bytes = count_archive_bytes(node);
+    cluster.expect(
+        "a stopped rule frees each full disk",
+        "the follower's archive doesn't shrink",
+        |cluster| count_archive_bytes(&cluster.nodes[follower]) < full_bytes * 3 / 4,
+    )?;
     cluster.coverage.count(rare::FULL_ARCHIVES_FREED);
     Ok(())
 }

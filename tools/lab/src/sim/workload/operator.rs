@@ -25,8 +25,9 @@ pub enum Job {
     AddStandby(NodeId),
     Change(MemberChange),
     SetIdsMax(u32),
-    /// Sets the rule for all topics. The age zero stops it.
-    KeepAll {
+    /// Sets a rule of the archive. The age zero stops it.
+    Keep {
+        pattern: &'static str,
         age_ns: u64,
     },
 }
@@ -212,8 +213,8 @@ impl Operator {
             }
             Job::Change(change) => link.send(&ClientMessage::ChangeMember { request_id, change }),
             Job::SetIdsMax(ids_max) => link.send(&ClientMessage::SetIdsMax { request_id, ids_max }),
-            Job::KeepAll { age_ns } => {
-                let change = ArchiveChange::Keep { pattern: "*", age_ns, may_delete: true };
+            Job::Keep { pattern, age_ns } => {
+                let change = ArchiveChange::Keep { pattern, age_ns, may_delete: true };
                 link.send(&ClientMessage::ChangeArchive { request_id, change });
             }
             Job::Add(node) | Job::AddStandby(node) => {
@@ -243,7 +244,7 @@ impl Operator {
 
     fn changed(&mut self, outcome: &ChangeOutcome<'_>) -> Step {
         match outcome {
-            ChangeOutcome::Done if matches!(self.job, Some(Job::SetIdsMax(_) | Job::KeepAll { .. })) => {
+            ChangeOutcome::Done if matches!(self.job, Some(Job::SetIdsMax(_) | Job::Keep { .. })) => {
                 Step::Leave
             }
             ChangeOutcome::Done => {
