@@ -165,8 +165,8 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
     }
     if let Some(table) = find_state(&cluster, name) {
         output::print_stderr(format_args!(
-            "warning: the consumer's state in the table '{table}' stays as it is, so repeated events count twice there; see \
-             `tercet table list {table}`"
+            "warning: the consumer's state in the table '{table}' stays as it is, so it lacks any skipped events, and counts any \
+             repeated ones twice; see `tercet table list {table}`"
         ));
     }
     Ok(ExitCode::SUCCESS)

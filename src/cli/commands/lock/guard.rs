@@ -306,7 +306,8 @@ impl Guard {
         if !terminated.is_empty() {
             let processes = describe(&terminated);
             print_stderr(format_args!(
-                "warning: sent SIGTERM to {processes}, which the command has left after a signal"
+                "warning: sent SIGTERM to {processes}, which the command has left after a signal; behind a wrapper such as \
+                 `timeout`, it can arrive twice"
             ));
         }
         self.wait_while(limit, has_children)?;
