@@ -672,6 +672,8 @@ pub enum ArchiveNews {
         aged: Vec<Offset>,
         /// Why it can't write.
         failure: Option<DiskErrorKind>,
+        /// A step has failed since the last report. Otherwise `failure` can be old, because the archive waits for something else.
+        has_just_failed: bool,
     },
     /// Get this from a peer. `turn` counts the requests that have failed.
     Fetch {

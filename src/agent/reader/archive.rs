@@ -38,6 +38,8 @@ pub(super) struct Archiving<D: Disk> {
     failed_requests: usize,
     /// Why the last step has failed.
     failure: Option<DiskErrorKind>,
+    /// No report has followed that step yet.
+    has_just_failed: bool,
     is_report_due: bool,
     /// The next event that the scrub reads, and when.
     scrub: (Offset, u64),
@@ -62,6 +64,7 @@ impl<D: Disk> Archiving<D> {
             asked: None,
             failed_requests: 0,
             failure: None,
+            has_just_failed: false,
             is_report_due: false,
             scrub: (Offset::ZERO, 0),
             purged: Purged::default(),
@@ -138,7 +141,9 @@ impl<D: Disk> Archiving<D> {
                 "{error}; until this node can write its archive, it delays the deletion of old events"
             );
         }
-        (self.due_ns, self.is_report_due) = (None, true);
+        self.has_just_failed = true;
+        self.due_ns = None;
+        self.is_report_due = true;
     }
 }
 
@@ -315,7 +320,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let Archiving { archive, log_time_ns, failure, .. } = &mut self.archiving;
         let (aged, failure) = (archive.find_aged(*log_time_ns), *failure);
         self.counters.archive_damage.set(archive.damage_count());
-        self.send_news(ArchiveNews::Report { report, aged, failure });
+        let has_just_failed = std::mem::take(&mut self.archiving.has_just_failed);
+        self.send_news(ArchiveNews::Report { report, aged, failure, has_just_failed });
     }
 
     /// The error says why the client should try again.

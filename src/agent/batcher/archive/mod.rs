@@ -120,9 +120,9 @@ impl<C: Clock> Batcher<C> {
         while let Some(news) = self.cx.rings.archive.1.pop() {
             work += 1;
             match news {
-                ArchiveNews::Report { report, aged, failure } => {
+                ArchiveNews::Report { report, aged, failure, has_just_failed } => {
                     self.note_own_report(report, aged, failure);
-                    self.keep_up_archive(failure);
+                    self.keep_up_archive(failure, has_just_failed);
                 }
                 ArchiveNews::Fetch { request, turn } => self.fetch_piece(request, turn),
                 ArchiveNews::Answer(ArchiveAsker::Client(reply_to), answer) => {

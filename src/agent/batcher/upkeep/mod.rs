@@ -63,13 +63,14 @@ impl Upkeep {
 
 impl<C: Clock> Batcher<C> {
     /// Call this after each report of this node's archive. `failure` is why it can't write.
-    pub(super) fn keep_up_archive(&mut self, failure: Option<DiskErrorKind>) {
+    pub(super) fn keep_up_archive(&mut self, failure: Option<DiskErrorKind>, has_just_failed: bool) {
         self.upkeep.counters.failure.set(failure.map_or(0, |kind| kind as u64));
         let has_rules = !self.archive_rules().0.rules.is_empty();
         self.retention.set_has_archive(has_rules);
         self.request_purge();
         self.trim_erased_events();
-        self.plan_reserve(has_rules, failure);
+        // A full log waits during a loan, and the archive can wait for that log. So an old failure must not renew the loan.
+        self.plan_reserve(has_rules, has_just_failed && failure == Some(DiskErrorKind::Full));
         match failure.filter(|_| has_rules && self.cx.raft.is_leader()) {
             Some(kind) => self.hand_over(kind),
             None => self.upkeep.handover.reset(),
@@ -135,7 +136,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    fn plan_reserve(&mut self, has_rules: bool, failure: Option<DiskErrorKind>) {
+    fn plan_reserve(&mut self, has_rules: bool, is_archive_full: bool) {
         let segment_bytes = self.cx.registry.value(names::SEGMENT_BYTES).filter(|bytes| *bytes > 0);
         self.upkeep.segment_bytes = segment_bytes.filter(|_| has_rules);
         let (Some(segment_bytes), Some(own)) = (segment_bytes, self.report_of(self.cx.settings.node_id))
@@ -151,7 +152,7 @@ impl<C: Clock> Batcher<C> {
             has_rules,
             archive_bytes: own.bytes,
             segment_bytes,
-            is_archive_full: failure == Some(DiskErrorKind::Full),
+            is_archive_full,
             can_archive_free_space: own.clean_index < own.rules_index || can_allow_trim,
             is_log_full,
             can_log_free_space: peers.any(|(report, ..)| {

@@ -21,7 +21,7 @@ pub(super) struct Needs {
     pub has_rules: bool,
     pub archive_bytes: u64,
     pub segment_bytes: u64,
-    /// The archive's last step has failed on a full disk.
+    /// A step of the archive has failed on a full disk since its last report.
     pub is_archive_full: bool,
     /// Its next files let it delete larger ones, or segments.
     pub can_archive_free_space: bool,

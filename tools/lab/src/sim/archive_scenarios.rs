@@ -21,6 +21,8 @@ use tercet::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
 use tercet::base::prng::Prng;
 use tercet::entry::FOREVER_NS;
 use tercet::log::layout::group_dir;
+use tercet::metrics::names;
+use tercet::protocol::archive::ArchiveChange;
 
 pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
     Profile {
@@ -44,6 +46,14 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         about: "a rule is stopped while the log of a follower becomes full, so that node knows the change only in memory",
         adjust: keep_little_of_one_publisher,
         script: Some(stop_rule_at_full_follower),
+        reaches: &[rare::FULL_ARCHIVES_FREED],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "freed-follower",
+        about: "a key is erased while the disk of a follower is full, and then that disk gets more space",
+        adjust: keep_little_of_one_publisher,
+        script: Some(erase_at_full_follower),
         reaches: &[rare::FULL_ARCHIVES_FREED],
         ..Profile::PLAIN
     },
@@ -128,6 +138,11 @@ fn delete_soon_under_little_load(plan: &mut Plan) {
     plan.publishers[0].pause_ns = 15 * NS_PER_MS;
 }
 
+/// The age zero stops the rule.
+const fn keep(pattern: &'static str, age_ns: u64) -> Job {
+    Job::ChangeArchive(ArchiveChange::Keep { pattern, age_ns, may_delete: true })
+}
+
 impl Cluster {
     fn has_rule(&self, place: usize) -> bool {
         self.count_rules(place) > 0
@@ -146,7 +161,7 @@ impl Cluster {
         // Any node can lack a part of the archive for a while.
         self.world.borrow_mut().causes.has_bad_disks = true;
         self.reach_leader()?;
-        self.repeat_job("a rule", Job::Keep { pattern: "*", age_ns: FOREVER_NS }, Self::has_rule)?;
+        self.repeat_job("a rule", keep("*", FOREVER_NS), Self::has_rule)?;
         self.reach_leader()
     }
 
@@ -200,8 +215,7 @@ fn fill_disks_and_stop_rule(cluster: &mut Cluster) -> Result<(), Violation> {
         acknowledged = cluster.acknowledgements;
         cluster.run_for(3 * NS_PER_S)?;
     }
-    let stopped = cluster
-        .repeat_job("", Job::Keep { pattern: "*", age_ns: 0 }, |cluster, leader| !cluster.has_rule(leader));
+    let stopped = cluster.repeat_job("", keep("*", 0), |cluster, leader| !cluster.has_rule(leader));
     if stopped.is_err() && !cluster.archives.rules.rules.is_empty() {
         return Err(Violation::new(PROMISE, "no leader commits the change"));
     }
@@ -221,7 +235,7 @@ fn count_archive_bytes(node: &SimNode) -> u64 {
 fn stop_rule_at_full_follower(cluster: &mut Cluster) -> Result<(), Violation> {
     const ARCHIVE_BYTES: u64 = 512 << 10;
     let follower = (cluster.keep_all()? + 1) % 3;
-    let second = Job::Keep { pattern: "quakes", age_ns: FOREVER_NS };
+    let second = keep("quakes", FOREVER_NS);
     cluster.repeat_job("a second rule", second, |cluster, leader| cluster.count_rules(leader) == 2)?;
     cluster
         .reach("a large archive", |cluster| count_archive_bytes(&cluster.nodes[follower]) > ARCHIVE_BYTES)?;
@@ -232,7 +246,7 @@ fn stop_rule_at_full_follower(cluster: &mut Cluster) -> Result<(), Violation> {
     let other = (follower + 1) % 3;
     let grown_bytes = count_archive_bytes(&cluster.nodes[other]) + prng.between(0, ARCHIVE_BYTES);
     cluster.reach("more entries", |cluster| count_archive_bytes(&cluster.nodes[other]) >= grown_bytes)?;
-    let stop = Job::Keep { pattern: "*", age_ns: 0 };
+    let stop = keep("*", 0);
     cluster.repeat_job("a stopped rule", stop, |cluster, leader| cluster.count_rules(leader) == 1)?;
     let node = &mut cluster.nodes[follower];
     node.disk.set_capacity(node.disk.allocated_bytes());
@@ -244,6 +258,28 @@ fn stop_rule_at_full_follower(cluster: &mut Cluster) -> Result<(), Violation> {
         "the follower's archive doesn't shrink",
         |cluster| count_archive_bytes(&cluster.nodes[follower]) < full_bytes * 3 / 4,
     )?;
+    cluster.coverage.count(rare::FULL_ARCHIVES_FREED);
+    Ok(())
+}
+
+/// The follower's archive needs the erasure's entry in the log, and that log leaves the reserve to the archive.
+fn erase_at_full_follower(cluster: &mut Cluster) -> Result<(), Violation> {
+    let follower = (cluster.keep_all()? + 1) % 3;
+    let mut prng = Prng::new(cluster.world.borrow().trace());
+    cluster.run_for(prng.below(NS_PER_S))?;
+    cluster.nodes[follower].disk.set_capacity(0);
+    cluster.reach("a full log", |cluster| {
+        let running = cluster.nodes[follower].running.as_ref();
+        running.is_some_and(|it| it.counters.value(names::LOG_IS_WAITING) == Some(1))
+    })?;
+    let erase = Job::ChangeArchive(ArchiveChange::Erase { topic_crc: 1, selector: [2, 3] });
+    cluster.repeat_job("an erasure", erase, |cluster, _| !cluster.archives.rules.erasures.is_empty())?;
+    cluster.run_for(prng.below(2 * NS_PER_S))?;
+    let last = last_index(cluster, follower);
+    cluster.nodes[follower].disk.heal();
+    cluster.expect("a log with space accepts entries", "the follower's log still waits", |cluster| {
+        cluster.nodes[follower].serving().is_some_and(|it| it.writer.store().flushed_index() >= last)
+    })?;
     cluster.coverage.count(rare::FULL_ARCHIVES_FREED);
     Ok(())
 }

@@ -25,11 +25,7 @@ pub enum Job {
     AddStandby(NodeId),
     Change(MemberChange),
     SetIdsMax(u32),
-    /// Sets a rule of the archive. The age zero stops it.
-    Keep {
-        pattern: &'static str,
-        age_ns: u64,
-    },
+    ChangeArchive(ArchiveChange<'static>),
 }
 
 enum Step {
@@ -213,10 +209,7 @@ impl Operator {
             }
             Job::Change(change) => link.send(&ClientMessage::ChangeMember { request_id, change }),
             Job::SetIdsMax(ids_max) => link.send(&ClientMessage::SetIdsMax { request_id, ids_max }),
-            Job::Keep { pattern, age_ns } => {
-                let change = ArchiveChange::Keep { pattern, age_ns, may_delete: true };
-                link.send(&ClientMessage::ChangeArchive { request_id, change });
-            }
+            Job::ChangeArchive(change) => link.send(&ClientMessage::ChangeArchive { request_id, change }),
             Job::Add(node) | Job::AddStandby(node) => {
                 let (client, peer) = (&client_address(node).to_string(), &peer_address(node).to_string());
                 link.send(&match job {
@@ -244,7 +237,7 @@ impl Operator {
 
     fn changed(&mut self, outcome: &ChangeOutcome<'_>) -> Step {
         match outcome {
-            ChangeOutcome::Done if matches!(self.job, Some(Job::SetIdsMax(_) | Job::Keep { .. })) => {
+            ChangeOutcome::Done if matches!(self.job, Some(Job::SetIdsMax(_) | Job::ChangeArchive(_))) => {
                 Step::Leave
             }
             ChangeOutcome::Done => {
