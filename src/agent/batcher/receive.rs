@@ -30,8 +30,10 @@ impl<C: Clock> Batcher<C> {
                     self.members.note_refused(peer, incarnation, self.cx.now_ns);
                     self.peers.forget_standby_report(peer);
                 }
-                ConductorRequest::RefusedBy { peer, reason } => self.members.note_refused_by(peer, reason),
-                ConductorRequest::DoubtedBy(peer) => self.members.note_doubted_by(peer),
+                ConductorRequest::RefusedBy { peer, reason } => {
+                    self.members.note_refused_by(peer, reason, self.cx.now_ns)
+                }
+                ConductorRequest::DoubtedBy(peer) => self.members.note_doubted_by(peer, self.cx.now_ns),
                 ConductorRequest::FoundCopy { peer, start } => {
                     if let Some(slot) = self.peers.slot_of(peer) {
                         let command = SenderCommand::Report(Report::CopyRefused { start });

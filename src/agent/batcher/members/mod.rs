@@ -28,6 +28,8 @@ use crate::raft::{Membership, MembershipError, Raft};
 
 /// A refused incarnation counts as present for this long. A node dials twice a second.
 const REFUSED_LIMIT_NS: u64 = 3 * NS_PER_S;
+/// A peer that is connected to another process of this node repeats that at each dial. Otherwise the doubt ends after this time.
+const DOUBT_NS: u64 = 3 * NS_PER_S;
 
 /// How long a node is kept out before it logs that, and how often it repeats it.
 const REPORT_AFTER_NS: u64 = 2 * NS_PER_S;
@@ -49,8 +51,8 @@ pub struct Members {
     refused_by: BTreeMap<NodeId, Exclusion>,
     /// The last copy of this node that a peer has reported.
     copy: Option<StartId>,
-    /// Peers that are connected to another process of this node.
-    doubted_by: BTreeSet<NodeId>,
+    /// Peers that are connected to another process of this node, and when each one has last said so.
+    doubted_by: BTreeMap<NodeId, u64>,
     /// This node refuses clients: a copy would let them wait for ever, or keep their events for itself.
     may_be_copy: bool,
     /// When it closes their connections again.
@@ -79,7 +81,7 @@ impl Members {
             refused: BTreeMap::new(),
             refused_by: BTreeMap::new(),
             copy: None,
-            doubted_by: BTreeSet::new(),
+            doubted_by: BTreeMap::new(),
             may_be_copy: false,
             next_close_ns: 0,
             other_cluster: BTreeSet::new(),
@@ -135,32 +137,36 @@ impl Members {
     }
 
     /// `peer` refuses this node.
-    pub fn note_refused_by(&mut self, peer: NodeId, reason: Exclusion) {
+    pub fn note_refused_by(&mut self, peer: NodeId, reason: Exclusion, now_ns: u64) {
         self.refused_by.insert(peer, reason);
         if reason == Exclusion::Copy {
-            self.note_doubted_by(peer);
+            self.note_doubted_by(peer, now_ns);
         }
     }
 
     /// `peer` is connected to another process of this node.
-    pub fn note_doubted_by(&mut self, peer: NodeId) {
-        self.doubted_by.insert(peer);
+    pub fn note_doubted_by(&mut self, peer: NodeId, now_ns: u64) {
+        self.doubted_by.insert(peer, now_ns);
     }
 
     /// Forgets the refusals that are over, and decides whether clients may use this node.
     fn review_refusals(&mut self, peers: &Peers, cx: &mut Context) {
         // Copies can elect their own leader, so a leader ends no doubt. But if the peer has ever sent to this process, it had accepted
         // it, and now a copy answers at the peer's address.
-        let has_only_refused = |peer: &Peer| {
+        let has_only_refused = |peer: &Peer, doubted_ns: u64| {
             // A proof outlasts the peer that gave it.
             let is_proved = self.refused_by.get(&peer.id()) == Some(&Exclusion::Copy);
-            peer.last_message_ns == 0 && (is_proved || peer.dial_error == Some(DialError::Refused))
+            // Later dials can be refused for another reason, for example if the peer has a new disk by then.
+            let is_recent = cx.now_ns < doubted_ns + DOUBT_NS;
+            let is_repeated = is_recent && peer.dial_error == Some(DialError::Refused);
+            peer.last_message_ns == 0 && (is_proved || is_repeated)
         };
-        self.doubted_by.retain(|node| peers.find(*node).is_some_and(has_only_refused));
+        self.doubted_by
+            .retain(|node, at_ns| peers.find(*node).is_some_and(|peer| has_only_refused(peer, *at_ns)));
         // Any other refusal is over once the peer accepts a stream, or once this node has a leader.
         let is_linked = |node: NodeId| peers.find(node).is_some_and(|peer| peer.link.is_some());
         self.refused_by.retain(|node, _| {
-            self.doubted_by.contains(node) || (cx.raft.leader().is_none() && !is_linked(*node))
+            self.doubted_by.contains_key(node) || (cx.raft.leader().is_none() && !is_linked(*node))
         });
         self.other_cluster.retain(|node| !cx.raft.knows_all_voters() && !is_linked(*node));
         let is_copy = self.is_refused_as(Exclusion::Copy);

@@ -7,6 +7,7 @@ use super::plan::Feature;
 use super::profile::Profile;
 use super::report::Violation;
 use super::scenarios::raft;
+use super::workload::Publisher;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::NodeId;
 use tercet::base::prng::Prng;
@@ -51,7 +52,31 @@ pub(super) const COPIES: &[Profile] = &[
         reaches: &[rare::LIBRARY_ACKNOWLEDGED],
         ..Profile::PLAIN
     },
+    Profile {
+        name: "doubted-restart",
+        about: "the leader takes a restarted node for a possible copy, and then loses its disk",
+        script: Some(replace_doubting_leader),
+        reaches: &[rare::MEMBER_REPLACED],
+        ..Profile::PLAIN
+    },
 ];
+
+/// If the restarted node becomes the leader, it must accept the operator's requests.
+fn replace_doubting_leader(cluster: &mut Cluster) -> Result<(), Violation> {
+    let leader = cluster.reach_leader()?;
+    // With a torn entry, the restarted node would need the lost disk.
+    cluster.publishers.iter_mut().for_each(Publisher::stop_new_events);
+    cluster.run_for(NS_PER_S)?;
+    let follower = (leader + 1) % 3;
+    cluster.nodes[follower].crash(Crash::PowerLost);
+    cluster.nodes[follower].restart_at_ns = Some(cluster.now_ns());
+    let mut prng = Prng::new(cluster.world.borrow().trace());
+    cluster.run_for(prng.between(NS_PER_MS, 10 * NS_PER_MS))?;
+    let now_ns = cluster.now_ns();
+    cluster.adversary.replace_disk(now_ns, &mut cluster.nodes, leader, &cluster.shape);
+    cluster.nodes[leader].restart_at_ns = Some(now_ns);
+    cluster.run_for(NS_PER_S)
+}
 
 fn publish_to_copy(cluster: &mut Cluster) -> Result<(), Violation> {
     let acknowledged = |cluster: &Cluster| cluster.programs[0].record().acknowledged;
