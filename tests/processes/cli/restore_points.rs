@@ -238,7 +238,8 @@ fn wrong_clock_never_cuts_the_log_in_silence() {
     cluster.nodes[0].kill();
     cluster.nodes[0].start_with_wrong_clock("+1d");
     cluster.publish("wrong\n");
-    cluster.nodes[0].kill();
+    // A killed node may not have noted the commit, which gives a second warning.
+    cluster.nodes[0].stop();
     let during = now();
     let [stopped, new] =
         [&cluster.nodes[0].data_dir, &cluster.path("new")].map(|dir| dir.display().to_string());
