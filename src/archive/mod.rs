@@ -13,6 +13,7 @@ mod clean;
 mod compress;
 mod file;
 pub mod incomplete;
+mod marks;
 mod read;
 mod runs;
 mod sieve;
@@ -31,6 +32,8 @@ use std::sync::Arc;
 use self::catalog::{Catalog, File, Proof};
 pub use self::clean::ErasureLimits;
 pub use self::file::{Block, FileHeader, FileName};
+use self::marks::MARKS_NAME;
+pub use self::marks::Marks;
 pub use self::read::ArchiveError;
 use self::read::Opened;
 pub use self::runs::{Archived, RunWriter, visit_entry, visit_runs};
@@ -84,6 +87,7 @@ pub struct Archive<D: Disk> {
     sieve: Sieve,
     catalog: Catalog,
     is_loaded: bool,
+    has_marks: bool,
     /// The directories of the files that were read last.
     opened: VecDeque<Opened>,
     work: Work<D::File>,
@@ -107,6 +111,7 @@ impl<D: Disk> Archive<D> {
             sieve: Sieve::default(),
             catalog: Catalog::default(),
             is_loaded: false,
+            has_marks: false,
             opened: VecDeque::new(),
             work: Work::default(),
             damage_count: 0,
@@ -144,22 +149,29 @@ impl<D: Disk> Archive<D> {
     /// The directory can't be read.
     pub fn load(&mut self, first: (LogIndex, Offset)) -> Result<(), DiskError> {
         if !self.is_loaded {
-            let names = match self.disk.list(&self.dir) {
-                Err(error) if error.kind() == DiskErrorKind::NotFound => Vec::new(),
-                names => names?,
-            };
+            let names = list_if_present(&self.disk, &self.dir)?;
             let (first_index, first_offset) = first;
             let open = |name: FileName| {
                 let is_before_log = name.header.proof_index < first_index;
                 File::new(name, if is_before_log { Proof::Holds } else { Proof::Pending(first_offset) })
             };
             self.catalog.files = names.iter().filter_map(|name| FileName::parse(name)).map(open).collect();
-            self.hide_unconfirmed()?;
+            let group_names = list_if_present(&self.disk, self.group_dir())?;
+            self.hide_unconfirmed(&group_names);
+            self.has_marks = group_names.iter().any(|name| name == MARKS_NAME);
             self.work.is_synced = names.is_empty();
             self.is_loaded = true;
             self.note_files();
         }
         Ok(())
+    }
+
+    fn group_dir(&self) -> &Path {
+        self.dir.parent().expect("it is in that of a log")
+    }
+
+    fn marks(&self) -> Option<Marks<'_, D>> {
+        self.has_marks.then(|| Marks::new(&self.disk, self.group_dir()))
     }
 
     fn note_files(&mut self) {
@@ -252,5 +264,12 @@ impl<D: Disk> Archive<D> {
             bytes,
             gaps,
         })
+    }
+}
+
+fn list_if_present(disk: &impl Disk, dir: &Path) -> Result<Vec<String>, DiskError> {
+    match disk.list(dir) {
+        Err(error) if error.kind() == DiskErrorKind::NotFound => Ok(Vec::new()),
+        names => names,
     }
 }

@@ -4,15 +4,13 @@
 //! compared only with entries that the log still has. So these events count as damaged: nobody reads them, and a peer sends them
 //! again. Their files stay until then, because they may be the last copy. A [`ReplacedLog`] remembers this across restarts.
 
-use std::path::Path;
-
 use super::Archive;
 use super::catalog::Catalog;
 use super::file::FileHeader;
 use super::work::Work;
 use crate::base::ids::LogIndex;
 use crate::entry::{NEVER, Span};
-use crate::log::{Disk, DiskError, DiskErrorKind, ReplacedLog};
+use crate::log::{Disk, DiskError, ReplacedLog};
 
 /// The part of a file that may come from the end of the replaced log.
 fn find_unconfirmed(header: &FileHeader, replaced: &ReplacedLog) -> Option<Span> {
@@ -25,10 +23,6 @@ fn find_unconfirmed(header: &FileHeader, replaced: &ReplacedLog) -> Option<Span>
 }
 
 impl<D: Disk> Archive<D> {
-    fn group_dir(&self) -> &Path {
-        self.dir.parent().expect("it is in that of a log")
-    }
-
     /// Forgets what it knows of its files. The next [`load`](Self::load) reads them as after a start.
     pub fn unload(&mut self) {
         self.catalog = Catalog::default();
@@ -38,19 +32,14 @@ impl<D: Disk> Archive<D> {
         self.is_loaded = false;
     }
 
-    /// Hides the unconfirmed parts of the files that were just loaded.
-    pub(super) fn hide_unconfirmed(&mut self) -> Result<(), DiskError> {
-        let names = match self.disk.list(self.group_dir()) {
-            Err(error) if error.kind() == DiskErrorKind::NotFound => Vec::new(),
-            names => names?,
-        };
+    /// Hides the unconfirmed parts of the files that were just loaded. `names` are those in the directory of the log.
+    pub(super) fn hide_unconfirmed(&mut self, names: &[String]) {
         self.replaced_logs = names.iter().filter_map(|name| ReplacedLog::from_name(name)).collect();
         for file in &mut self.catalog.files {
             let spans = self.replaced_logs.iter().filter_map(|it| find_unconfirmed(&file.header, it));
             // All of them end with the file, so the first one contains the others.
             file.holes.extend(spans.min());
         }
-        Ok(())
     }
 
     /// Deletes the notes whose events are replaced. Call this only when all changes of the files are durable. The log begins at

@@ -324,6 +324,9 @@ impl<D: Disk> Archive<D> {
         match syncing {
             Syncing::Draft(name) => {
                 result?;
+                if let Some(marks) = self.marks() {
+                    marks.add(name.header);
+                }
                 self.disk.rename(&self.dir.join(DRAFT_NAME), &self.dir.join(name.to_string()))?;
                 // That name is the new file now, and the draft's is free.
                 self.work
@@ -364,6 +367,16 @@ impl<D: Disk> Archive<D> {
         }
     }
 
+    fn forget_file(&mut self, at: usize) {
+        let header = self.catalog.files.remove(at).header;
+        // A repaired file can have the header of the damaged one.
+        if let Some(marks) = self.marks()
+            && self.catalog.files.iter().all(|file| file.header != header)
+        {
+            marks.remove(header);
+        }
+    }
+
     fn delete_obsolete(&mut self) -> Result<Option<Step>, Stop> {
         let obsolete = self.catalog.find_obsolete(FILES_MAX);
         if obsolete.is_empty() {
@@ -375,7 +388,7 @@ impl<D: Disk> Archive<D> {
         for at in obsolete.into_iter().rev() {
             match self.disk.remove(&self.path_of(at)) {
                 Err(error) if error.kind() != DiskErrorKind::NotFound => failure = Some(error),
-                _ => drop(self.catalog.files.remove(at)),
+                _ => self.forget_file(at),
             }
         }
         if let Some(error) = failure.filter(|_| self.catalog.files.len() == file_count) {

@@ -13,7 +13,7 @@ use super::restore_point::{Found, Point, PointSearch, Until};
 use super::restore_rules::{ArchivePolicy, Input};
 use super::service_needs::ServiceNeeds;
 use super::{GROUP, NodeFailure};
-use crate::archive::ARCHIVE_NAME;
+use crate::archive::{ARCHIVE_NAME, Marks};
 use crate::base::checksum::fold64;
 use crate::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId, Offset, Term};
 use crate::base::limits::SEGMENT_BYTES_MIN;
@@ -235,12 +235,13 @@ pub fn restore(
         incarnation: random_incarnation()?,
         archive_policy,
     };
-    restore_to(
-        place,
-        (&RealDisk, &find_backup(input)),
-        until,
-        settings.first_configuration(settings.cluster_id()),
-    )
+    let input = find_backup(input);
+    let wanted = settings.first_configuration(settings.cluster_id());
+    let mut restored = restore_to(place, (&RealDisk, &input), until, wanted)?;
+    let marks_of = |dir: &Path| Marks::new(&RealDisk, &group_dir(dir, GROUP));
+    restored.archive_warnings.extend(marks_of(&input).check());
+    marks_of(&settings.data_dir).begin(true).map_err(LogError::from)?;
+    Ok(restored)
 }
 
 /// The new data directory, and the node that it is for.

@@ -8,7 +8,6 @@
 
 mod archive_copy;
 mod archive_import;
-mod archive_names;
 mod copy;
 mod error;
 mod format;
@@ -32,7 +31,6 @@ pub use self::archive_copy::{
     ArchiveNeeds, fill_archive, find_damage, find_gaps, open_archive, visit_archive, write_backup_rules,
 };
 pub use archive_import::import_archive;
-pub use archive_names::ArchiveNames;
 pub use copy::{
     LogCopy, NewNode, REPLACED_NAME, Restored, add_deleted_topics, find_backup, remove_copy, restore,
     restore_to,
@@ -59,13 +57,14 @@ use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
 use crate::agent::control::{Control, Fatal};
 use crate::agent::service::{ServicePlan, Tables};
+use crate::archive::Marks;
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
 use crate::base::limits::NODES_MAX;
 use crate::config::Settings;
 use crate::entry::Configuration;
 use crate::http::HttpServer;
-use crate::log::layout::{LOCK_NAME, SERVICE_NAME, TABLES_NAME};
+use crate::log::layout::{LOCK_NAME, SERVICE_NAME, TABLES_NAME, group_dir};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
 use crate::metrics::{Counters, names};
 use crate::net::{bind_listener, raise_listener};
@@ -176,16 +175,8 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             repaired_entries: 0,
             _http: http.transpose()?,
         };
-        if let Some(warning) = node.archive_names().check() {
-            tracing::warn!("{warning}");
-        }
         let report = node.launch()?;
-        node.archive_names().remove().map_err(LogError::from)?;
         Ok((node, report))
-    }
-
-    fn archive_names(&self) -> ArchiveNames<'_, D> {
-        ArchiveNames::new(&self.disk, &self.settings.data_dir)
     }
 
     fn launch(&mut self) -> Result<StartReport, NodeFailure> {
@@ -216,6 +207,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             Err(error) => return self.launch_repair(error, listeners),
         };
         let last = opened.start.restored.log.last_id().index;
+        self.warn_of_copied_files(last);
         if let Some(ahead) = opened.start.ahead {
             tracing::info!(
                 "the log ends at index {last}, before its checkpoint at index {}; fetching the missing entries",
@@ -245,6 +237,20 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             self.last_damage = None;
         }
         Ok(report)
+    }
+
+    fn warn_of_copied_files(&self, last: LogIndex) {
+        let marks = Marks::new(&self.disk, &group_dir(&self.settings.data_dir, GROUP));
+        // Release 0.4 marks no files. But a node that was just formatted has written none.
+        let has_run = last > LogIndex(1);
+        if let Err(error) = marks.begin(has_run) {
+            tracing::warn!(
+                "{error}; until the next start, files that are copied into the archive stay unnoticed"
+            );
+        }
+        if let Some(warning) = marks.check() {
+            tracing::warn!("{warning}");
+        }
     }
 
     /// Adds what survives a restart of the node's threads.
@@ -419,17 +425,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
     /// error if the node failed.
     pub fn shut_down(mut self) -> Option<Fatal> {
         self.monitor.set_stopping();
-        self.stop()
-    }
-
-    fn stop(&mut self) -> Option<Fatal> {
-        let fatal = Self::end(self.manager.take()?);
-        if fatal.is_none()
-            && let Err(error) = self.archive_names().write()
-        {
-            tracing::warn!("{error}; the next start won't notice files that are copied into the archive");
-        }
-        fatal
+        self.manager.take().and_then(Self::end)
     }
 
     fn end(manager: NodeThreads) -> Option<Fatal> {
@@ -447,7 +443,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
 
 impl<D: Disk + Clone + 'static> Drop for RunningNode<D> {
     fn drop(&mut self) {
-        if let Some(fatal) = self.stop() {
+        if let Some(fatal) = self.manager.take().and_then(Self::end) {
             tracing::error!("node {} failed: {}", self.settings.node_id, fatal.line());
         }
         self.services.iter().flatten().for_each(ServiceThread::wait_for_end);

@@ -493,10 +493,14 @@ fn import_takes_only_the_same_history() {
     cluster.nodes[0].start();
     assert_eq!(tercet(&cluster, "subscribe --topic orders --count 1").expect_code(0).text(), "bob\n");
 
-    let warning = "copied into the archive";
+    let warning = "of unknown origin";
     assert!(!cluster.nodes[0].wait_log("").contains(warning));
-    cluster.nodes[0].stop();
     copy_dir(&lost.join("group-0/archive"), &data_dir.join("group-0/archive"));
+    cluster.nodes[0].kill();
+    let dir = data_dir.to_str().unwrap();
+    for command in ["verify", "export"] {
+        assert!(run(&["log", command, "--data-dir", dir]).stderr.contains(warning), "{command}");
+    }
     cluster.nodes[0].start();
     cluster.nodes[0].wait_log(warning);
 }

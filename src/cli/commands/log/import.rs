@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 
+use super::archive::warn_of_copied_files;
 use crate::base::ids::LogIndex;
 use crate::base::units::counted;
 use crate::cli::local::verify::check;
@@ -17,8 +18,7 @@ use crate::entry::Span;
 use crate::log::layout::LOCK_NAME;
 use crate::log::{Disk, RealDisk, read_checkpoints, read_entries};
 use crate::node::{
-    self, ArchiveNames, ArchiveNeeds, Lineage, NO_NODE, NodeFailure, find_backup, find_gaps, log_options,
-    read_first_stored,
+    self, ArchiveNeeds, Lineage, NO_NODE, NodeFailure, find_backup, find_gaps, log_options, read_first_stored,
 };
 
 #[derive(Args)]
@@ -49,6 +49,8 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
     let input_lineage = Lineage::read(input, of_input.commit_hint).map_err(NodeFailure::from)?;
     let node_lineage = Lineage::read(data_dir, of_node.commit_hint).map_err(NodeFailure::from)?;
     check_history(input, &input_lineage, &node_lineage)?;
+    warn_of_copied_files(input);
+    warn_of_copied_files(data_dir);
 
     let mut needs = read_needs(data_dir, of_node.commit_hint)?;
     let no_rules = || Failure::usage(format!("{} has no rules for kept topics", data_dir.display()));
@@ -59,15 +61,7 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
             next.prev()
         ));
     }
-    let names = ArchiveNames::new(&RealDisk, data_dir);
-    if let Some(warning) = names.check() {
-        output::print_stderr(format_args!("warning: {warning}"));
-    }
-    let imported = node::import_archive(&mut archive, needs.first_stored, input, of_input.commit_hint);
-    // A failed import can have written files too.
-    let listed = names.write();
-    let count = imported?;
-    listed.map_err(Failure::usage)?;
+    let count = node::import_archive(&mut archive, needs.first_stored, input, of_input.commit_hint)?;
     output::print_stdout(format_args!(
         "imported the kept events of {}\n",
         counted(count, "offset", "offsets")
