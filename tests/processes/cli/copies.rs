@@ -76,6 +76,14 @@ fn with_load(servers: &str, work: impl FnOnce()) -> String {
     lines
 }
 
+/// One field of each node's status. On a busy machine, a node can answer too late.
+fn wait_for_field(cluster: &TestCluster, name: &str) -> Vec<serde_json::Value> {
+    wait_for("the status of all nodes", || {
+        let values = Vec::from_iter(cluster.status().iter().map(|row| row[name].clone()));
+        values.iter().all(|value| !value.is_null()).then_some(values)
+    })
+}
+
 /// Odd rounds have certificates.
 fn run_beside_copies(kind: Kind, round: usize) {
     let files = (round % 2 == 1).then(Files::new);
@@ -88,7 +96,7 @@ fn run_beside_copies(kind: Kind, round: usize) {
     cluster.wait_in_sync();
     let mut copies = make_copies(&cluster, kind, round);
     let lines = with_load(&cluster.servers(), || {
-        let term = cluster.status()[0]["term"].clone();
+        let terms = wait_for_field(&cluster, "term");
         copies.iter_mut().for_each(TestNode::start);
         for copy in &copies {
             copy.wait_log(&format!("this is a copy of node {}, which runs at", copy.id));
@@ -103,10 +111,10 @@ fn run_beside_copies(kind: Kind, round: usize) {
         std::thread::sleep(Duration::from_millis(700));
         cluster.nodes[follower].start();
         wait_for("the restarted node", || cluster.status()[follower]["leader_id"].as_u64());
-        assert!(cluster.status().iter().all(|row| row["term"] == term), "an election");
+        assert_eq!(wait_for_field(&cluster, "term"), terms, "an election");
     });
     cluster.assert_events(lines.as_bytes());
-    assert!(cluster.status().iter().all(|row| row["rolled_back"] == false));
+    assert_eq!(wait_for_field(&cluster, "rolled_back"), [false; 3]);
 }
 
 #[test]
