@@ -14,7 +14,8 @@ use crate::base::ids::LogIndex;
 use crate::base::units::counted;
 use crate::log::{Disk, DiskError};
 
-pub(super) const MARKS_NAME: &str = "archive-marks";
+/// `cp -r archive*` must not match this name.
+pub(super) const MARKS_NAME: &str = "marks";
 
 pub struct Marks<'a, D> {
     disk: &'a D,
@@ -48,6 +49,10 @@ impl<'a, D: Disk> Marks<'a, D> {
             }
         }
         self.disk.rename(&unfinished, &self.dir)
+    }
+
+    pub(super) fn has(&self, header: FileHeader) -> bool {
+        matches!(self.disk.exists(&self.dir.join(to_mark(header))), Ok(true))
     }
 
     /// If this fails, the next start gives a needless warning.

@@ -324,9 +324,7 @@ impl<D: Disk> Archive<D> {
         match syncing {
             Syncing::Draft(name) => {
                 result?;
-                if let Some(marks) = self.marks() {
-                    marks.add(name.header);
-                }
+                self.mark_if_own(name);
                 self.disk.rename(&self.dir.join(DRAFT_NAME), &self.dir.join(name.to_string()))?;
                 // That name is the new file now, and the draft's is free.
                 self.work
@@ -364,6 +362,16 @@ impl<D: Disk> Archive<D> {
     fn abandon(&mut self, name: FileName) {
         if self.catalog.files.iter().all(|file| file.name() != name) {
             self.discard(name.to_string());
+        }
+    }
+
+    /// A merge or an erasure doesn't make the events of a copied file this node's own.
+    fn mark_if_own(&self, name: FileName) {
+        let Some(marks) = self.marks() else { return };
+        let headers = self.catalog.files.iter().map(|file| file.header);
+        let mut replaced = headers.filter(|old| !old.span().clip(name.header.span()).is_empty());
+        if replaced.all(|old| marks.has(old)) {
+            marks.add(name.header);
         }
     }
 
