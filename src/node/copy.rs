@@ -557,10 +557,11 @@ mod tests {
         let first = restore();
         let again = restore();
         assert_eq!((first.was_restored, again.was_restored), (false, true));
-        // `restore` writes the final hard state last.
+        // `restore` writes the final hard state and the marks last.
         let (path, unused) = (settings.data_dir.join(HARD_STATE_NAME), StoredHardState::default());
         std::fs::remove_file(&path).unwrap();
         HardStateFile::create(&RealDisk, &path, &unused).unwrap();
+        std::fs::remove_dir(settings.data_dir.join("group-0/marks")).unwrap();
         std::fs::create_dir(settings.data_dir.join("group-0/archive")).unwrap();
         assert_eq!(restore(), first, "after an interruption");
         assert!(restore().was_restored);
