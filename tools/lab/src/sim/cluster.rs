@@ -696,13 +696,29 @@ impl Cluster {
                     && node.requested_index().is_some_and(|first| first <= unconfirmed)
             };
             let cannot_tell = |node: &SimNode| node.format_count > 1 || asks_in_vain(node);
-            if self.nodes.iter().any(cannot_tell) && self.adversary.damaged_disks.is_whole(place) {
+            let is_hopeless = self.nodes.iter().any(cannot_tell) || self.is_learner_ahead_of_voters();
+            if is_hopeless && self.adversary.damaged_disks.is_whole(place) {
                 let node = &mut self.nodes[place];
                 node.count_rare(rare::LOSS_ACCEPTED, 1);
                 node.crash(Crash::Killed);
                 (node.accept_loss, node.restart_at_ns) = (true, Some(now_ns));
             }
         }
+    }
+
+    /// A learner can't lead, so it never returns a torn entry. But it may have helped to commit that entry, after a lost promotion.
+    fn is_learner_ahead_of_voters(&self) -> bool {
+        let mut of_voters = None;
+        let mut of_learners = None;
+        for node in &self.nodes {
+            let Some(raft) = node.serving().map(|serving| serving.batcher.raft()) else { return false };
+            if raft.membership().is_voter(node.id) {
+                of_voters = of_voters.max(Some(raft.last_id()));
+            } else if raft.membership().possible_voters().any(|member| member == node.id) {
+                of_learners = of_learners.max(Some(raft.last_id()));
+            }
+        }
+        of_learners > of_voters
     }
 
     /// Ends all faults; clients only finish what they have begun.
