@@ -145,7 +145,7 @@ impl Cluster {
         };
         // A service that may keep only a few outputs can still work off its backlog.
         self.advance(self.now_ns() + 60 * NS_PER_S, |cluster| cluster.find_unfinished_service().is_none())?;
-        // The consumers may have worked until now, and can write once more in the first seconds of their wait.
+        // The log can still grow in the first seconds after the last event of a consumer.
         self.run_for(5 * NS_PER_S)?;
         let before = last(self);
         self.run_for(8 * NS_PER_S)?;
