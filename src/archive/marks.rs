@@ -2,7 +2,7 @@
 //!
 //! A file doesn't name its cluster or its history, so a node can't check a copied one. It can't refuse that file either, because
 //! operators of release 0.4 fill gaps that way. So each own file has a *mark:* an empty file in a directory beside the archive. Marks
-//! only decide about a warning. Therefore they get no sync, and their errors stop nothing.
+//! only decide about a warning. Therefore they get no sync, and their errors stop no node.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         matches!(self.disk.exists(&self.dir.join(to_mark(header))), Ok(true))
     }
 
-    /// If this fails, the next start gives a needless warning.
+    /// If this fails, each later start gives a needless warning.
     pub(super) fn add(&self, header: FileHeader) {
         let _ = self.disk.create(&self.dir.join(to_mark(header)), 0);
     }
