@@ -39,6 +39,8 @@ pub(super) struct File {
     pub is_outdated: bool,
     /// Together with the next file, it has too many topics for a merge.
     pub is_full: bool,
+    /// It has no mark, so it can be from another cluster.
+    pub has_unknown_origin: bool,
 }
 
 impl File {
@@ -53,6 +55,7 @@ impl File {
             clock_lag_ns: name.clock_lag_ns,
             is_outdated: false,
             is_full: false,
+            has_unknown_origin: false,
         }
     }
 

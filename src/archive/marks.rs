@@ -1,8 +1,8 @@
-//! Tells a node's own files from those that somebody has copied into its archive.
+//! Tells the own files of a node or a backup from those that somebody has copied into its archive.
 //!
 //! A file doesn't name its cluster or its history, so a node can't check a copied one. It can't refuse that file either, because
-//! operators of release 0.4 fill gaps that way. So each own file has a *mark:* an empty file in a directory beside the archive. Marks
-//! only decide about a warning. Therefore they get no sync, and their errors stop no node.
+//! operators of release 0.4 fill gaps that way. So each own file has a *mark:* an empty file in a directory beside the archive. A
+//! rewrite, a backup or a restore of an unmarked file gets no mark. Marks only decide about warnings, so their errors stop no node.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use super::{ARCHIVE_NAME, list_if_present};
 use crate::base::document::Document;
 use crate::base::ids::LogIndex;
 use crate::base::units::counted;
-use crate::log::{Disk, DiskError};
+use crate::log::{Directory, Disk, DiskError};
 
 /// `cp -r archive*` must not match this name.
 pub(super) const MARKS_NAME: &str = "marks";
@@ -33,7 +33,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         Self { disk, archive_dir: group_dir.join(ARCHIVE_NAME), dir: group_dir.join(MARKS_NAME) }
     }
 
-    /// Creates their directory, unless it exists. With `adopts_files`, the present files then count as the node's own.
+    /// Creates their directory, unless it exists. With `adopts_files`, the present files then get marks.
     ///
     /// # Errors
     /// The disk is full, or fails. The call can be repeated.
@@ -48,16 +48,20 @@ impl<'a, D: Disk> Marks<'a, D> {
                 self.disk.recreate(&unfinished.join(to_mark(file.header)), 0)?;
             }
         }
+        self.disk.sync_dir(&unfinished)?;
         self.disk.rename(&unfinished, &self.dir)
     }
 
-    pub(super) fn has(&self, header: FileHeader) -> bool {
-        matches!(self.disk.exists(&self.dir.join(to_mark(header))), Ok(true))
+    /// If an operator has deleted all marks, the next start adopts each file.
+    pub(super) fn lacks(&self, header: FileHeader) -> bool {
+        let exists = |path: &Path| matches!(self.disk.exists(path), Ok(true));
+        !exists(&self.dir.join(to_mark(header))) && exists(&self.dir)
     }
 
-    /// If this fails, each later start gives a needless warning.
-    pub(super) fn add(&self, header: FileHeader) {
-        let _ = self.disk.create(&self.dir.join(to_mark(header)), 0);
+    /// Returns the directory whose sync makes the mark durable. If this fails, the file gets a needless warning.
+    pub(super) fn add(&self, header: FileHeader) -> Option<Directory> {
+        self.disk.create(&self.dir.join(to_mark(header)), 0).ok()?;
+        self.disk.open_dir(&self.dir).ok()
     }
 
     /// If this fails, an empty file stays.
@@ -65,7 +69,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         let _ = self.disk.remove(&self.dir.join(to_mark(header)));
     }
 
-    /// A warning, if the archive has files without a mark. A directory without marks, such as a backup, gets none.
+    /// A warning, if the archive has files without a mark. A directory that only release 0.4 has used gets none.
     pub fn check(&self) -> Option<String> {
         let unmarked = match self.find_unmarked() {
             Ok(unmarked) => unmarked,
@@ -84,7 +88,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         ))
     }
 
-    fn find_unmarked(&self) -> Result<Vec<FileName>, DiskError> {
+    pub(super) fn find_unmarked(&self) -> Result<Vec<FileName>, DiskError> {
         // The caller reports a directory that it can't read at all.
         if !matches!(self.disk.exists(&self.dir), Ok(true)) {
             return Ok(Vec::new());

@@ -159,6 +159,7 @@ impl<D: Disk> Archive<D> {
             let group_names = list_if_present(&self.disk, self.group_dir())?;
             self.hide_unconfirmed(&group_names);
             self.has_marks = group_names.iter().any(|name| name == MARKS_NAME);
+            self.note_unknown_origins();
             self.work.is_synced = names.is_empty();
             self.is_loaded = true;
             self.note_files();
@@ -172,6 +173,19 @@ impl<D: Disk> Archive<D> {
 
     fn marks(&self) -> Option<Marks<'_, D>> {
         self.has_marks.then(|| Marks::new(&self.disk, self.group_dir()))
+    }
+
+    /// If the marks can't be read, the start of the node has warned of that.
+    fn note_unknown_origins(&mut self) {
+        let unmarked = self.marks().and_then(|marks| marks.find_unmarked().ok()).unwrap_or_default();
+        for file in &mut self.catalog.files {
+            file.has_unknown_origin = unmarked.contains(&file.name());
+        }
+    }
+
+    /// The number of files that somebody has copied in, or that have events of such a file.
+    pub fn count_unknown_files(&self) -> u64 {
+        self.catalog.files.iter().filter(|file| file.has_unknown_origin).count() as u64
     }
 
     fn note_files(&mut self) {

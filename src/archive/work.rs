@@ -324,7 +324,6 @@ impl<D: Disk> Archive<D> {
         match syncing {
             Syncing::Draft(name) => {
                 result?;
-                self.mark_if_own(name);
                 self.disk.rename(&self.dir.join(DRAFT_NAME), &self.dir.join(name.to_string()))?;
                 // That name is the new file now, and the draft's is free.
                 self.work
@@ -336,7 +335,12 @@ impl<D: Disk> Archive<D> {
                 result.inspect_err(|_| self.abandon(name))?;
                 // A repaired file can have the name of the damaged one.
                 self.catalog.files.retain(|file| file.name() != name);
-                let file = File { clean_index: name.header.oldest_rules, ..File::new(name, Proof::Holds) };
+                let has_unknown_origin = self.marks().is_some_and(|marks| marks.lacks(name.header));
+                let file = File {
+                    clean_index: name.header.oldest_rules,
+                    has_unknown_origin,
+                    ..File::new(name, Proof::Holds)
+                };
                 self.catalog.files.push(file);
                 self.catalog.choose(self.sieve.rules());
                 self.work.may_be_untidy = true;
@@ -362,16 +366,6 @@ impl<D: Disk> Archive<D> {
     fn abandon(&mut self, name: FileName) {
         if self.catalog.files.iter().all(|file| file.name() != name) {
             self.discard(name.to_string());
-        }
-    }
-
-    /// A merge or an erasure doesn't make the events of a copied file this node's own.
-    fn mark_if_own(&self, name: FileName) {
-        let Some(marks) = self.marks() else { return };
-        let headers = self.catalog.files.iter().map(|file| file.header);
-        let mut replaced = headers.filter(|old| !old.span().clip(name.header.span()).is_empty());
-        if replaced.all(|old| marks.has(old)) {
-            marks.add(name.header);
         }
     }
 

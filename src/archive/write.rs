@@ -10,7 +10,7 @@ use super::times::{DraftTimes, Moment, Timeline};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::Span;
-use crate::log::{Disk, DiskError, DiskFile};
+use crate::log::{Directory, Disk, DiskError, DiskFile};
 use crate::protocol::archive::Piece;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,6 +28,8 @@ pub(super) struct Draft<F> {
     header: FileHeader,
     times: DraftTimes,
     until: Offset,
+    /// It has events of a file without a mark.
+    has_unknown_origin: bool,
     /// It is made with the first piece.
     writer: Option<FileWriter<F>>,
 }
@@ -89,6 +91,7 @@ impl<D: Disk> Archive<D> {
             header,
             times: DraftTimes::default(),
             until: span.next,
+            has_unknown_origin: false,
             writer: None,
         })
     }
@@ -189,6 +192,7 @@ impl<D: Disk> Archive<D> {
             writer.push(archived);
         })?;
         let has_proof = self.catalog.files[at].proof == Proof::Holds;
+        self.draft_mut().has_unknown_origin |= self.catalog.files[at].has_unknown_origin;
         let draft = self.draft_mut();
         if has_proof && source.proof_index > draft.header.proof_index {
             draft.set_proof(source.proof_index, source.proof_chain);
@@ -258,7 +262,13 @@ impl<D: Disk> Archive<D> {
         let clean_index = self.rules().history.map_or(LogIndex::ZERO, |_| header.oldest_rules);
         let clock_lag_ns = self.rules().history.map(|_| draft.times.clock_lag_ns);
         let name = FileName { header, clean_index, clock_lag_ns };
-        let sync = move || file.sync_data().inspect(|()| file.drop_from_cache(0, header.file_bytes));
+        let marks_dir =
+            self.marks().filter(|_| !draft.has_unknown_origin).and_then(|marks| marks.add(header));
+        let sync = move || {
+            file.sync_data()?;
+            file.drop_from_cache(0, header.file_bytes);
+            marks_dir.iter().try_for_each(Directory::sync)
+        };
         Ok(self.begin_sync(sync, Syncing::Draft(name)))
     }
 }

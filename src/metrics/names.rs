@@ -107,6 +107,7 @@ pub const ARCHIVE_RULES: &str = "archive_rules";
 pub const ARCHIVE_FIRST_OFFSET: &str = "archive_first_offset";
 pub const ARCHIVE_BYTES: &str = "archive_bytes";
 pub const ARCHIVE_MISSING: &str = "archive_missing";
+pub const ARCHIVE_UNKNOWN_FILES: &str = "archive_unknown_files";
 pub const ARCHIVE_IS_FAILING: &str = "archive_is_failing";
 pub const ARCHIVE_FAILURE: &str = "archive_failure";
 pub const EVENTS_WAIT_FOR_SPACE: &str = "events_wait_for_space";

@@ -239,8 +239,9 @@ pub fn restore(
     let wanted = settings.first_configuration(settings.cluster_id());
     let mut restored = restore_to(place, (&RealDisk, &input), until, wanted)?;
     let marks_of = |dir: &Path| Marks::new(&RealDisk, &group_dir(dir, GROUP));
-    restored.archive_warnings.extend(marks_of(&input).check());
-    marks_of(&settings.data_dir).begin(true).map_err(LogError::from)?;
+    let warning = marks_of(&input).check();
+    marks_of(&settings.data_dir).begin(warning.is_none()).map_err(LogError::from)?;
+    restored.archive_warnings.extend(warning);
     Ok(restored)
 }
 

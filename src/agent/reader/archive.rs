@@ -320,6 +320,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let Archiving { archive, log_time_ns, failure, .. } = &mut self.archiving;
         let (aged, failure) = (archive.find_aged(*log_time_ns), *failure);
         self.counters.archive_damage.set(archive.damage_count());
+        self.counters.archive_unknown_files.set(archive.count_unknown_files());
         let has_just_failed = std::mem::take(&mut self.archiving.has_just_failed);
         self.send_news(ArchiveNews::Report { report, aged, failure, has_just_failed });
     }

@@ -27,7 +27,7 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
 use crate::entry::{Entry, EntryKind, EntryView, NEVER, Passing};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
-use crate::metrics::Counters;
+use crate::metrics::{Counters, names};
 use crate::stream::TopicFilter;
 
 /// Size and interval of the background reads: at most 100 MB a second.
@@ -48,6 +48,7 @@ counter_set!(ReaderCounters {
     deleted_lists_skipped = "reader_deleted_lists_skipped",
     archive_reads = "reader_archive_reads",
     archive_damage = "reader_archive_damage",
+    archive_unknown_files = names::ARCHIVE_UNKNOWN_FILES,
 });
 
 /// The agent.

@@ -99,5 +99,13 @@ pub(super) fn check_archive(status: &NodeStatus) -> impl Iterator<Item = Finding
             "archive-has-gaps.md",
         )
     });
-    gaps.into_iter()
+    let unknown = counter(status, names::ARCHIVE_UNKNOWN_FILES);
+    let copies = (unknown > 0).then(|| {
+        finding(
+            format!("the archive has {} of unknown origin", counted(unknown, "file", "files")),
+            "Readers get wrong events if files were copied from another cluster. The node's log has the offsets",
+            "archive-has-gaps.md",
+        )
+    });
+    gaps.into_iter().chain(copies)
 }

@@ -696,20 +696,3 @@ fn bad_requests_change_nothing() {
     let old = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
     tercet(&old, "topic keep a --forever").expect_code(1).expect_line("upgrade it");
 }
-
-#[test]
-fn rewritten_file_keeps_its_unknown_origin() {
-    let mut cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
-    archive_orders(&cluster, &["ada", "bob"]);
-    let data_dir = cluster.nodes[0].data_dir.clone();
-    for mark in fs::read_dir(data_dir.join("group-0/marks")).unwrap() {
-        fs::remove_file(mark.unwrap().path()).unwrap();
-    }
-    let erase = "topic erase orders.new --key ada --json";
-    tercet(&cluster, &format!("{erase} --yes")).expect_code(0);
-    wait_for("the new file", || (tercet(&cluster, erase).json()["is_gone"] == true).then_some(()));
-    cluster.nodes[0].stop();
-    let verified = run(&["log", "verify", "--data-dir", data_dir.to_str().unwrap()]);
-    verified.expect_line("unknown origin, within the offsets 1 to");
-}

@@ -4,6 +4,7 @@ mod archive;
 mod archive_backups;
 mod archive_files;
 mod archive_operation;
+mod archive_origins;
 mod archive_reads;
 mod arguments;
 mod backup;

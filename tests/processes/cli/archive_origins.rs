@@ -1,0 +1,79 @@
+//! Archive files that somebody has copied from another cluster.
+
+use std::fs;
+use std::path::Path;
+
+use super::archive::{archive_orders, client, keep_briefly, tercet};
+use super::archive_backups::wait_archived;
+use crate::cluster::{TestCluster, copy_dir, run, wait_for};
+
+const WARNING: &str = "of unknown origin";
+
+fn start_with_orders(keys: &[&str]) -> TestCluster {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, keys);
+    wait_archived(&client(&cluster));
+    cluster
+}
+
+fn copy_foreign_files(to: &Path) {
+    let mut other = start_with_orders(&["cyd", "dan"]);
+    other.nodes[0].stop();
+    copy_dir(&other.nodes[0].data_dir.join("group-0/archive"), &to.join("group-0/archive"));
+}
+
+fn verify_warns(dir: &Path) -> bool {
+    run(&["log", "verify", "--data-dir", dir.to_str().expect("UTF-8")]).stderr.contains(WARNING)
+}
+
+fn backup_warns(cluster: &TestCluster, option: &str, dir: &Path) -> bool {
+    tercet(cluster, &format!("backup {option} {}", dir.display())).expect_code(0).stderr.contains(WARNING)
+}
+
+fn status_warns(cluster: &TestCluster) -> bool {
+    tercet(cluster, "status").text().contains(WARNING)
+}
+
+#[test]
+fn unknown_origin_follows_the_events() {
+    let mut cluster = start_with_orders(&["ada", "bob"]);
+    assert!(!status_warns(&cluster));
+    cluster.nodes[0].stop();
+    let data_dir = cluster.nodes[0].data_dir.clone();
+    fs::remove_dir_all(data_dir.join("group-0/marks")).unwrap();
+    fs::create_dir(data_dir.join("group-0/marks")).unwrap();
+    cluster.nodes[0].start();
+
+    let erase = "topic erase orders.new --key ada --json";
+    tercet(&cluster, &format!("{erase} --yes")).expect_code(0);
+    wait_for("the new file", || (tercet(&cluster, erase).json()["is_gone"] == true).then_some(()));
+    assert!(status_warns(&cluster));
+
+    let backup = cluster.path("backup");
+    assert!(backup_warns(&cluster, "--output", &backup));
+    cluster.nodes[0].stop();
+    fs::remove_dir_all(&data_dir).unwrap();
+    let restored =
+        run(&["restore", "--input", backup.to_str().unwrap(), "--config", cluster.nodes[0].config()]);
+    assert!(restored.expect_code(0).stderr.contains(WARNING));
+    assert!(verify_warns(&data_dir));
+
+    fs::remove_dir_all(data_dir.join("group-0/marks")).unwrap();
+    cluster.nodes[0].start();
+    assert!(!backup_warns(&cluster, "--output", &cluster.path("confirmed")));
+}
+
+#[test]
+fn foreign_files_in_a_backup_are_noticed() {
+    let cluster = start_with_orders(&["ada", "bob"]);
+    let backup = cluster.path("backup");
+    assert!(!backup_warns(&cluster, "--output", &backup));
+    assert!(!backup_warns(&cluster, "--update", &backup));
+    assert!(!verify_warns(&backup));
+    copy_foreign_files(&backup);
+    assert!(verify_warns(&backup));
+    // The update fails if its check of the history reads a foreign file.
+    tercet(&cluster, &format!("backup --update {}", backup.display()));
+    assert!(verify_warns(&backup));
+}
