@@ -4,6 +4,7 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::format::NO_NODE;
 use super::{GROUP, NodeFailure};
 use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Step};
 use crate::base::bytes::{ByteReader, ByteWriter};
@@ -12,7 +13,7 @@ use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::limits::ENTRY_BYTES_MAX;
 use crate::entry::{ArchiveRules, EntryKind, EntryView, History, Span};
 use crate::log::layout::group_dir;
-use crate::log::{Checkpoint, Disk, DiskError, DiskFile, LogError};
+use crate::log::{Checkpoint, Disk, DiskError, DiskFile, Identity, LogError};
 use crate::protocol::archive::{Piece, PieceRequest};
 
 /// A backup copies its archive after its log, perhaps under later rules. This file of the archive has them, and their CRC32.
@@ -85,7 +86,9 @@ impl ArchiveNeeds {
     /// The disk fails, or the rules of a backup are damaged.
     pub fn open<D: Disk>(&mut self, disk: D, data_dir: &Path) -> Result<Option<Archive<D>>, NodeFailure> {
         let path = group_dir(data_dir, GROUP).join(ARCHIVE_NAME).join(RULES_NAME);
-        if disk.exists(&path).map_err(disk_failure)? {
+        // A node has that file only if somebody has copied it there, perhaps from another cluster.
+        let is_node = Identity::read(&disk, data_dir).is_ok_and(|identity| identity.node_id != NO_NODE);
+        if !is_node && disk.exists(&path).map_err(disk_failure)? {
             let bytes = disk.read_file(&path, ENTRY_BYTES_MAX as u64).map_err(disk_failure)?;
             let rules =
                 bytes.split_last_chunk().filter(|(rules, crc)| crc32(rules) == u32::from_le_bytes(**crc));
