@@ -1,8 +1,8 @@
 //! Tells the own files of a node or a backup from those that somebody has copied into its archive.
 //!
 //! A file doesn't name its cluster or its history, so a node can't check a copied one. It can't refuse that file either, because
-//! operators of release 0.4 fill gaps that way. So each own file has a *mark:* an empty file in a directory beside the archive. A
-//! rewrite, a backup or a restore of an unmarked file gets no mark. Marks only decide about warnings, so their errors stop no node.
+//! operators of release 0.4 fill gaps that way. So each own file has a *mark:* an empty file in a directory beside the archive. A file
+//! with events of an unmarked one gets no mark, also on a peer or in a backup. Marks only decide about warnings.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use super::file::{FileHeader, FileName};
 use super::{ARCHIVE_NAME, list_if_present};
 use crate::base::document::Document;
-use crate::base::ids::LogIndex;
+use crate::base::ids::{Incarnation, LogIndex};
 use crate::base::units::counted;
-use crate::log::{Directory, Disk, DiskError};
+use crate::log::{Directory, Disk, DiskError, Identity};
 
 /// `cp -r archive*` must not match this name.
 pub(super) const MARKS_NAME: &str = "marks";
@@ -21,32 +21,36 @@ pub struct Marks<'a, D> {
     disk: &'a D,
     archive_dir: PathBuf,
     dir: PathBuf,
-}
-
-/// The part of a file's name that no rename changes.
-fn to_mark(header: FileHeader) -> String {
-    FileName { header, clean_index: LogIndex::ZERO, clock_lag_ns: None }.to_string()
+    /// Each mark names it, so that the marks of another data directory don't count.
+    owner: Incarnation,
 }
 
 impl<'a, D: Disk> Marks<'a, D> {
+    /// If the identity of the data directory can't be read, no file has a mark.
     pub fn new(disk: &'a D, group_dir: &Path) -> Self {
-        Self { disk, archive_dir: group_dir.join(ARCHIVE_NAME), dir: group_dir.join(MARKS_NAME) }
+        let identity = group_dir.parent().and_then(|data_dir| Identity::read(disk, data_dir).ok());
+        let owner = identity.map_or(Incarnation(0), |identity| identity.incarnation);
+        Self { disk, archive_dir: group_dir.join(ARCHIVE_NAME), dir: group_dir.join(MARKS_NAME), owner }
     }
 
-    /// Creates their directory, unless it exists. With `adopts_files`, the present files then get marks.
+    /// It has the part of a file's name that no rename changes.
+    fn mark_of(&self, header: FileHeader) -> String {
+        let name = FileName { header, clean_index: LogIndex::ZERO, clock_lag_ns: None };
+        format!("{name}.{:x}", self.owner.0)
+    }
+
+    /// Creates their directory, unless it exists. `is_own` says which of the present files then get marks.
     ///
     /// # Errors
     /// The disk is full, or fails. The call can be repeated.
-    pub fn begin(&self, adopts_files: bool) -> Result<(), DiskError> {
+    pub fn begin(&self, is_own: impl Fn(&FileName) -> bool) -> Result<(), DiskError> {
         if self.disk.exists(&self.dir)? {
             return Ok(());
         }
         let unfinished = self.dir.with_extension("tmp");
         self.disk.create_dir_all(&unfinished)?;
-        if adopts_files {
-            for file in self.list_files()? {
-                self.disk.recreate(&unfinished.join(to_mark(file.header)), 0)?;
-            }
+        for file in self.list_files()?.into_iter().filter(is_own) {
+            self.disk.recreate(&unfinished.join(self.mark_of(file.header)), 0)?;
         }
         self.disk.sync_dir(&unfinished)?;
         self.disk.rename(&unfinished, &self.dir)
@@ -55,18 +59,18 @@ impl<'a, D: Disk> Marks<'a, D> {
     /// If an operator has deleted all marks, the next start adopts each file.
     pub(super) fn lacks(&self, header: FileHeader) -> bool {
         let exists = |path: &Path| matches!(self.disk.exists(path), Ok(true));
-        !exists(&self.dir.join(to_mark(header))) && exists(&self.dir)
+        !exists(&self.dir.join(self.mark_of(header))) && exists(&self.dir)
     }
 
     /// Returns the directory whose sync makes the mark durable. If this fails, the file gets a needless warning.
     pub(super) fn add(&self, header: FileHeader) -> Option<Directory> {
-        self.disk.create(&self.dir.join(to_mark(header)), 0).ok()?;
+        self.disk.create(&self.dir.join(self.mark_of(header)), 0).ok()?;
         self.disk.open_dir(&self.dir).ok()
     }
 
     /// If this fails, an empty file stays.
     pub(super) fn remove(&self, header: FileHeader) {
-        let _ = self.disk.remove(&self.dir.join(to_mark(header)));
+        let _ = self.disk.remove(&self.dir.join(self.mark_of(header)));
     }
 
     /// A warning, if the archive has files without a mark. A directory that only release 0.4 has used gets none.
@@ -95,7 +99,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         }
         let mut files = self.list_files()?;
         let marks = BTreeSet::from_iter(self.disk.list(&self.dir)?);
-        files.retain(|file| !marks.contains(&to_mark(file.header)));
+        files.retain(|file| !marks.contains(&self.mark_of(file.header)));
         Ok(files)
     }
 

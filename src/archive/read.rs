@@ -282,10 +282,11 @@ impl<D: Disk> Archive<D> {
             first_unix_ns.get_or_insert(archived.written_unix_ns);
             runs.push(archived);
         })?;
+        let has_unknown_origin = self.catalog.files[part.file].has_unknown_origin;
         Ok(Piece {
             rules_index,
             span: Span::new(first, next),
-            boundary: part.span.next,
+            boundary: if has_unknown_origin { Piece::UNKNOWN_ORIGIN } else { part.span.next },
             first_time_ns: first_unix_ns
                 .map_or(first_time_ns, |unix_ns| self.find_timeline(part.file).find_latest_ns(unix_ns)),
             last_time_ns,

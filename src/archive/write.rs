@@ -247,6 +247,7 @@ impl<D: Disk> Archive<D> {
         // The sender's files are no larger than this archive's should be.
         let draft = self.draft_mut();
         draft.until = draft.until.min(piece.boundary.max(piece.span.next));
+        draft.has_unknown_origin |= piece.boundary == Piece::UNKNOWN_ORIGIN;
         self.extend_draft(writer, &added)
     }
 

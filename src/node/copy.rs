@@ -240,7 +240,7 @@ pub fn restore(
     let mut restored = restore_to(place, (&RealDisk, &input), until, wanted)?;
     let marks_of = |dir: &Path| Marks::new(&RealDisk, &group_dir(dir, GROUP));
     let warning = marks_of(&input).check();
-    marks_of(&settings.data_dir).begin(warning.is_none()).map_err(LogError::from)?;
+    marks_of(&settings.data_dir).begin(|_| warning.is_none()).map_err(LogError::from)?;
     restored.archive_warnings.extend(warning);
     Ok(restored)
 }

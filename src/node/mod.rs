@@ -57,12 +57,12 @@ use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
 use crate::agent::control::{Control, Fatal};
 use crate::agent::service::{ServicePlan, Tables};
-use crate::archive::Marks;
+use crate::archive::{FileName, Marks};
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
 use crate::base::limits::NODES_MAX;
 use crate::config::Settings;
-use crate::entry::Configuration;
+use crate::entry::{Configuration, HISTORY_SINCE};
 use crate::http::HttpServer;
 use crate::log::layout::{LOCK_NAME, SERVICE_NAME, TABLES_NAME, group_dir};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
@@ -207,7 +207,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             Err(error) => return self.launch_repair(error, listeners),
         };
         let last = opened.start.restored.log.last_id().index;
-        self.warn_of_copied_files(last);
+        self.warn_of_copied_files(last, opened.start.configurations.newest().cluster_version);
         if let Some(ahead) = opened.start.ahead {
             tracing::info!(
                 "the log ends at index {last}, before its checkpoint at index {}; fetching the missing entries",
@@ -239,11 +239,13 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         Ok(report)
     }
 
-    fn warn_of_copied_files(&self, last: LogIndex) {
+    fn warn_of_copied_files(&self, last: LogIndex, cluster_version: u32) {
         let marks = Marks::new(&self.disk, &group_dir(&self.settings.data_dir, GROUP));
         // Release 0.4 marks no files. But a node that was just formatted has written none.
         let has_run = last > LogIndex(1);
-        if let Err(error) = marks.begin(has_run) {
+        let fits_version =
+            |file: &FileName| cluster_version >= HISTORY_SINCE || file.clean_index == LogIndex::ZERO;
+        if let Err(error) = marks.begin(|file| has_run && fits_version(file)) {
             tracing::warn!(
                 "{error}; until the next start, files that are copied into the archive stay unnoticed"
             );

@@ -78,7 +78,7 @@ pub struct Piece {
     pub rules_index: LogIndex,
     /// It begins at the requested offset. If it is empty, the sender lacks that event.
     pub span: Span,
-    /// If it is empty: the next event that the sender has. Otherwise the end of the sender's file.
+    /// If it is empty: the next event that the sender has. Otherwise the end of the sender's file, or [`Self::UNKNOWN_ORIGIN`].
     pub boundary: Offset,
     /// The latest log time that the first of these events can have. Release 0.4 sends the first time of that file.
     pub first_time_ns: u64,
@@ -89,6 +89,11 @@ pub struct Piece {
 }
 
 wire_struct!(Piece { rules_index, span, boundary, first_time_ns, last_time_ns, runs: bytes(BYTES_MAX) });
+
+impl Piece {
+    /// The boundary of events from a file that was copied by hand. Release 0.4 would refuse a further field, but accepts this value.
+    pub const UNKNOWN_ORIGIN: Offset = Offset::ZERO;
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ArchiveQuestion<'a> {

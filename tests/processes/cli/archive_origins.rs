@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::archive::{archive_orders, client, keep_briefly, tercet};
+use super::archive::{archive_orders, client, keep_briefly, publish_orders, tercet};
 use super::archive_backups::wait_archived;
 use crate::cluster::{TestCluster, copy_dir, run, wait_for};
 
@@ -20,7 +20,9 @@ fn start_with_orders(keys: &[&str]) -> TestCluster {
 fn copy_foreign_files(to: &Path) {
     let mut other = start_with_orders(&["cyd", "dan"]);
     other.nodes[0].stop();
-    copy_dir(&other.nodes[0].data_dir.join("group-0/archive"), &to.join("group-0/archive"));
+    for name in ["group-0/archive", "group-0/marks"] {
+        copy_dir(&other.nodes[0].data_dir.join(name), &to.join(name));
+    }
 }
 
 fn verify_warns(dir: &Path) -> bool {
@@ -76,4 +78,42 @@ fn foreign_files_in_a_backup_are_noticed() {
     // The update fails if its check of the history reads a foreign file.
     tercet(&cluster, &format!("backup --update {}", backup.display()));
     assert!(verify_warns(&backup));
+}
+
+#[test]
+fn first_start_adopts_no_file_of_a_later_version() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 8);
+    publish_orders(&cluster, &["ada"]);
+    cluster.nodes[0].stop();
+    copy_foreign_files(&cluster.nodes[0].data_dir);
+    fs::remove_dir_all(cluster.nodes[0].data_dir.join("group-0/marks")).unwrap();
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_log(WARNING);
+}
+
+#[test]
+fn import_ignores_rules_that_were_copied_to_the_node() {
+    let mut cluster = start_with_orders(&["ada", "bob"]);
+    let other = start_with_orders(&["ada", "bob"]);
+    tercet(&other, "topic erase orders.new --key ada --yes").expect_code(0);
+    for cluster in [&cluster, &other] {
+        assert!(!backup_warns(cluster, "--output", &cluster.path("backup")));
+    }
+    cluster.nodes[0].stop();
+    let data_dir = &cluster.nodes[0].data_dir;
+    let rules = "group-0/archive/rules";
+    fs::copy(other.path("backup").join(rules), data_dir.join(rules)).unwrap();
+    let input = cluster.path("backup");
+    run(&[
+        "log",
+        "import-archive",
+        "--input",
+        input.to_str().unwrap(),
+        "--data-dir",
+        data_dir.to_str().unwrap(),
+    ])
+    .expect_code(0);
+    cluster.nodes[0].start();
+    let orders = tercet(&cluster, "subscribe --topic orders.new --until-end").expect_code(0).text();
+    assert_eq!(orders, "order of ada\norder of bob\n");
 }

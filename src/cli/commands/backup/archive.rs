@@ -4,15 +4,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::history::HistoryCheck;
+use super::update::OldBackup;
 use super::{Destination, PROGRESS_INTERVAL};
 use crate::Cluster;
+use crate::archive::Marks;
 use crate::base::ids::{COUNTER_MAX, LogIndex};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::client::LogSource;
-use crate::log::RealDisk;
-use crate::node::{ArchiveNeeds, fill_archive, find_damage, open_archive, write_backup_rules};
+use crate::log::layout::group_dir;
+use crate::log::{LogError, RealDisk};
+use crate::node::{
+    ArchiveNeeds, GROUP, NodeFailure, fill_archive, find_damage, open_archive, write_backup_rules,
+};
 
 /// The backup has its log already. Returns the bytes that the nodes have sent.
 pub(super) fn copy(
@@ -34,6 +39,10 @@ pub(super) fn copy(
     if let Some(old) = old {
         old.share_archive(rules.index)?;
     }
+    let has_unknown_files = old.is_some_and(OldBackup::has_unknown_files);
+    Marks::new(&RealDisk, &group_dir(dir, GROUP))
+        .begin(|_| !has_unknown_files)
+        .map_err(|error| NodeFailure::from(LogError::from(error)))?;
     let mut archive = open_archive(RealDisk, dir, Arc::new(rules))?;
     for damage in find_damage(&mut archive)? {
         output::print_stderr(format_args!("warning: in the old backup, {damage}; copying them again"));

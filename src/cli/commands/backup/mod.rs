@@ -16,6 +16,7 @@ use serde_json::json;
 
 use self::history::HistoryCheck;
 use self::update::OldBackup;
+use super::log::warn_of_copied_files;
 use crate::Cluster;
 use crate::base::ids::{LogIndex, Offset};
 use crate::cli::args::connect::{self, TlsOptions};
@@ -132,6 +133,7 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
                 old.replace()?;
                 previous = previous::review(dir, options.prune)?;
             }
+            warn_of_copied_files(dir);
             return report(options, dir, &copied, &previous);
         }
         output::print_stderr("retention has deleted entries that were not copied yet; starting again");

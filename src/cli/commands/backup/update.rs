@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use super::files::{copy_durably, delete_backup, lock, move_durably, sync_dir};
 use super::history::HistoryCheck;
 use super::previous;
-use crate::archive::{ARCHIVE_NAME, FileHeader};
+use crate::archive::{ARCHIVE_NAME, FileHeader, Marks};
 use crate::base::ids::{ClusterId, GroupId, LogIndex};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, group_dir};
@@ -96,6 +96,11 @@ impl OldBackup {
     /// `end` is the cluster's commit index.
     pub(super) fn begin_history_check(&self, end: LogIndex) -> Result<HistoryCheck, Failure> {
         HistoryCheck::begin(&self.dir, end)
+    }
+
+    /// Whether its archive has files of unknown origin.
+    pub(super) fn has_unknown_files(&self) -> bool {
+        Marks::new(&RealDisk, &log_of(&self.dir)).check().is_some()
     }
 
     fn explain(&self, error: &io::Error) -> Failure {

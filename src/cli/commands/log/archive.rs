@@ -118,7 +118,7 @@ pub(super) fn export(
     ))
 }
 
-pub(super) fn warn_of_copied_files(data_dir: &Path) {
+pub fn warn_of_copied_files(data_dir: &Path) {
     if let Some(warning) = Marks::new(&RealDisk, &group_dir(data_dir, GROUP)).check() {
         print_stderr(format_args!("warning: {warning}"));
     }

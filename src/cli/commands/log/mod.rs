@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
+pub use self::archive::warn_of_copied_files;
 use self::dump::Dump;
 use self::export::Export;
 pub use self::import::import_archive;
@@ -64,7 +65,7 @@ pub struct ExportOptions {
 
 pub fn verify(options: &LogOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
-    archive::warn_of_copied_files(data_dir);
+    warn_of_copied_files(data_dir);
     // The check reports what is wrong with these files.
     let checkpoints = read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default();
     let (mut needs, mut search) =
@@ -148,7 +149,7 @@ pub fn dump(options: &LogOptions) -> Outcome {
 
 pub fn export(options: &ExportOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
-    archive::warn_of_copied_files(data_dir);
+    warn_of_copied_files(data_dir);
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone());
     let archived = archive::export(data_dir, &offsets, |archived| export.print(archived));
