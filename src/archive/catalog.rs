@@ -180,7 +180,24 @@ impl Catalog {
             offers.extend(intact.into_iter().map(|span| Part { span, file: at }));
         }
         offers.sort_by_key(|offer| offer.span.first);
-        offers
+        self.prefer_own(offers)
+    }
+
+    pub fn is_own(&self, part: &Part) -> bool {
+        !self.files[part.file].has_unknown_origin
+    }
+
+    /// Limits the offers of unknown origin to the gaps between the others.
+    fn prefer_own(&self, offers: Vec<Part>) -> Vec<Part> {
+        let (mut own, unknown): (Vec<_>, Vec<_>) = offers.into_iter().partition(|offer| self.is_own(offer));
+        let mut in_gaps = Vec::new();
+        for Part { span, file } in unknown {
+            let gaps = span.without(own.iter().map(|offer| offer.span));
+            in_gaps.extend(gaps.into_iter().map(|span| Part { span, file }));
+        }
+        own.extend(in_gaps);
+        own.sort_by_key(|offer| offer.span.first);
+        own
     }
 
     /// The files whose events are all removed or in other files. A damaged or refused one stays until then, because it may be the last copy.
@@ -238,6 +255,7 @@ impl Catalog {
                 file_of(last).header.last_time_ns.saturating_sub(file_of(first).header.first_time_ns);
             count_bytes(parts) <= limits.merged_bytes
                 && parts.is_sorted_by(|one, next| one.span.next == next.span.first && !file_of(one).is_full)
+                && parts.iter().all(|part| self.is_own(part) == self.is_own(first))
                 && time_ns <= rules.shortest_age_ns(last.span.next) / MERGED_AGE_PARTS
         };
         parts.windows(limits.merge_count).filter(can_merge).min_by_key(|parts| count_bytes(parts))
@@ -246,7 +264,9 @@ impl Catalog {
     /// The end of the files whose events are all from before this log time. Zero: there are none.
     pub fn find_older(&self, log_time_ns: u64) -> Offset {
         let is_older = |part: &Part| self.files[part.file].header.last_time_ns < log_time_ns;
-        let older = &self.parts[..self.parts.partition_point(is_older)];
+        // Another cluster has other log times.
+        let own = Vec::from_iter(self.parts.iter().copied().filter(|part| self.is_own(part)));
+        let older = &own[..own.partition_point(is_older)];
         // The times are in order, except in files that were copied from merged ones.
         older.last().filter(|last| is_older(last)).map_or(Offset::ZERO, |last| last.span.next)
     }
@@ -313,6 +333,19 @@ mod tests {
             catalog.choose(&rules);
             assert_eq!((catalog.find_obsolete(9), catalog.find_outdated()), (obsolete, None));
         }
+    }
+
+    #[test]
+    fn file_of_unknown_origin_only_fills_gaps() {
+        let rules = rules(&[(1, 1)]);
+        let mut catalog = catalog(&[(1, 10, 1), (20, 30, 1), (1, 30, 1)], &rules);
+        catalog.files[2].has_unknown_origin = true;
+        catalog.files[2].header.last_time_ns = 0;
+        catalog.choose(&rules);
+        assert_eq!((catalog.find_obsolete(9), catalog.find_outdated()), (vec![], Some(span(10, 20))));
+        assert_eq!([5, 15, 35].map(|time_ns| catalog.find_older(time_ns).0), [0, 10, 30]);
+        let limits = ArchiveLimits { merge_count: 2, ..ArchiveLimits::default() };
+        assert!(catalog.find_merge(Offset(30), &rules, &limits).is_none());
     }
 
     #[test]

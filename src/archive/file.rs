@@ -144,6 +144,10 @@ impl FileName {
         (is_possible && name.to_string() == text).then_some(name)
     }
 
+    pub fn needs_version_9(&self) -> bool {
+        self.clean_index > LogIndex::ZERO
+    }
+
     /// The latest rules under which the file was written or checked.
     pub(super) fn newest_rules(&self) -> LogIndex {
         self.header.newest_rules.max(self.clean_index)

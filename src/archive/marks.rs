@@ -12,10 +12,8 @@ use super::{ARCHIVE_NAME, list_if_present};
 use crate::base::document::Document;
 use crate::base::ids::{Incarnation, LogIndex};
 use crate::base::units::counted;
+use crate::log::layout::MARKS_NAME;
 use crate::log::{Directory, Disk, DiskError, Identity};
-
-/// `cp -r archive*` must not match this name.
-pub(super) const MARKS_NAME: &str = "marks";
 
 pub struct Marks<'a, D> {
     disk: &'a D,
@@ -56,12 +54,6 @@ impl<'a, D: Disk> Marks<'a, D> {
         self.disk.rename(&unfinished, &self.dir)
     }
 
-    /// If an operator has deleted all marks, the next start adopts each file.
-    pub(super) fn lacks(&self, header: FileHeader) -> bool {
-        let exists = |path: &Path| matches!(self.disk.exists(path), Ok(true));
-        !exists(&self.dir.join(self.mark_of(header))) && exists(&self.dir)
-    }
-
     /// Returns the directory whose sync makes the mark durable. If this fails, the file gets a needless warning.
     pub(super) fn add(&self, header: FileHeader) -> Option<Directory> {
         self.disk.create(&self.dir.join(self.mark_of(header)), 0).ok()?;
@@ -73,7 +65,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         let _ = self.disk.remove(&self.dir.join(self.mark_of(header)));
     }
 
-    /// A warning, if the archive has files without a mark. A directory that only release 0.4 has used gets none.
+    /// A warning, if the archive has files without a mark.
     pub fn check(&self) -> Option<String> {
         let unmarked = match self.find_unmarked() {
             Ok(unmarked) => unmarked,
@@ -92,12 +84,18 @@ impl<'a, D: Disk> Marks<'a, D> {
         ))
     }
 
-    pub(super) fn find_unmarked(&self) -> Result<Vec<FileName>, DiskError> {
-        // The caller reports a directory that it can't read at all.
-        if !matches!(self.disk.exists(&self.dir), Ok(true)) {
-            return Ok(Vec::new());
-        }
+    /// In a directory without marks, these are the files that release 0.4 can't have written.
+    ///
+    /// # Errors
+    /// A directory can't be read.
+    pub fn find_unmarked(&self) -> Result<Vec<FileName>, DiskError> {
+        // The caller reports a data directory that it can't read at all.
+        let Ok(has_marks) = self.disk.exists(&self.dir) else { return Ok(Vec::new()) };
         let mut files = self.list_files()?;
+        if !has_marks {
+            files.retain(FileName::needs_version_9);
+            return Ok(files);
+        }
         let marks = BTreeSet::from_iter(self.disk.list(&self.dir)?);
         files.retain(|file| !marks.contains(&self.mark_of(file.header)));
         Ok(files)

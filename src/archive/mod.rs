@@ -14,6 +14,7 @@ mod compress;
 mod file;
 pub mod incomplete;
 mod marks;
+mod origins;
 mod read;
 mod runs;
 mod sieve;
@@ -32,7 +33,6 @@ use std::sync::Arc;
 use self::catalog::{Catalog, File, Proof};
 pub use self::clean::ErasureLimits;
 pub use self::file::{Block, FileHeader, FileName};
-use self::marks::MARKS_NAME;
 pub use self::marks::Marks;
 pub use self::read::ArchiveError;
 use self::read::Opened;
@@ -44,6 +44,7 @@ use self::work::Work;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 pub use crate::log::layout::ARCHIVE_NAME;
+use crate::log::layout::MARKS_NAME;
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, ReplacedLog};
 use crate::protocol::archive::{ArchiveReport, GAPS_MAX};
 
@@ -159,9 +160,9 @@ impl<D: Disk> Archive<D> {
             let group_names = list_if_present(&self.disk, self.group_dir())?;
             self.hide_unconfirmed(&group_names);
             self.has_marks = group_names.iter().any(|name| name == MARKS_NAME);
-            self.note_unknown_origins();
             self.work.is_synced = names.is_empty();
             self.is_loaded = true;
+            self.note_unknown_origins(first_offset);
             self.note_files();
         }
         Ok(())
@@ -169,23 +170,6 @@ impl<D: Disk> Archive<D> {
 
     fn group_dir(&self) -> &Path {
         self.dir.parent().expect("it is in that of a log")
-    }
-
-    fn marks(&self) -> Option<Marks<'_, D>> {
-        self.has_marks.then(|| Marks::new(&self.disk, self.group_dir()))
-    }
-
-    /// If the marks can't be read, the start of the node has warned of that.
-    fn note_unknown_origins(&mut self) {
-        let unmarked = self.marks().and_then(|marks| marks.find_unmarked().ok()).unwrap_or_default();
-        for file in &mut self.catalog.files {
-            file.has_unknown_origin = unmarked.contains(&file.name());
-        }
-    }
-
-    /// The number of files that somebody has copied in, or that have events of such a file.
-    pub fn count_unknown_files(&self) -> u64 {
-        self.catalog.files.iter().filter(|file| file.has_unknown_origin).count() as u64
     }
 
     fn note_files(&mut self) {

@@ -22,6 +22,12 @@ pub(super) struct Work<F> {
     syncing: Option<(Arc<SyncTask>, Syncing)>,
     /// The names of failed drafts that could not be deleted yet.
     leftovers: Vec<String>,
+    /// The number of files that somebody has copied in since the start.
+    pub added_files: usize,
+    /// When they are counted again.
+    pub next_listing_ns: u64,
+    /// The last finished draft has events of a file without a mark.
+    pub has_unknown_origin: bool,
     /// The directory exists, and its own name is durable.
     pub has_directory: bool,
     /// The names of the files are durable, or `syncing` allows for them.
@@ -48,6 +54,9 @@ impl<F> Default for Work<F> {
             scan: None,
             syncing: None,
             leftovers: Vec::new(),
+            added_files: 0,
+            next_listing_ns: 0,
+            has_unknown_origin: false,
             has_directory: false,
             is_synced: false,
             has_pending_proofs: false,
@@ -70,7 +79,13 @@ impl<F> Work<F> {
         });
         let of_draft = self.draft.as_ref().and_then(Draft::clean_index);
         let of_leftovers = self.leftovers.first().map(|_| LogIndex::ZERO);
-        [of_sync, of_draft, of_leftovers].into_iter().flatten().min()
+        let of_added = (self.added_files > 0).then_some(LogIndex::ZERO);
+        [of_sync, of_draft, of_leftovers, of_added].into_iter().flatten().min()
+    }
+
+    /// Whether it has given a file its name, and the catalog lacks that file.
+    pub const fn has_unlisted_file(&self) -> bool {
+        matches!(self.syncing, Some((_, Syncing::Name(_)))) || !self.leftovers.is_empty()
     }
 }
 
@@ -335,7 +350,7 @@ impl<D: Disk> Archive<D> {
                 result.inspect_err(|_| self.abandon(name))?;
                 // A repaired file can have the name of the damaged one.
                 self.catalog.files.retain(|file| file.name() != name);
-                let has_unknown_origin = self.marks().is_some_and(|marks| marks.lacks(name.header));
+                let has_unknown_origin = self.work.has_unknown_origin;
                 let file = File {
                     clean_index: name.header.oldest_rules,
                     has_unknown_origin,

@@ -265,6 +265,7 @@ impl<D: Disk> Archive<D> {
         let name = FileName { header, clean_index, clock_lag_ns };
         let marks_dir =
             self.marks().filter(|_| !draft.has_unknown_origin).and_then(|marks| marks.add(header));
+        self.work.has_unknown_origin = draft.has_unknown_origin;
         let sync = move || {
             file.sync_data()?;
             file.drop_from_cache(0, header.file_bytes);

@@ -11,8 +11,8 @@ use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::error::{IdentityError, REPLACE_NODE};
 use super::hard_state::{HardStateFile, StoredHardState};
 use super::layout::{
-    ADDRESSES_NAME, ARCHIVE_NAME, ENTRIES_POSITION, HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY,
-    LOCK_NAME, Slot, encode_head, group_dir, segment_name,
+    ADDRESSES_NAME, ENTRIES_POSITION, HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, Slot,
+    belongs_to_archive, encode_head, group_dir, segment_name,
 };
 use super::scanner::Tail;
 use super::zeros::fill_with_zeros;
@@ -217,7 +217,7 @@ fn find_unfinished<D: Disk>(
             HARD_STATE_NAME if is_unfinished => unfinished.push(path),
             _ if is_unfinished && path == group_dir => {
                 // An interrupted restore continues with the files of its archive.
-                for name in disk.list(group_dir)?.into_iter().filter(|name| name != ARCHIVE_NAME) {
+                for name in disk.list(group_dir)?.into_iter().filter(|name| !belongs_to_archive(name)) {
                     let is_first = name == segment_name(1);
                     if is_first { unfinished.push(path.join(name)) } else { others.push(name) }
                 }

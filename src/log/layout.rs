@@ -209,10 +209,17 @@ pub const HARD_STATE_NAME: &str = "hard_state";
 pub const ADDRESSES_NAME: &str = "addresses";
 /// The directory of the archive, beside the segments.
 pub const ARCHIVE_NAME: &str = "archive";
+/// The directory that tells the archive's own files from copied ones. `cp -r archive*` must not match this name.
+pub const MARKS_NAME: &str = "marks";
 /// Shows at which event a service has ended the process.
 pub const SERVICE_NAME: &str = "service";
 /// The file in which the tables note the event that they apply.
 pub const TABLES_NAME: &str = "tables";
+
+/// Whether this name beside the segments is that of the archive, or of its finished or unfinished marks.
+pub fn belongs_to_archive(name: &str) -> bool {
+    name == ARCHIVE_NAME || name.starts_with(MARKS_NAME)
+}
 
 #[cfg(test)]
 mod tests {

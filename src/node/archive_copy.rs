@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::format::NO_NODE;
 use super::{GROUP, NodeFailure};
-use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Step};
+use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Marks, Step};
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::crc32;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
@@ -238,13 +238,18 @@ pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: 
     rules
 }
 
-/// Copies the kept events before `end` from one archive into another.
-pub(super) fn copy_archive<D: Disk>(
+/// Copies the kept events before `end` into the archive of a new data directory.
+pub(super) fn copy_archive<D: Disk + Clone>(
     input: &mut Archive<D>,
-    output: &mut Archive<D>,
+    (disk, data_dir): (&D, &Path),
+    rules: Arc<ArchiveRules>,
     end: Offset,
 ) -> Result<(), NodeFailure> {
-    fill_archive(output, end, |_, request| {
+    // Otherwise all files get their marks at the end, also those of an interrupted restore.
+    if input.count_unknown_files() > 0 {
+        Marks::new(disk, &group_dir(data_dir, GROUP)).begin(|_| false).map_err(disk_failure)?;
+    }
+    fill_archive(&mut open_archive(disk.clone(), data_dir, rules)?, end, |_, request| {
         let piece = input.read_piece(PieceRequest { rules_index: input.rules().index, ..request })?;
         Ok(Some(Piece { rules_index: request.rules_index, ..piece }))
     })

@@ -7,20 +7,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::archive_copy::{ArchiveNeeds, copy_archive, open_archive};
+use super::archive_copy::{ArchiveNeeds, copy_archive};
 use super::format::{NO_NODE, log_options, random_incarnation};
 use super::restore_point::{Found, Point, PointSearch, Until};
 use super::restore_rules::{ArchivePolicy, Input};
 use super::service_needs::ServiceNeeds;
 use super::{GROUP, NodeFailure};
-use crate::archive::{ARCHIVE_NAME, Marks};
+use crate::archive::Marks;
 use crate::base::checksum::fold64;
 use crate::base::ids::{ClusterId, EntryId, Incarnation, LogIndex, NodeId, Offset, Term};
 use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::config::Settings;
 use crate::entry::{Configuration, Entry, EntryKind, EntryView, LogBase, SealContext, encode_configuration};
 use crate::log::hard_state::HardStateFile;
-use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, group_dir};
+use crate::log::layout::{
+    HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, belongs_to_archive, group_dir,
+};
 use crate::log::{
     self, Checkpoint, CheckpointRequest, Disk, DiskErrorKind, Identity, IdentityError, LogError, LogOptions,
     LogStore, RealDisk, StoredHardState,
@@ -311,7 +313,7 @@ pub fn restore_to<D: Disk + Clone>(
     if !was_restored {
         let copy = copy_entries(place, (source, input), (cluster_id, checkpoint), first)?;
         if let Some(source) = &mut archive.source {
-            copy_archive(source, &mut open_archive(disk.clone(), dir, archive.rules)?, log_start)?;
+            copy_archive(source, (&disk, dir), archive.rules, log_start)?;
         }
         copy.finish()?;
     }
@@ -447,7 +449,8 @@ fn is_restored<D: Disk>(
     let _lock = disk.lock(&dir.join(LOCK_NAME), true).map_err(LogError::from)?;
     let group_dir = group_dir(dir, place.options.group());
     // The next copy of the archive continues with its files.
-    for name in disk.list(&group_dir).map_err(LogError::from)?.iter().filter(|name| *name != ARCHIVE_NAME) {
+    for name in disk.list(&group_dir).map_err(LogError::from)?.iter().filter(|name| !belongs_to_archive(name))
+    {
         disk.remove(&group_dir.join(name)).map_err(LogError::from)?;
     }
     // `format` replaces the rest.

@@ -243,8 +243,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         let marks = Marks::new(&self.disk, &group_dir(&self.settings.data_dir, GROUP));
         // Release 0.4 marks no files. But a node that was just formatted has written none.
         let has_run = last > LogIndex(1);
-        let fits_version =
-            |file: &FileName| cluster_version >= HISTORY_SINCE || file.clean_index == LogIndex::ZERO;
+        let fits_version = |file: &FileName| cluster_version >= HISTORY_SINCE || !file.needs_version_9();
         if let Err(error) = marks.begin(|file| has_run && fits_version(file)) {
             tracing::warn!(
                 "{error}; until the next start, files that are copied into the archive stay unnoticed"

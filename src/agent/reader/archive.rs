@@ -218,6 +218,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             (self.archiving.log_time_ns, self.archiving.is_caught_up) = (log_time_ns, is_caught_up);
             self.archiving.archive.set_time(log_time_ns, self.clock.unix_ns());
             self.archiving.archive.retry_gaps();
+            self.archiving.archive.look_for_added_files(now_ns);
             self.archiving.hurry();
         }
         self.follow_rules();

@@ -33,6 +33,10 @@ fn backup_warns(cluster: &TestCluster, option: &str, dir: &Path) -> bool {
     tercet(cluster, &format!("backup {option} {}", dir.display())).expect_code(0).stderr.contains(WARNING)
 }
 
+fn read_orders(cluster: &TestCluster) -> String {
+    tercet(cluster, "subscribe --topic orders.new --until-end").expect_code(0).text()
+}
+
 fn status_warns(cluster: &TestCluster) -> bool {
     tercet(cluster, "status").text().contains(WARNING)
 }
@@ -75,9 +79,38 @@ fn foreign_files_in_a_backup_are_noticed() {
     assert!(!verify_warns(&backup));
     copy_foreign_files(&backup);
     assert!(verify_warns(&backup));
-    // The update fails if its check of the history reads a foreign file.
-    tercet(&cluster, &format!("backup --update {}", backup.display()));
+    fs::remove_dir_all(backup.join("group-0/marks")).unwrap();
     assert!(verify_warns(&backup));
+}
+
+#[test]
+fn foreign_files_displace_no_own_event() {
+    let mut cluster = start_with_orders(&["ada"]);
+    let backup = cluster.path("backup");
+    assert!(!backup_warns(&cluster, "--output", &backup));
+    copy_foreign_files(&cluster.nodes[0].data_dir);
+    wait_for("the added files", || status_warns(&cluster).then_some(()));
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start();
+    archive_orders(&cluster, &["bob"]);
+    assert_eq!(read_orders(&cluster), "order of ada\norder of bob\n");
+    assert!(!backup_warns(&cluster, "--update", &backup));
+}
+
+#[test]
+fn files_of_a_backup_replace_damaged_ones() {
+    let mut cluster = start_with_orders(&["ada"]);
+    let backup = cluster.path("backup");
+    assert!(!backup_warns(&cluster, "--output", &backup));
+    cluster.nodes[0].stop();
+    let archive = cluster.nodes[0].data_dir.join("group-0/archive");
+    for file in fs::read_dir(&archive).unwrap() {
+        fs::write(file.unwrap().path(), "damaged").unwrap();
+    }
+    copy_dir(&backup.join("group-0/archive"), &archive);
+    cluster.nodes[0].start();
+    archive_orders(&cluster, &["bob"]);
+    assert_eq!(read_orders(&cluster), "order of ada\norder of bob\n");
 }
 
 #[test]
@@ -114,6 +147,5 @@ fn import_ignores_rules_that_were_copied_to_the_node() {
     ])
     .expect_code(0);
     cluster.nodes[0].start();
-    let orders = tercet(&cluster, "subscribe --topic orders.new --until-end").expect_code(0).text();
-    assert_eq!(orders, "order of ada\norder of bob\n");
+    assert_eq!(read_orders(&cluster), "order of ada\norder of bob\n");
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::history::HistoryCheck;
-use super::update::OldBackup;
 use super::{Destination, PROGRESS_INTERVAL};
 use crate::Cluster;
 use crate::archive::Marks;
@@ -39,9 +38,8 @@ pub(super) fn copy(
     if let Some(old) = old {
         old.share_archive(rules.index)?;
     }
-    let has_unknown_files = old.is_some_and(OldBackup::has_unknown_files);
     Marks::new(&RealDisk, &group_dir(dir, GROUP))
-        .begin(|_| !has_unknown_files)
+        .begin(|_| true)
         .map_err(|error| NodeFailure::from(LogError::from(error)))?;
     let mut archive = open_archive(RealDisk, dir, Arc::new(rules))?;
     for damage in find_damage(&mut archive)? {

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use super::files::{copy_durably, delete_backup, lock, move_durably, sync_dir};
 use super::history::HistoryCheck;
 use super::previous;
-use crate::archive::{ARCHIVE_NAME, FileHeader, Marks};
+use crate::archive::{ARCHIVE_NAME, FileName, Marks};
 use crate::base::ids::{ClusterId, GroupId, LogIndex};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, group_dir};
@@ -98,11 +98,6 @@ impl OldBackup {
         HistoryCheck::begin(&self.dir, end)
     }
 
-    /// Whether its archive has files of unknown origin.
-    pub(super) fn has_unknown_files(&self) -> bool {
-        Marks::new(&RealDisk, &log_of(&self.dir)).check().is_some()
-    }
-
     fn explain(&self, error: &io::Error) -> Failure {
         Failure::new(
             FAILED,
@@ -110,13 +105,18 @@ impl OldBackup {
         )
     }
 
-    /// Links the files of the old archive into the new one, unless they are from later rules than these. They never change.
+    /// Links the files of the old archive into the new one, unless they are from later rules than these, or of unknown origin.
     pub(super) fn share_archive(&self, rules: LogIndex) -> Result<(), Failure> {
         let old_archive = log_of(&self.dir).join(ARCHIVE_NAME);
         let new_archive = log_of(&self.new_dir).join(ARCHIVE_NAME);
         RealDisk.create_dir_all(&new_archive).map_err(|error| self.explain(&error.source))?;
-        let is_usable =
-            |name: &String| FileHeader::from_name(name).is_some_and(|header| header.newest_rules <= rules);
+        let unmarked = Marks::new(&RealDisk, &log_of(&self.dir))
+            .find_unmarked()
+            .map_err(|error| self.explain(&error.source))?;
+        let is_usable = |name: &String| {
+            FileName::parse(name)
+                .is_some_and(|file| file.header.newest_rules <= rules && !unmarked.contains(&file))
+        };
         // The nodes send each file that is not listed.
         for name in RealDisk.list(&old_archive).unwrap_or_default().into_iter().filter(is_usable) {
             let from = old_archive.join(&name);

@@ -1,0 +1,76 @@
+//! What the archive does with files that have no [mark](super::marks).
+//!
+//! Such a file can be from another cluster. So it only fills gaps before the log, it is never merged with an own file, and its times
+//! delete nothing. Then an operator can take it out again, and no own event is lost.
+
+use std::collections::BTreeSet;
+
+use super::catalog::Proof;
+use super::{Archive, ArchiveError, FileName, Marks, list_if_present};
+use crate::base::clock::NS_PER_MS;
+use crate::base::ids::Offset;
+use crate::entry::Span;
+use crate::log::Disk;
+
+/// Between two listings of the directory, so that a large archive costs no more time than a small one.
+const PAUSE_PER_FILE_NS: u64 = NS_PER_MS;
+
+impl<D: Disk> Archive<D> {
+    pub(super) fn marks(&self) -> Option<Marks<'_, D>> {
+        self.has_marks.then(|| Marks::new(&self.disk, self.group_dir()))
+    }
+
+    /// For the files that were just loaded. The log has the events from `first_stored` on; zero: the caller reads no log.
+    pub(super) fn note_unknown_origins(&mut self, first_stored: Offset) {
+        // If the marks can't be read, the start of the node has warned of that.
+        let unmarked = self.marks().and_then(|marks| marks.find_unmarked().ok()).unwrap_or_default();
+        if unmarked.is_empty() {
+            return;
+        }
+        for file in self.catalog.files.iter_mut().filter(|file| unmarked.contains(&file.name())) {
+            file.has_unknown_origin = true;
+            if file.proof == Proof::Holds && first_stored > Offset::ZERO {
+                file.proof = Proof::Failed(first_stored);
+            }
+        }
+        self.note_files();
+        // An operator copies files to replace damaged ones. They would be deleted as needless before that damage is found.
+        for file in unmarked {
+            self.scrub_own(file.header.span());
+        }
+    }
+
+    fn scrub_own(&mut self, mut rest: Span) {
+        loop {
+            let own = self.catalog.parts_from(rest.first).iter().find(|part| self.catalog.is_own(part));
+            let Some(span) = own.map(|part| part.span.clip(rest)).filter(|span| !span.is_empty()) else {
+                return;
+            };
+            match self.visit(span, |_| ()) {
+                Ok(next) => rest.first = next,
+                Err(ArchiveError::Damaged(what)) => self.unreported_damage = Some(what),
+                Err(ArchiveError::Missing(_) | ArchiveError::Refused(_)) => return,
+            }
+        }
+    }
+
+    /// Counts the files that were copied in since the start. They are not read, but they can have erased events.
+    pub fn look_for_added_files(&mut self, now_ns: u64) {
+        let has_all_own_files = self.is_loaded && !self.work.has_unlisted_file();
+        if !self.has_marks || !has_all_own_files || now_ns < self.work.next_listing_ns {
+            return;
+        }
+        // After an error, the last count stays until the next call.
+        let Ok(names) = list_if_present(&self.disk, &self.dir) else { return };
+        let known = BTreeSet::from_iter(self.catalog.files.iter().map(|file| file.name().to_string()));
+        let is_added = |name: &&String| !known.contains(*name) && FileName::parse(name).is_some();
+        self.work.added_files = names.iter().filter(is_added).count();
+        self.work.next_listing_ns = now_ns + names.len() as u64 * PAUSE_PER_FILE_NS;
+    }
+
+    /// The number of files that somebody has copied in, or that have events of such a file.
+    pub fn count_unknown_files(&self) -> u64 {
+        let loaded = self.catalog.files.iter().filter(|file| file.has_unknown_origin).count();
+        (loaded + self.work.added_files) as u64
+    }
+}
