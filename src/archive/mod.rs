@@ -162,7 +162,9 @@ impl<D: Disk> Archive<D> {
             self.has_marks = group_names.iter().any(|name| name == MARKS_NAME);
             self.work.is_synced = names.is_empty();
             self.is_loaded = true;
-            self.note_unknown_origins(first_offset);
+            if self.has_marks {
+                self.note_unknown_origins(first_offset);
+            }
             self.note_files();
         }
         Ok(())

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::catalog::Proof;
+use super::sieve::find_forgotten;
 use super::{Archive, ArchiveError, FileName, Marks, list_if_present};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
@@ -21,14 +22,16 @@ impl<D: Disk> Archive<D> {
     }
 
     /// For the files that were just loaded. The log has the events from `first_stored` on; zero: the caller reads no log.
-    pub(super) fn note_unknown_origins(&mut self, first_stored: Offset) {
+    pub fn note_unknown_origins(&mut self, first_stored: Offset) {
         // If the marks can't be read, the start of the node has warned of that.
-        let unmarked = self.marks().and_then(|marks| marks.find_unmarked().ok()).unwrap_or_default();
+        let unmarked = Marks::new(&self.disk, self.group_dir()).find_unmarked().unwrap_or_default();
         if unmarked.is_empty() {
             return;
         }
         for file in self.catalog.files.iter_mut().filter(|file| unmarked.contains(&file.name())) {
             file.has_unknown_origin = true;
+            // The index in its name can be from another log, with other erasures.
+            file.clean_index = file.clean_index.min(find_forgotten(self.sieve.rules()));
             if file.proof == Proof::Holds && first_stored > Offset::ZERO {
                 file.proof = Proof::Failed(first_stored);
             }

@@ -216,7 +216,7 @@ fn find_unfinished<D: Disk>(
             LOST_AND_FOUND | LOCK_NAME | IDENTITY_TEMPORARY | ADDRESSES_NAME => {}
             HARD_STATE_NAME if is_unfinished => unfinished.push(path),
             _ if is_unfinished && path == group_dir => {
-                // An interrupted restore continues with the files of its archive.
+                // An interrupted restore leaves the directories of its archive.
                 for name in disk.list(group_dir)?.into_iter().filter(|name| !belongs_to_archive(name)) {
                     let is_first = name == segment_name(1);
                     if is_first { unfinished.push(path.join(name)) } else { others.push(name) }

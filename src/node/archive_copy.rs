@@ -245,7 +245,7 @@ pub(super) fn copy_archive<D: Disk + Clone>(
     rules: Arc<ArchiveRules>,
     end: Offset,
 ) -> Result<(), NodeFailure> {
-    // Otherwise all files get their marks at the end, also those of an interrupted restore.
+    // Otherwise all files get their marks at the end.
     if input.count_unknown_files() > 0 {
         Marks::new(disk, &group_dir(data_dir, GROUP)).begin(|_| false).map_err(disk_failure)?;
     }

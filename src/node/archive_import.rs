@@ -96,7 +96,9 @@ pub fn import_archive(
     dir: &Path,
     committed: LogIndex,
 ) -> Result<u64, NodeFailure> {
-    let of_input = open_archive(RealDisk, dir, Arc::clone(archive.rules()))?;
+    let mut of_input = open_archive(RealDisk, dir, Arc::clone(archive.rules()))?;
+    // An input without marks can have copied files too.
+    of_input.note_unknown_origins(Offset::ZERO);
     if of_input.newest_rules().max(archive.newest_rules()) > archive.rules().index {
         let what = "the node lacks the latest rules; start it, let it catch up, and stop it with SIGTERM";
         return Err(NodeFailure::Damaged(what.to_owned()));

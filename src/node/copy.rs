@@ -24,8 +24,8 @@ use crate::log::layout::{
     HARD_STATE_NAME, IDENTITY_NAME, IDENTITY_TEMPORARY, LOCK_NAME, belongs_to_archive, group_dir,
 };
 use crate::log::{
-    self, Checkpoint, CheckpointRequest, Disk, DiskErrorKind, Identity, IdentityError, LogError, LogOptions,
-    LogStore, RealDisk, StoredHardState,
+    self, Checkpoint, CheckpointRequest, Disk, DiskError, DiskErrorKind, Identity, IdentityError, LogError,
+    LogOptions, LogStore, RealDisk, StoredHardState,
 };
 use crate::raft::TermRuns;
 
@@ -448,14 +448,22 @@ fn is_restored<D: Disk>(
     }
     let _lock = disk.lock(&dir.join(LOCK_NAME), true).map_err(LogError::from)?;
     let group_dir = group_dir(dir, place.options.group());
-    // The next copy of the archive continues with its files.
-    for name in disk.list(&group_dir).map_err(LogError::from)?.iter().filter(|name| !belongs_to_archive(name))
-    {
-        disk.remove(&group_dir.join(name)).map_err(LogError::from)?;
-    }
+    remove_files(disk, &group_dir).map_err(LogError::from)?;
     // `format` replaces the rest.
     disk.rename(&dir.join(IDENTITY_NAME), &dir.join(IDENTITY_TEMPORARY)).map_err(LogError::from)?;
     Ok(false)
+}
+
+/// Removes all files of a log and its archive. The directories stay.
+fn remove_files(disk: &impl Disk, dir: &Path) -> Result<(), DiskError> {
+    for name in disk.list(dir)? {
+        if belongs_to_archive(&name) {
+            remove_files(disk, &dir.join(name))?;
+        } else {
+            disk.remove(&dir.join(name))?;
+        }
+    }
+    Ok(())
 }
 
 fn copy_entries<D: Disk + Clone>(
@@ -567,7 +575,10 @@ mod tests {
         HardStateFile::create(&RealDisk, &path, &unused).unwrap();
         std::fs::remove_dir(settings.data_dir.join("group-0/marks")).unwrap();
         std::fs::create_dir(settings.data_dir.join("group-0/archive")).unwrap();
+        let left = settings.data_dir.join("group-0/archive/left");
+        std::fs::write(&left, "").unwrap();
         assert_eq!(restore(), first, "after an interruption");
+        assert!(!left.exists());
         assert!(restore().was_restored);
     }
 

@@ -103,7 +103,7 @@ pub(super) fn check_archive(status: &NodeStatus) -> impl Iterator<Item = Finding
     let copies = (unknown > 0).then(|| {
         finding(
             format!("the archive has {} of unknown origin", counted(unknown, "file", "files")),
-            "Readers get wrong events if files were copied from another cluster. At its next start, the node logs their offsets",
+            "Such files can have wrong events, and can stay for longer than their rule says. At its next start, the node logs their offsets",
             "archive-has-gaps.md",
         )
     });

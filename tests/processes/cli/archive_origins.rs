@@ -3,8 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use super::archive::{archive_orders, client, keep_briefly, publish_orders, tercet};
-use super::archive_backups::wait_archived;
+use tercet::archive::FileName;
+
+use super::archive::{archive_files, archive_orders, client, keep_briefly, publish_orders, tercet};
+use super::archive_backups::{restart_with, wait_archived};
 use crate::cluster::{TestCluster, copy_dir, run, wait_for};
 
 const WARNING: &str = "of unknown origin";
@@ -95,6 +97,35 @@ fn foreign_files_displace_no_own_event() {
     archive_orders(&cluster, &["bob"]);
     assert_eq!(read_orders(&cluster), "order of ada\norder of bob\n");
     assert!(!backup_warns(&cluster, "--update", &backup));
+}
+
+#[test]
+fn foreign_files_in_a_gap_undo_no_erasure_and_no_backup() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    publish_orders(&cluster, &["cyd", "bob"]);
+    let backup = cluster.path("backup");
+    assert!(!backup_warns(&cluster, "--output", &backup));
+    tercet(&cluster, "topic erase orders.new --key cyd --yes").expect_code(0);
+    restart_with(&mut cluster, keep_briefly);
+    wait_archived(&client(&cluster));
+    let clean_index = client(&cluster).archive_state().unwrap().rules.index;
+    cluster.nodes[0].stop();
+
+    let archive = cluster.nodes[0].data_dir.join("group-0/archive");
+    fs::remove_dir_all(&archive).unwrap();
+    copy_foreign_files(&cluster.nodes[0].data_dir);
+    for path in archive_files(&cluster.nodes[0].data_dir) {
+        let mut name = FileName::parse(path.file_name().unwrap().to_str().unwrap()).unwrap();
+        name.clean_index = clean_index;
+        name.header.oldest_rules = clean_index;
+        name.header.proof_index.0 = 0;
+        fs::rename(path, archive.join(name.to_string())).unwrap();
+    }
+    cluster.nodes[0].start();
+    assert_eq!(read_orders(&cluster), "order of dan\n");
+    assert!(backup_warns(&cluster, "--update", &backup));
+    assert!(backup.join("previous-1").exists());
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::files::{delete_backup, lock, move_durably};
-use crate::archive::{ARCHIVE_NAME, Sieve};
+use crate::archive::{ARCHIVE_NAME, Marks, Sieve};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
@@ -169,6 +169,14 @@ impl Removals {
     }
 }
 
+/// Whether the backup in `dir` has files of unknown origin that the previous one lacks. They can stand in place of its right events.
+fn has_new_unknown_files(previous: &Path, dir: &Path) -> bool {
+    let list = |dir| Marks::new(&RealDisk, &group_dir(dir, GroupId(0))).find_unmarked();
+    let (Ok(old), Ok(new)) = (list(previous), list(dir)) else { return true };
+    // The directory has the checksums of all blocks, and doesn't change with the rules.
+    new.iter().any(|file| old.iter().all(|known| known.header.directory_crc != file.header.directory_crc))
+}
+
 /// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
 /// If `--prune` has accepted that, it only shows the events.
 pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
@@ -176,7 +184,7 @@ pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
     let Ok(removals) = read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) else {
         return true;
     };
-    if removals.was_shortened || removals.has_lost_events {
+    if removals.was_shortened || removals.has_lost_events || has_new_unknown_files(previous, dir) {
         return true;
     }
     if removals.last_before_change <= find_end_of_previous(dir) {
@@ -253,6 +261,9 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
         Err(error) => return format!("Its events can't be compared with the rules: {error}"),
     };
     let events = match removals.events.is_empty() {
+        true if removals.shortened.is_empty() && !removals.was_shortened => {
+            "The rules still keep all its kept events".to_owned()
+        }
         true => "So far, that has deleted none of its kept events".to_owned(),
         false => format!("The cluster no longer keeps its {}", removals.events),
     };
@@ -277,7 +288,12 @@ fn describe_with_erased(previous: &Path, dir: &Path, rules: &ArchiveRules) -> St
         Ok(erased) => format!(". It has the last copy of erased events: {erased}"),
         Err(error) => format!(". Its erased events can't be counted: {error}"),
     };
-    describe(previous, rules) + &erased
+    let origin = if has_new_unknown_files(previous, dir) {
+        "The update has events of unknown origin, which may differ from its own. "
+    } else {
+        ""
+    };
+    format!("{origin}{}{erased}", describe(previous, rules))
 }
 
 /// Warns of each previous backup in `dir`, or deletes them. Returns those that stay.
