@@ -211,7 +211,8 @@ impl<D: Disk> Archive<D> {
         let mut first_from_future = None;
         let header = |archive: &Self, part: &Part| archive.catalog.files[part.file].header;
         let parts = self.catalog.parts_from(span.first).iter().take_while(|part| part.span.first < span.next);
-        let earlier = parts.take_while(|part| header(self, part).written_unix_ns < unix_ns);
+        let own = parts.filter(|part| self.catalog.is_own(part));
+        let earlier = own.take_while(|part| header(self, part).written_unix_ns < unix_ns);
         // A file that begins before the span can have all its events there.
         let within = earlier.filter(|part| part.span.first >= span.first && header(self, part).has_events());
         if let Some(last) = within.last() {
@@ -220,6 +221,12 @@ impl<D: Disk> Archive<D> {
         }
         while first < span.next {
             let part = self.find_part(Span::new(first, span.next))?;
+            // Another cluster's times are like those of a wrong clock: the own events that follow decide.
+            let is_own = self.catalog.is_own(&part);
+            if !is_own && first_from_future.is_some() {
+                first = part.span.next;
+                continue;
+            }
             if header(self, &part).has_events() {
                 let blocks = &self.open(part.file)?.blocks;
                 let earlier = blocks.iter().take_while(|block| block.written_unix_ns < unix_ns).last();
@@ -238,7 +245,7 @@ impl<D: Disk> Archive<D> {
                 if archived.written_unix_ns < unix_ns {
                     has_earlier = true;
                     first_from_future = None;
-                } else if archived.written_unix_ns > latest_ns {
+                } else if archived.written_unix_ns > latest_ns || !is_own {
                     first_from_future.get_or_insert(archived.offset);
                 } else {
                     found = Some(first_from_future.unwrap_or(archived.offset));

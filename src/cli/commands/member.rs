@@ -11,7 +11,7 @@ use crate::base::limits::NODE_ID_MAX;
 use crate::base::units::counted;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::parse_timeout;
-use crate::cli::health::archive::count_missing;
+use crate::cli::health::archive::{count_missing, find_unknown_files};
 use crate::cli::health::standbys::{describe_standby, describe_time, progress_to_json};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::Interrupt;
@@ -143,6 +143,13 @@ fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOpt
     let remove = if *accept_loss { Cluster::remove_member_anyway } else { Cluster::remove_member };
     let members = remove(&cluster, options.node).map_err(explain)?;
     warn_if_even(&members);
+    if let Some(node) = find_unknown_files(&cluster, &members) {
+        output::print_stderr(format_args!(
+            "warning: node {node} has archive files of unknown origin, so node {} may have had the last right copy; keep its data \
+             directory until `tercet status` shows no such files",
+            options.node
+        ));
+    }
     if options.json {
         output::print_json(&to_json(&members))?;
     } else {

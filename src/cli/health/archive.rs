@@ -1,5 +1,7 @@
 //! The rules of the archive with their sizes, and the problems of a node's archive.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::{Finding, counter, finding};
@@ -8,7 +10,7 @@ use crate::base::units::counted;
 use crate::client::ArchiveState;
 use crate::entry::{FOREVER_NS, KeepRule};
 use crate::metrics::names;
-use crate::{Cluster, Error, NodeStatus};
+use crate::{Cluster, Error, Members, NodeStatus};
 
 /// What `tercet topic keep` shows.
 pub struct ArchiveList {
@@ -87,6 +89,17 @@ impl ArchiveList {
 /// `None`: the node has not reported.
 pub fn count_missing(report: &crate::client::ArchiveReport) -> Option<u64> {
     (report.rules_index > LogIndex::ZERO).then(|| report.count_missing())
+}
+
+/// A member that says that it has files of unknown origin.
+pub fn find_unknown_files(cluster: &Cluster, members: &Members) -> Option<u16> {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    let connected = members.members.iter().filter(|member| member.is_connected);
+    let addresses = Vec::from_iter(connected.filter_map(|member| member.address.as_deref()));
+    let mut all = cluster.clone().with_timeout(TIMEOUT);
+    all.servers = Cluster::new(&addresses.join(",")).ok()?.servers;
+    let mut statuses = all.status_by_name().ok()?.into_iter().filter_map(|(_, status)| status.ok());
+    statuses.find(|status| counter(status, names::ARCHIVE_UNKNOWN_FILES) > 0).map(|status| status.node_id)
 }
 
 pub(super) fn check_archive(status: &NodeStatus) -> impl Iterator<Item = Finding> + use<> {

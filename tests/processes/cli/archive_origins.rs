@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::SystemTime;
 
 use tercet::archive::FileName;
 
@@ -179,4 +180,29 @@ fn import_ignores_rules_that_were_copied_to_the_node() {
     .expect_code(0);
     cluster.nodes[0].start();
     assert_eq!(read_orders(&cluster), "order of ada\norder of bob\n");
+}
+
+#[test]
+fn foreign_times_hide_no_own_event() {
+    let mut cluster = start_with_orders(&["ada", "bob"]);
+    let replaced = archive_files(&cluster.nodes[0].data_dir);
+    archive_orders(&cluster, &["eve"]);
+    let since = SystemTime::now();
+    let wanted = archive_orders(&cluster, &["fay"]);
+    wait_archived(&client(&cluster));
+    cluster.nodes[0].stop();
+    replaced.iter().try_for_each(fs::remove_file).unwrap();
+    copy_foreign_files(&cluster.nodes[0].data_dir);
+    cluster.nodes[0].start();
+    assert_eq!(client(&cluster).offset_since_in(&["orders.*"], since).unwrap(), wanted[0].0);
+}
+
+#[test]
+fn removal_warns_if_other_copies_have_an_unknown_origin() {
+    let cluster = TestCluster::start_with(3, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    tercet(&cluster, "transfer --to 1").expect_code(0);
+    copy_foreign_files(&cluster.nodes[0].data_dir);
+    wait_for("the added files", || status_warns(&cluster).then_some(()));
+    assert!(tercet(&cluster, "member remove --node 3").expect_code(0).stderr.contains(WARNING));
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::files::{delete_backup, lock, move_durably};
-use crate::archive::{ARCHIVE_NAME, Marks, Sieve};
+use crate::archive::{ARCHIVE_NAME, FileName, Marks, Sieve};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
@@ -174,7 +174,9 @@ fn has_new_unknown_files(previous: &Path, dir: &Path) -> bool {
     let list = |dir| Marks::new(&RealDisk, &group_dir(dir, GroupId(0))).find_unmarked();
     let (Ok(old), Ok(new)) = (list(previous), list(dir)) else { return true };
     // The directory has the checksums of all blocks, and doesn't change with the rules.
-    new.iter().any(|file| old.iter().all(|known| known.header.directory_crc != file.header.directory_crc))
+    let to_content = |file: &FileName| (file.header.span(), file.header.directory_crc);
+    let known = BTreeSet::from_iter(old.iter().map(to_content));
+    new.iter().any(|file| !known.contains(&to_content(file)))
 }
 
 /// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
