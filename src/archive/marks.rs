@@ -11,8 +11,9 @@ use super::file::{FileHeader, FileName};
 use super::{ARCHIVE_NAME, list_if_present};
 use crate::base::document::Document;
 use crate::base::ids::{Incarnation, LogIndex};
+use crate::base::limits::ENTRY_BYTES_MAX;
 use crate::base::units::counted;
-use crate::log::layout::MARKS_NAME;
+use crate::log::layout::{MARKS_NAME, RULES_NAME};
 use crate::log::{Directory, Disk, DiskError, Identity};
 
 pub struct Marks<'a, D> {
@@ -21,6 +22,7 @@ pub struct Marks<'a, D> {
     dir: PathBuf,
     /// Each mark names it, so that the marks of another data directory don't count.
     owner: Incarnation,
+    is_backup: bool,
 }
 
 impl<'a, D: Disk> Marks<'a, D> {
@@ -28,7 +30,14 @@ impl<'a, D: Disk> Marks<'a, D> {
     pub fn new(disk: &'a D, group_dir: &Path) -> Self {
         let identity = group_dir.parent().and_then(|data_dir| Identity::read(disk, data_dir).ok());
         let owner = identity.map_or(Incarnation(0), |identity| identity.incarnation);
-        Self { disk, archive_dir: group_dir.join(ARCHIVE_NAME), dir: group_dir.join(MARKS_NAME), owner }
+        let is_backup = identity.is_some_and(|identity| identity.is_backup());
+        Self {
+            disk,
+            archive_dir: group_dir.join(ARCHIVE_NAME),
+            dir: group_dir.join(MARKS_NAME),
+            owner,
+            is_backup,
+        }
     }
 
     /// It has the part of a file's name that no rename changes.
@@ -65,8 +74,41 @@ impl<'a, D: Disk> Marks<'a, D> {
         let _ = self.disk.remove(&self.dir.join(self.mark_of(header)));
     }
 
-    /// A warning, if the archive has files without a mark.
-    pub fn check(&self) -> Option<String> {
+    /// The file ends with its checksum.
+    fn find_mark_of_rules(&self) -> Result<PathBuf, DiskError> {
+        let bytes = self.disk.read_file(&self.archive_dir.join(RULES_NAME), ENTRY_BYTES_MAX as u64)?;
+        let crc = bytes.last_chunk().map_or(0, |crc| u32::from_le_bytes(*crc));
+        Ok(self.dir.join(format!("{RULES_NAME}-{crc:x}.{:x}", self.owner.0)))
+    }
+
+    /// Marks the rules that a backup has just written.
+    ///
+    /// # Errors
+    /// The disk is full, or fails.
+    pub fn add_rules(&self) -> Result<(), DiskError> {
+        self.disk.recreate(&self.find_mark_of_rules()?, 0)?;
+        self.disk.sync_dir(&self.dir)
+    }
+
+    /// The warnings of files without a mark.
+    pub fn check(&self) -> Vec<String> {
+        self.check_events().into_iter().chain(self.check_rules()).collect()
+    }
+
+    fn check_rules(&self) -> Option<String> {
+        // A node ignores that file. Whoever needs it reports that it can't be read.
+        let is_checked = self.is_backup && self.disk.exists(&self.dir).ok()?;
+        let is_unknown = is_checked && !self.disk.exists(&self.find_mark_of_rules().ok()?).ok()?;
+        is_unknown.then(|| {
+            format!(
+                "{} is of unknown origin. The rules of another cluster hide and delete kept events; use another backup, or restore \
+                 with --rules-at-point",
+                self.archive_dir.join(RULES_NAME).display()
+            )
+        })
+    }
+
+    fn check_events(&self) -> Option<String> {
         let unmarked = match self.find_unmarked() {
             Ok(unmarked) => unmarked,
             Err(error) => {

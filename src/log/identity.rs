@@ -51,6 +51,11 @@ fn explain_files(names: &[String]) -> String {
 }
 
 impl Identity {
+    /// A backup has an id that no node can use.
+    pub const fn is_backup(&self) -> bool {
+        self.node_id.0 > NODE_ID_MAX
+    }
+
     fn decode(bytes: &[u8], file: &Path) -> Result<Self, IdentityError> {
         let (read, file) = (Self::parse(&mut ByteReader::new(bytes)), file.to_owned());
         match (read, bytes.len()) {

@@ -209,6 +209,8 @@ pub const HARD_STATE_NAME: &str = "hard_state";
 pub const ADDRESSES_NAME: &str = "addresses";
 /// The directory of the archive, beside the segments.
 pub const ARCHIVE_NAME: &str = "archive";
+/// A backup copies its archive after its log, perhaps under later rules. This file of the archive has them, and their CRC32.
+pub const RULES_NAME: &str = "rules";
 /// The directory that tells the archive's own files from copied ones. `cp -r archive*` must not match this name.
 pub const MARKS_NAME: &str = "marks";
 /// Shows at which event a service has ended the process.

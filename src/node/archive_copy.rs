@@ -4,7 +4,6 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::format::NO_NODE;
 use super::{GROUP, NodeFailure};
 use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Marks, Step};
 use crate::base::bytes::{ByteReader, ByteWriter};
@@ -12,12 +11,9 @@ use crate::base::checksum::crc32;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::limits::ENTRY_BYTES_MAX;
 use crate::entry::{ArchiveRules, EntryKind, EntryView, History, Span};
-use crate::log::layout::group_dir;
+use crate::log::layout::{RULES_NAME, group_dir};
 use crate::log::{Checkpoint, Disk, DiskError, DiskFile, Identity, LogError};
 use crate::protocol::archive::{Piece, PieceRequest};
-
-/// A backup copies its archive after its log, perhaps under later rules. This file of the archive has them, and their CRC32.
-const RULES_NAME: &str = "rules";
 
 fn disk_failure(error: DiskError) -> NodeFailure {
     LogError::from(error).into()
@@ -87,7 +83,7 @@ impl ArchiveNeeds {
     pub fn open<D: Disk>(&mut self, disk: D, data_dir: &Path) -> Result<Option<Archive<D>>, NodeFailure> {
         let path = group_dir(data_dir, GROUP).join(ARCHIVE_NAME).join(RULES_NAME);
         // A node has that file only if somebody has copied it there, perhaps from another cluster.
-        let is_node = Identity::read(&disk, data_dir).is_ok_and(|identity| identity.node_id != NO_NODE);
+        let is_node = Identity::read(&disk, data_dir).is_ok_and(|identity| !identity.is_backup());
         if !is_node && disk.exists(&path).map_err(disk_failure)? {
             let bytes = disk.read_file(&path, ENTRY_BYTES_MAX as u64).map_err(disk_failure)?;
             let rules =

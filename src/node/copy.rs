@@ -241,9 +241,9 @@ pub fn restore(
     let wanted = settings.first_configuration(settings.cluster_id());
     let mut restored = restore_to(place, (&RealDisk, &input), until, wanted)?;
     let marks_of = |dir: &Path| Marks::new(&RealDisk, &group_dir(dir, GROUP));
-    let warning = marks_of(&input).check();
-    marks_of(&settings.data_dir).begin(|_| warning.is_none()).map_err(LogError::from)?;
-    restored.archive_warnings.extend(warning);
+    let warnings = marks_of(&input).check();
+    marks_of(&settings.data_dir).begin(|_| warnings.is_empty()).map_err(LogError::from)?;
+    restored.archive_warnings.extend(warnings);
     Ok(restored)
 }
 

@@ -249,7 +249,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
                 "{error}; until the next start, files that are copied into the archive stay unnoticed"
             );
         }
-        if let Some(warning) = marks.check() {
+        for warning in marks.check() {
             tracing::warn!("{warning}");
         }
     }

@@ -157,7 +157,7 @@ fn first_start_adopts_no_file_of_a_later_version() {
 }
 
 #[test]
-fn import_ignores_rules_that_were_copied_to_the_node() {
+fn copied_rules_are_ignored_on_a_node_and_noticed_in_a_backup() {
     let mut cluster = start_with_orders(&["ada", "bob"]);
     let other = start_with_orders(&["ada", "bob"]);
     tercet(&other, "topic erase orders.new --key ada --yes").expect_code(0);
@@ -169,6 +169,8 @@ fn import_ignores_rules_that_were_copied_to_the_node() {
     let rules = "group-0/archive/rules";
     fs::copy(other.path("backup").join(rules), data_dir.join(rules)).unwrap();
     let input = cluster.path("backup");
+    fs::copy(input.join(rules), other.path("backup").join(rules)).unwrap();
+    assert!(verify_warns(&other.path("backup")));
     run(&[
         "log",
         "import-archive",

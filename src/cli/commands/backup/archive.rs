@@ -38,9 +38,9 @@ pub(super) fn copy(
     if let Some(old) = old {
         old.share_archive(rules.index)?;
     }
-    Marks::new(&RealDisk, &group_dir(dir, GROUP))
-        .begin(|_| true)
-        .map_err(|error| NodeFailure::from(LogError::from(error)))?;
+    let explain = |error| NodeFailure::from(LogError::from(error));
+    let marks = Marks::new(&RealDisk, &group_dir(dir, GROUP));
+    marks.begin(|_| true).map_err(explain)?;
     let mut archive = open_archive(RealDisk, dir, Arc::new(rules))?;
     for damage in find_damage(&mut archive)? {
         output::print_stderr(format_args!("warning: in the old backup, {damage}; copying them again"));
@@ -64,6 +64,7 @@ pub(super) fn copy(
         Ok::<_, Failure>(piece)
     })?;
     write_backup_rules(&RealDisk, dir, archive.rules())?;
+    marks.add_rules().map_err(explain)?;
     if archive.rules().erasures.iter().any(|erasure| erasure.before > needs.first_stored) {
         output::print_stderr(
             "note: the log of this backup can have erased events. Update it when `tercet topic erase` reports that they are gone",

@@ -119,7 +119,7 @@ pub(super) fn export(
 }
 
 pub fn warn_of_copied_files(data_dir: &Path) {
-    if let Some(warning) = Marks::new(&RealDisk, &group_dir(data_dir, GROUP)).check() {
+    for warning in Marks::new(&RealDisk, &group_dir(data_dir, GROUP)).check() {
         print_stderr(format_args!("warning: {warning}"));
     }
 }
