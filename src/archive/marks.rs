@@ -2,7 +2,7 @@
 //!
 //! A file doesn't name its cluster or its history, so a node can't check a copied one. It can't refuse that file either, because
 //! operators of release 0.4 fill gaps that way. So each own file has a *mark:* an empty file in a directory beside the archive. A file
-//! with events of an unmarked one gets no mark, also on a peer or in a backup. Marks only decide about warnings.
+//! with events of an unmarked one gets no mark, also on a peer or in a backup.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -63,10 +63,15 @@ impl<'a, D: Disk> Marks<'a, D> {
         self.disk.rename(&unfinished, &self.dir)
     }
 
-    /// Returns the directory whose sync makes the mark durable. If this fails, the file gets a needless warning.
+    /// Returns the directory whose sync makes the mark durable. A failure doesn't stop the archive.
     pub(super) fn add(&self, header: FileHeader) -> Option<Directory> {
-        self.disk.create(&self.dir.join(self.mark_of(header)), 0).ok()?;
-        self.disk.open_dir(&self.dir).ok()
+        let created = self.disk.recreate(&self.dir.join(self.mark_of(header)), 0);
+        let opened = created.and_then(|_| self.disk.open_dir(&self.dir));
+        opened
+            .inspect_err(|error| {
+                tracing::warn!("{error}; a new file of the archive will have an unknown origin")
+            })
+            .ok()
     }
 
     /// If this fails, an empty file stays.
