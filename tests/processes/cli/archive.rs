@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tercet::config::Settings;
 use tercet::{Cluster, Error, Event, StartAt};
 
+use super::consumers::reject_as;
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
 
 pub(super) fn keep_briefly(settings: &mut Settings) {
@@ -428,6 +429,29 @@ fn erasure_by_the_offset_of_a_timer_names_it() {
     let fired = tercet(&cluster, "subscribe --topic mail --count 1 --json").json()["offset"].take();
     let erased = tercet(&cluster, "topic erase mail --offset 2 --yes --json").expect_code(0);
     assert_eq!(erased.json()["fired_offset"], fired);
+
+    // The rows 5 and 6 move the first timer.
+    set("--after 2h --name late");
+    let refused = tercet(&cluster, "topic erase mail --offset 1 --yes").expect_code(1);
+    refused.expect_line("is the timer 'late'");
+    set("--after 1ms --name late");
+    tercet(&cluster, "subscribe --topic mail --count 2").expect_code(0);
+    let show =
+        |offset| tercet(&cluster, &format!("topic erase mail --offset {offset}")).expect_code(2).stderr;
+    assert!(show(8).contains("'tercet.later.TOPIC': offsets 1, 5\n"));
+    assert!(show(1).contains("its event at offset 8;"));
+}
+
+#[test]
+fn erasure_of_a_retried_copy_names_the_letters_of_other_consumers() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    publish_orders(&cluster, &["ada"]);
+    for consumer in ["payer", "mailer"] {
+        reject_as(&client(&cluster), consumer, "orders.*", 1);
+    }
+    tercet(&cluster, "consumer retry payer").expect_code(0);
+    let erased = tercet(&cluster, "topic erase orders.new --offset 5 --yes --json").expect_code(0);
+    assert_eq!(erased.json()["dead_letters"][0], json!({ "topic": "mailer.dead-letter", "offsets": [4] }));
 }
 
 #[test]

@@ -183,7 +183,7 @@ pub fn reject(client: &Cluster, filter: &str, count: usize) {
     reject_as(client, "scores", filter, count);
 }
 
-fn reject_as(client: &Cluster, name: &str, filter: &str, count: usize) {
+pub fn reject_as(client: &Cluster, name: &str, filter: &str, count: usize) {
     let mut consumer = client.consumer(name, StartAt::Earliest, filter).expect("a consumer");
     let (waker, mut left) = (consumer.waker(), count);
     let ended = consumer.run(|_, _| {

@@ -14,8 +14,8 @@ use crate::cli::terminal::output::print_stderr;
 use crate::client::ArchiveState;
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX,
-    LETTER_OFFSET_ATTRIBUTE, NEVER, Span, TIMERS_PRODUCER, check_key, consumer_of, find_key_of_timer,
-    find_target, partition_of, split_partition, validate_topic,
+    LETTER_OFFSET_ATTRIBUTE, NEVER, RowChange, Span, TIMERS_PRODUCER, check_key, consumer_of,
+    find_key_of_timer, find_target, partition_of, split_partition, validate_topic,
 };
 use crate::metrics::names;
 use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -132,8 +132,9 @@ pub struct Doomed {
     pub fired_at: Option<u64>,
     /// If the user has named a table of timers: the events that these timers have published, as far as their deletes show.
     published: Vec<u64>,
-    /// The body of a delayed event whose row is not known any more, and the rows of timers with the same body.
+    /// The body of a delayed event whose row is not known any more.
     unlinked_body: Option<Vec<u8>>,
+    /// The rows of timers with that body, or the other rows of a timer that was moved.
     pub similar_rows: Vec<u64>,
     /// Why there can be more.
     pub unreadable: Option<Error>,
@@ -163,6 +164,32 @@ fn find_timer_of_offset(
     })?;
     doomed.timer_rows.extend(rows.get(&wanted_row));
     Ok(())
+}
+
+/// A timer gets a further row each time that it is moved. Finds those with the name and the body of this row.
+fn find_moved_rows(cluster: &Cluster, table: &str, own_row: u64, doomed: &mut Doomed) -> Result<(), Error> {
+    let row = Target { topic: table, erased: Erased::Offset(Offset(own_row)) };
+    let Some((name, body)) = row.find_event(cluster, to_content)? else { return Ok(()) };
+    let mut has_ended = false;
+    visit_stored(cluster, table, WHOLE_LOG, |row| {
+        let Some(change) = RowChange::find(row.topic, row.attributes(), row.body) else { return };
+        if has_ended || row.offset == own_row || Some(change.key) != name.as_deref() {
+            return;
+        }
+        match change.value {
+            Some(value) if value == body => doomed.similar_rows.push(row.offset),
+            Some(_) => {}
+            // An earlier timer of that name has ended.
+            None if row.offset < own_row => doomed.similar_rows.clear(),
+            None => {
+                has_ended = true;
+                let fired_row = row.attributes.get(EXPIRED_ATTRIBUTE).and_then(parse_offset);
+                if fired_row.is_some_and(|fired| doomed.similar_rows.contains(&fired)) {
+                    doomed.fired_at = Some(row.offset + 1);
+                }
+            }
+        }
+    })
 }
 
 /// The offsets of events that `consumer retry` has published.
@@ -255,8 +282,9 @@ impl Target<'_> {
         match self.erased_offset() {
             Some(offset) => {
                 find_timer_of_offset(cluster, &table, offset, doomed)?;
-                if doomed.timer_rows.is_empty() {
-                    self.find_similar_rows(cluster, &table, doomed)?;
+                match doomed.timer_rows.first().copied() {
+                    Some(row) => find_moved_rows(cluster, &table, row, doomed)?,
+                    None => self.find_similar_rows(cluster, &table, doomed)?,
                 }
             }
             None => visit_stored(cluster, &table, WHOLE_LOG, |row| {
@@ -303,13 +331,15 @@ impl Target<'_> {
     }
 
     /// The names of the timers that will publish such an event.
-    pub fn find_timers(&self, cluster: &Cluster) -> Result<Vec<String>, Error> {
+    pub fn find_timers(&self, cluster: &Cluster, doomed: &Doomed) -> Result<Vec<String>, Error> {
         let can_have_timers = self.timer_table().is_some() && !self.topic.starts_with(LATER_PREFIX);
         if !can_have_timers {
             return Ok(Vec::new());
         }
         let timers = cluster.timers().list(self.topic, usize::MAX)?.into_iter();
-        let matching = timers.filter(|timer| self.matches(timer.key.as_deref(), Some(timer.offset)));
+        let is_moved = |row| doomed.unlinked_body.is_none() && doomed.similar_rows.contains(&row);
+        let matching = timers
+            .filter(|timer| self.matches(timer.key.as_deref(), Some(timer.offset)) || is_moved(timer.offset));
         Ok(matching.map(|timer| String::from_utf8_lossy(&timer.name).into_owned()).collect())
     }
 
@@ -320,12 +350,21 @@ impl Target<'_> {
         doomed: &Doomed,
     ) -> Result<BTreeMap<String, Vec<u64>>, Error> {
         let retried_from = self.find_event(cluster, find_letter)?.flatten();
+        // Other consumers can have letters of the same original, and retention may have deleted all that links them.
+        let retried = retried_from.and(self.find_event(cluster, to_content)?);
+        let has_same_original = |letter: &StoredEvent<'_>| {
+            retried.as_ref().is_some_and(|content| *content == to_content(letter))
+                && letter.attributes().any(|attribute| attribute == ("tercet.topic", self.topic.as_bytes()))
+        };
         // Each candidate has its topic. If it counts only as the letter of a retried copy, it also has the letter of that retry.
         let mut candidates = BTreeMap::new();
         let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
         for topic in topics.filter(|topic| topic.ends_with(DEAD_LETTER_SUFFIX)) {
             visit_stored(cluster, &topic, WHOLE_LOG, |letter| {
-                if retried_from == Some(letter.offset) || self.is_in_letter(letter, doomed) {
+                if retried_from == Some(letter.offset)
+                    || has_same_original(letter)
+                    || self.is_in_letter(letter, doomed)
+                {
                     candidates.insert(letter.offset, (topic.clone(), None));
                 } else if let Some(earlier) = find_letter(letter).filter(|_| topic != self.topic) {
                     candidates.insert(letter.offset, (topic.clone(), Some(earlier)));

@@ -94,9 +94,9 @@ fn quote(name: impl AsRef<str>) -> String {
 }
 
 impl Rows {
-    fn find(cluster: &Cluster, target: Target<'_>) -> Self {
+    fn find(cluster: &Cluster, target: Target<'_>, doomed: &Doomed) -> Self {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
-        let timers = target.find_timers(cluster);
+        let timers = target.find_timers(cluster, doomed);
         let has_table_row = target.has_table_row(cluster);
         Self {
             has_search_failed: timers.is_err() || has_table_row.is_err(),
@@ -130,7 +130,7 @@ impl Affected {
         let dead_letters =
             unless_failed("dead letters with such an event", target.find_dead_letters(cluster, doomed));
         Self {
-            rows: Rows::find(cluster, target),
+            rows: Rows::find(cluster, target, doomed),
             unread_by: unless_failed(
                 "the consumers of these events",
                 doomed.find_unread_by(cluster, target.topic),
@@ -182,7 +182,7 @@ impl Affected {
         }
         if !self.similar_rows.is_empty() {
             output::print_stderr(format_args!(
-                "warning: a timer has published this event, but its row is not known. These rows have the same body, and stay until \
+                "warning: the timer of this event was moved, or its row is not known. These rows have the same body, and stay until \
                  you erase them in 'tercet.later.TOPIC': offsets {}",
                 list_names(self.similar_rows.iter().map(u64::to_string))
             ));
@@ -252,7 +252,7 @@ impl Target<'_> {
         cluster.change_archive(ArchiveChange::erase((topic_crc, selector)))?;
         if !affected.rows.may_exist() {
             // The erasure also takes a row or a timer that was written after the first search.
-            affected.rows = Rows::find(cluster, *self);
+            affected.rows = Rows::find(cluster, *self, doomed);
             affected.rows.warn();
         }
         if may_be_saved || !doomed.similar_rows.is_empty() || affected.rows.may_exist() {
