@@ -16,7 +16,6 @@ use serde_json::json;
 
 use self::history::HistoryCheck;
 use self::update::OldBackup;
-use super::log::warn_of_copied_files;
 use crate::Cluster;
 use crate::base::ids::{LogIndex, Offset};
 use crate::cli::args::connect::{self, TlsOptions};
@@ -24,6 +23,7 @@ use crate::cli::args::node::{NodeOptions, check_new_dir, find_mistake};
 use crate::cli::args::parse_timeout;
 use crate::cli::events::place::parse_time;
 use crate::cli::health::checksum_text;
+use crate::cli::local::origins::warn_of_copied_files;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;

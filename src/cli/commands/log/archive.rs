@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::archive::{ARCHIVE_NAME, Archived, Marks};
+use crate::archive::{ARCHIVE_NAME, Archived};
 use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
 use crate::base::units::{counted, show_bytes};
 use crate::cli::local::verify::{check, read_options};
@@ -14,7 +14,7 @@ use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
 use crate::log::layout::group_dir;
 use crate::log::{RealDisk, read_checkpoints, read_configuration};
-use crate::node::{ArchiveNeeds, GROUP, NodeFailure, find_damage, find_gaps, visit_archive};
+use crate::node::{ArchiveNeeds, NodeFailure, find_damage, find_gaps, visit_archive};
 
 pub(super) struct Checked {
     files: u64,
@@ -116,10 +116,4 @@ pub(super) fn export(
     check_gaps(&Vec::from_iter(
         find_gaps(&archive, span.next).into_iter().filter(|gap| gap.next > span.first),
     ))
-}
-
-pub fn warn_of_copied_files(data_dir: &Path) {
-    for warning in Marks::new(&RealDisk, &group_dir(data_dir, GROUP)).check() {
-        print_stderr(format_args!("warning: {warning}"));
-    }
 }

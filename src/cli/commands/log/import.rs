@@ -8,9 +8,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::archive::warn_of_copied_files;
 use crate::base::ids::LogIndex;
 use crate::base::units::counted;
+use crate::cli::local::origins::warn_of_copied_files;
 use crate::cli::local::verify::check;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output;

@@ -12,12 +12,12 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-pub use self::archive::warn_of_copied_files;
 use self::dump::Dump;
 use self::export::Export;
 pub use self::import::import_archive;
 pub use self::report::to_json;
 use crate::base::units::counted;
+use crate::cli::local::origins::warn_of_copied_files;
 use crate::cli::local::verify::{CheckError, check, read_options};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output::{self, is_broken_pipe};

@@ -1,0 +1,15 @@
+//! The warning of archive files that somebody has copied into a data directory or a backup.
+
+use std::path::Path;
+
+use crate::archive::Marks;
+use crate::cli::terminal::output::print_stderr;
+use crate::log::RealDisk;
+use crate::log::layout::group_dir;
+use crate::node::GROUP;
+
+pub fn warn_of_copied_files(data_dir: &Path) {
+    for warning in Marks::new(&RealDisk, &group_dir(data_dir, GROUP)).check() {
+        print_stderr(format_args!("warning: {warning}"));
+    }
+}
