@@ -438,7 +438,7 @@ fn erasure_by_the_offset_of_a_timer_names_it() {
     tercet(&cluster, "subscribe --topic mail --count 2").expect_code(0);
     let show =
         |offset| tercet(&cluster, &format!("topic erase mail --offset {offset}")).expect_code(2).stderr;
-    assert!(show(8).contains("'tercet.later.TOPIC': offsets 1, 5\n"));
+    assert!(show(8).contains("3 rows of timers"));
     assert!(show(1).contains("its event at offset 8;"));
 }
 

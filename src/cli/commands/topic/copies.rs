@@ -30,6 +30,11 @@ pub fn list_names(names: impl ExactSizeIterator<Item = String>) -> String {
     if others == 0 { listed } else { format!("{listed} and {others} more") }
 }
 
+/// For offsets that no later command can find, because the erasure hides the link to them.
+pub fn list_all(offsets: &[u64]) -> String {
+    Vec::from_iter(offsets.iter().map(u64::to_string)).join(", ")
+}
+
 /// Whether a member may still run release 0.4, or the cluster can't store all that later releases do.
 pub fn is_cluster_old(cluster: &Cluster, state: &ArchiveState) -> bool {
     let is_new = |status: &NodeStatus| counter(status, names::CLUSTER_VERSION) >= HISTORY_SINCE.into();
@@ -132,9 +137,8 @@ pub struct Doomed {
     pub fired_at: Option<u64>,
     /// If the user has named a table of timers: the events that these timers have published, as far as their deletes show.
     published: Vec<u64>,
-    /// The body of a delayed event whose row is not known any more.
+    /// The body of a delayed event whose row is not known any more, and the rows of timers with the same body.
     unlinked_body: Option<Vec<u8>>,
-    /// The rows of timers with that body, or the other rows of a timer that was moved.
     pub similar_rows: Vec<u64>,
     /// Why there can be more.
     pub unreadable: Option<Error>,
@@ -166,10 +170,11 @@ fn find_timer_of_offset(
     Ok(())
 }
 
-/// A timer gets a further row each time that it is moved. Finds those with the name and the body of this row.
+/// A timer gets a further row each time that it is moved. Adds those with the name and the body of this row.
 fn find_moved_rows(cluster: &Cluster, table: &str, own_row: u64, doomed: &mut Doomed) -> Result<(), Error> {
     let row = Target { topic: table, erased: Erased::Offset(Offset(own_row)) };
     let Some((name, body)) = row.find_event(cluster, to_content)? else { return Ok(()) };
+    let mut moved = Vec::new();
     let mut has_ended = false;
     visit_stored(cluster, table, WHOLE_LOG, |row| {
         let Some(change) = RowChange::find(row.topic, row.attributes(), row.body) else { return };
@@ -177,19 +182,22 @@ fn find_moved_rows(cluster: &Cluster, table: &str, own_row: u64, doomed: &mut Do
             return;
         }
         match change.value {
-            Some(value) if value == body => doomed.similar_rows.push(row.offset),
+            Some(value) if value == body => moved.push(row.offset),
             Some(_) => {}
             // An earlier timer of that name has ended.
-            None if row.offset < own_row => doomed.similar_rows.clear(),
+            None if row.offset < own_row => moved.clear(),
             None => {
                 has_ended = true;
                 let fired_row = row.attributes.get(EXPIRED_ATTRIBUTE).and_then(parse_offset);
-                if fired_row.is_some_and(|fired| doomed.similar_rows.contains(&fired)) {
+                if fired_row.is_some_and(|fired| moved.contains(&fired)) {
                     doomed.fired_at = Some(row.offset + 1);
                 }
             }
         }
-    })
+    })?;
+    // Only the own row leads to them, so it is erased last.
+    doomed.timer_rows.splice(..0, moved);
+    Ok(())
 }
 
 /// The offsets of events that `consumer retry` has published.
@@ -337,7 +345,7 @@ impl Target<'_> {
             return Ok(Vec::new());
         }
         let timers = cluster.timers().list(self.topic, usize::MAX)?.into_iter();
-        let is_moved = |row| doomed.unlinked_body.is_none() && doomed.similar_rows.contains(&row);
+        let is_moved = |row| self.erased_offset().is_some() && doomed.timer_rows.contains(&row);
         let matching = timers
             .filter(|timer| self.matches(timer.key.as_deref(), Some(timer.offset)) || is_moved(timer.offset));
         Ok(matching.map(|timer| String::from_utf8_lossy(&timer.name).into_owned()).collect())
@@ -481,7 +489,7 @@ impl Doomed {
             let mut text =
                 format!("events that these timers have published stay until you erase them in '{target}'");
             if !self.published.is_empty() {
-                text += &format!(": offsets {}", list_names(self.published.iter().map(u64::to_string)));
+                text += &format!(": offsets {}", list_all(&self.published));
             }
             return Some(text);
         }
@@ -510,7 +518,7 @@ impl Doomed {
     /// The consumers and services that have not read all of them.
     pub fn find_unread_by(&self, cluster: &Cluster, topic: &str) -> Result<BTreeSet<String>, Error> {
         let mut names = BTreeSet::new();
-        if let Some(last_row) = self.timer_rows.last() {
+        if let Some(last_row) = self.timer_rows.iter().max() {
             names = find_consumers_before(cluster, &format!("{LATER_PREFIX}{topic}"), Offset(last_row + 1))?;
         }
         if self.count == 0 && self.unreadable.is_none() {

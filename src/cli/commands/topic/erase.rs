@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::copies::{
-    Doomed, Retried, Target, find_consumers_before, is_cluster_old, list_names, warn_if_limited,
+    Doomed, Retried, Target, find_consumers_before, is_cluster_old, list_all, list_names, warn_if_limited,
     warn_if_undecided,
 };
 use crate::archive::{Erased, incomplete};
@@ -182,9 +182,9 @@ impl Affected {
         }
         if !self.similar_rows.is_empty() {
             output::print_stderr(format_args!(
-                "warning: the timer of this event was moved, or its row is not known. These rows have the same body, and stay until \
+                "warning: a timer has published this event, but its row is not known. These rows have the same body, and stay until \
                  you erase them in 'tercet.later.TOPIC': offsets {}",
-                list_names(self.similar_rows.iter().map(u64::to_string))
+                list_all(&self.similar_rows)
             ));
         }
         for (topic, offsets) in &self.dead_letters {
