@@ -15,12 +15,14 @@ use super::scenarios::{commit_index, count_members, last_index};
 use super::standby::keep_little;
 use super::workload::{Job, Publisher};
 use tercet::agent::batcher::RetentionSettings;
-use tercet::archive::{ARCHIVE_NAME, FileName};
+use tercet::archive::{ARCHIVE_NAME, FileHeader, FileName};
+use tercet::base::checksum::crc32;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
 use tercet::base::prng::Prng;
 use tercet::entry::FOREVER_NS;
-use tercet::log::layout::group_dir;
+use tercet::log::Disk;
+use tercet::log::layout::{MARKS_NAME, group_dir};
 use tercet::metrics::names;
 use tercet::protocol::archive::ArchiveChange;
 
@@ -80,6 +82,14 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         adjust: delete_soon_under_little_load,
         script: Some(trim_before_first_step),
         reaches: &[rare::TRIMMED_BEFORE_ARCHIVE_STEP],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "foreign-file",
+        about: "an operator copies a file of another cluster into the archive of a stopped node",
+        adjust: delete_soon_under_little_load,
+        script: Some(copy_foreign_file),
+        reaches: &[rare::FOREIGN_FILE_DELETED],
         ..Profile::PLAIN
     },
     Profile {
@@ -315,6 +325,54 @@ fn trim_before_first_step(cluster: &mut Cluster) -> Result<(), Violation> {
             break;
         }
     }
+    Ok(())
+}
+
+/// The name and the bytes of a file that claims that no event before `next_offset` is kept.
+fn make_empty_file(next_offset: Offset, rules_index: LogIndex) -> (String, Vec<u8>) {
+    let directory = [0; 4];
+    let header = FileHeader {
+        first_offset: Offset(1),
+        next_offset,
+        oldest_rules: rules_index,
+        newest_rules: rules_index,
+        file_bytes: (FileHeader::BYTES + directory.len()) as u64,
+        directory_bytes: directory.len() as u32,
+        directory_crc: crc32(&directory),
+        ..FileHeader::default()
+    };
+    let name = FileName { header, clean_index: LogIndex::ZERO, clock_lag_ns: None };
+    (name.to_string(), [&header.encode()[..], &directory].concat())
+}
+
+/// The node has all events of that file. At the end of the run, each archive must have exactly the kept events.
+fn copy_foreign_file(cluster: &mut Cluster) -> Result<(), Violation> {
+    let dir = group_dir(Path::new(DATA_DIR), GroupId(0));
+    for node in &cluster.nodes {
+        node.disk
+            .create_dir_all(&dir.join(MARKS_NAME))
+            .and_then(|()| node.disk.sync_dir(&dir))
+            .expect("the disk has no faults");
+    }
+    let follower = (cluster.keep_all()? + 1) % 3;
+    let find_end = |cluster: &Cluster| {
+        let reader = &cluster.nodes[follower].serving()?.reader;
+        let end = reader.archive().gaps().first()?.first.min(reader.first_stored());
+        (end > cluster.archives.rules.first_offset()).then_some(end)
+    };
+    cluster.run_for(3 * NS_PER_S)?;
+    cluster.reach("archived events", |cluster| find_end(cluster).is_some())?;
+    let (name, bytes) = make_empty_file(find_end(cluster).unwrap_or_default(), cluster.archives.rules.index);
+    let path = dir.join(ARCHIVE_NAME).join(name);
+    cluster.nodes[follower].crash(Crash::Killed);
+    cluster.nodes[follower].disk.put(&path, &bytes);
+    cluster.nodes[follower].restart_at_ns = Some(cluster.now_ns());
+    cluster.expect("a copied file only fills gaps", "the node keeps it in place of its own", |cluster| {
+        let node = &cluster.nodes[follower];
+        !node.disk.files().contains(&path)
+            && node.serving().is_some_and(|it| it.reader.archive().count_unknown_files() == 0)
+    })?;
+    cluster.coverage.count(rare::FOREIGN_FILE_DELETED);
     Ok(())
 }
 

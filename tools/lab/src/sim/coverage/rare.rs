@@ -71,6 +71,7 @@ pub const TAKEN_OVER: &str = "taken_over";
 pub const SETTLED_WITHOUT_STANDBY: &str = "settled_without_standby";
 pub const TORN_BESIDE_STANDBY: &str = "torn_beside_standby";
 pub const TRIMMED_WITHOUT_ARCHIVE: &str = "trimmed_without_archive";
+pub const FOREIGN_FILE_DELETED: &str = "foreign_file_deleted";
 pub const FULL_ARCHIVES_FREED: &str = "full_archives_freed";
 pub const ERASED_ROW_WATCHED: &str = "erased_row_watched";
 pub const OLD_CLOCK_STEP_FOUND: &str = "old_clock_step_found";
