@@ -173,7 +173,7 @@ impl Removals {
 fn has_new_unknown_files(previous: &Path, dir: &Path) -> bool {
     let list = |dir| Marks::new(&RealDisk, &group_dir(dir, GroupId(0))).find_unmarked();
     let (Ok(old), Ok(new)) = (list(previous), list(dir)) else { return true };
-    // The directory has the checksums of all blocks, and doesn't change with the rules.
+    // The directory has the checksums of all blocks, so it changes with the events.
     let to_content = |file: &FileName| (file.header.span(), file.header.directory_crc);
     let known = BTreeSet::from_iter(old.iter().map(to_content));
     new.iter().any(|file| !known.contains(&to_content(file)))
