@@ -98,6 +98,10 @@ impl LimitedClient {
         self.permissions.read.iter().any(|allowed| allowed.matches(strip_later(topic)))
     }
 
+    pub fn may_publish(&self, topic: &str) -> bool {
+        self.permissions.may_publish(topic)
+    }
+
     /// Whether a rule of the archive concerns a topic that it may read.
     pub fn may_see(&self, rule: &crate::entry::KeepRule) -> bool {
         let is_within =

@@ -9,7 +9,9 @@ use crate::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
 };
-use crate::entry::{Configuration, Entry, EventView, LogBase, Member, Passing, RowChange, Span, check_key};
+use crate::entry::{
+    Configuration, CopiedList, Entry, EventView, LogBase, Member, Passing, Place, RowChange, Span, check_key,
+};
 use crate::log::{
     CheckpointRequest, Corruption, DiskErrorKind, Pin, PurgeRequest, ReadError, ReplacedLog, ReservePlan,
     SegmentStart, StoredHardState,
@@ -614,6 +616,13 @@ pub enum ArchiveTask {
     Ask(ArchiveAsker, ArchiveQuery),
     /// The answer to [`ArchiveNews::Fetch`].
     Piece(Box<Piece>),
+    /// A peer wants the topic list that ends at this place.
+    CopyList {
+        peer: NodeId,
+        end: Place,
+    },
+    /// The answer to [`ArchiveNews::WantedList`].
+    List(Box<CopiedList>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -681,6 +690,10 @@ pub enum ArchiveNews {
         turn: usize,
     },
     Answer(ArchiveAsker, Result<ArchiveAnswer, String>),
+    /// The end of the topic list that it wants from a peer now.
+    WantedList(Option<Place>),
+    /// The answer to [`ArchiveTask::CopyList`].
+    List(NodeId, Box<CopiedList>),
 }
 
 /// Delivery to reader: search the committed log.

@@ -80,7 +80,7 @@ pub use seal::{
     encode_noop, encode_open_producer, encode_state_part, encode_trim,
 };
 pub use service_state::{STATE_PART_BYTES_MAX, StatePart};
-pub use topic_counts::{ArchivedTopics, TopicCounts, TopicRow};
+pub use topic_counts::{ArchivedTopics, CopiedList, Place, TopicCounts, TopicRow};
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
 

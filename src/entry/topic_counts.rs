@@ -7,8 +7,9 @@ use super::error::EntryError;
 use super::names::validate_topic;
 use super::view::EntryView;
 use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::layout::layout;
+use crate::base::limits::ENTRY_BYTES_MAX;
 
 layout! {
     /// The topic's length (one byte) and the topic follow.
@@ -47,8 +48,40 @@ impl TopicRow {
     }
 }
 
+/// The place between two entries. Because of the chain value, only one log has it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Place {
+    /// The entry after it.
+    pub index: LogIndex,
+    /// The first event after it.
+    pub offset: Offset,
+    /// The chain value of the entry before it.
+    pub chain: u64,
+}
+
+/// The topics between two places, as one node sends them to another.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CopiedList {
+    pub start: Place,
+    pub end: Place,
+    pub rows: Vec<u8>,
+}
+
+impl CopiedList {
+    pub const ROWS_BYTES_MAX: usize = ENTRY_BYTES_MAX;
+
+    /// The answer of a node that still counts the topics. Each request continues that.
+    pub const fn unfinished(end: Place) -> Self {
+        Self { start: end, end, rows: Vec::new() }
+    }
+
+    pub fn is_unfinished(&self) -> bool {
+        self.start == self.end
+    }
+}
+
 /// One row for each topic. Events and rows must be added in the order of the log.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct TopicCounts {
     rows: HashMap<Box<str>, TopicRow>,
     encoded_bytes: usize,

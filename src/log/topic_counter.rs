@@ -4,26 +4,17 @@
 //! many topics. The reader then counts them [from the file](super::topics).
 
 use super::layout::SegmentHeader;
-use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryHeader, EntryView, TopicCounts};
+use crate::entry::{Entry, EntryHeader, EntryView, Place, TopicCounts};
 
 /// About 1,500 topics. A larger table would leave the processor's cache, and so delay the writes.
 const ROWS_BYTES_MAX: usize = 64 << 10;
 
-/// The place between two entries. Because of the chain value, only one log has it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Place {
-    pub index: LogIndex,
-    pub offset: Offset,
-    pub chain: u64,
-}
-
 impl Place {
-    pub const fn before(segment: &SegmentHeader) -> Self {
+    pub(super) const fn before(segment: &SegmentHeader) -> Self {
         Self { index: segment.base_index, offset: segment.base_offset, chain: segment.base_chain }
     }
 
-    pub const fn before_entry(entry: &EntryHeader) -> Self {
+    pub(super) const fn before_entry(entry: &EntryHeader) -> Self {
         Self { index: entry.index, offset: entry.base_offset, chain: entry.prev_chain }
     }
 

@@ -145,6 +145,10 @@ pub enum ArchiveQuestion<'a> {
     ClockStep {
         unix_ns: u64,
     },
+    /// What this client may do with a topic. A gateway asks that before it changes a rule for the client.
+    Permissions {
+        topic: &'a str,
+    },
 }
 
 wire_choice!(ArchiveQuestion<'a> {
@@ -158,6 +162,7 @@ wire_choice!(ArchiveQuestion<'a> {
     8 => Erased { topic: name(TEXT_BYTES_MAX), offset, has_key, key: bytes(ATTRIBUTES_BYTES_MAX) },
     9 => Aged { age_ns },
     10 => ClockStep { unix_ns },
+    11 => Permissions { topic: name(TEXT_BYTES_MAX) },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -181,6 +186,14 @@ pub struct StoredAnswer {
 }
 
 wire_struct!(StoredAnswer { stored, intact_from, has_deleted, can_pass });
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TopicPermissions {
+    pub may_read: bool,
+    pub may_publish: bool,
+}
+
+wire_struct!(TopicPermissions { may_read, may_publish });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ArchiveAnswer {
@@ -226,6 +239,9 @@ pub enum ArchiveAnswer {
         from_unix_ns: u64,
         to_unix_ns: u64,
     },
+    Permissions {
+        permissions: TopicPermissions,
+    },
 }
 
 wire_choice!(ArchiveAnswer {
@@ -238,6 +254,7 @@ wire_choice!(ArchiveAnswer {
     8 => Erased { is_erased },
     9 => Aged { before },
     10 => ClockStep { offset, from_unix_ns, to_unix_ns },
+    11 => Permissions { permissions },
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -137,6 +137,7 @@ impl<C: Clock> Batcher<C> {
                 self.gauges.next_clock_ns = self.cx.now_ns + CLOCK_EVERY_NS;
                 self.send_clock();
                 self.tick_archive();
+                self.tick_list_copies();
                 self.update_consumer_gauges();
             }
         }

@@ -52,7 +52,14 @@ impl<C: Clock> Batcher<C> {
         {
             return self.cx.refuse(reply_to, RequestErrorCode::NotReady, &text);
         }
-        let next = self.check_may_change();
+        let is_early_promotion = change.kind == ChangeKind::Promote
+            && !self.cx.raft.membership().voters().contains(&change.node)
+            && self.list_copies.is_copying(change.node, self.cx.now_ns);
+        let next = self.check_may_change().and(if is_early_promotion {
+            Err(ChangeOutcome::NotCaughtUp)
+        } else {
+            Ok(())
+        });
         let next = next.and_then(|()| self.members.after_change(change, &self.peers, &self.cx));
         self.change_members(reply_to, format_args!("node {}", change.node), next);
     }

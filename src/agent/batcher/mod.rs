@@ -54,6 +54,7 @@ mod start;
 mod tables;
 mod timers;
 mod times;
+mod topic_lists;
 mod transfer;
 mod upkeep;
 mod waiting;
@@ -117,6 +118,7 @@ pub struct Batcher<C> {
     waiting_times: waiting::WaitingTimes,
     retention: Retention,
     archiving: archive::Archiving,
+    list_copies: topic_lists::ListCopies,
     upkeep: upkeep::Upkeep,
     disk_watch: DiskWatch,
     leader_watch: LeaderWatch,

@@ -112,6 +112,7 @@ impl<C: Clock> Batcher<C> {
                 // A peer sends only to a start that it has stored. Its reply to a hello proves nothing, because a copy gets one too.
                 self.members.note_start_seen(&mut self.cx);
                 let report = self.limit_to_confirmed(report);
+                let report = report.and_then(|report| self.receive_for_lists(from, report));
                 if let Some(report) = report.and_then(|report| self.receive_for_archive(from, report)) {
                     self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
                 }

@@ -104,6 +104,7 @@ impl<C: Clock> Batcher<C> {
             waiting_times: super::waiting::WaitingTimes::default(),
             retention: Retention::recover(start.log_start, start.marks, start.needs_checkpoint),
             archiving: super::archive::Archiving::new(rules, counters),
+            list_copies: Default::default(),
             upkeep: super::upkeep::Upkeep::new(counters),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
             leader_watch: LeaderWatch::default(),

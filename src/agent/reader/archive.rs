@@ -228,6 +228,14 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                 self.send_news(ArchiveNews::Answer(asker, answer));
             }
             Some(ArchiveTask::Piece(piece)) => self.archiving.take_piece(&piece),
+            Some(ArchiveTask::CopyList { peer, end }) => {
+                let copy = self.lists.make_copy(end, &mut self.log, LogIndex(committed));
+                self.check(&copy);
+                if let Ok(Some(copy)) = copy {
+                    self.send_news(ArchiveNews::List(peer, Box::new(copy)));
+                }
+            }
+            Some(ArchiveTask::List(copy)) => self.add_copied_list(&copy),
             Some(ArchiveTask::Tick { .. }) | None => {}
         }
         if self.archiving.due_ns.take_if(|due_ns| now_ns >= *due_ns).is_some() && self.archiving.is_ready {

@@ -16,7 +16,9 @@ use self::old_times::OldTimes;
 use self::search::{Matches, Search};
 use self::waiting::Searched;
 use super::Agent;
-use super::commands::{self, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest};
+use super::commands::{
+    self, ArchiveNews, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest,
+};
 use super::control::Control;
 use super::counter_set::counter_set;
 use super::rings::ReaderRings;
@@ -25,7 +27,7 @@ use crate::archive::Archive;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Readiness;
-use crate::entry::{Entry, EntryKind, EntryView, NEVER, Passing};
+use crate::entry::{CopiedList, Entry, EntryKind, EntryView, NEVER, Passing, Place};
 use crate::log::{CatalogChange, Corruption, Disk, ListStep, LogReader, ReadError, SyncTask, TopicLists};
 use crate::metrics::{Counters, names};
 use crate::stream::TopicFilter;
@@ -44,6 +46,7 @@ const REQUESTS_LIMIT: usize = 16;
 
 counter_set!(ReaderCounters {
     lists_written = "reader_lists_written",
+    lists_copied = "reader_lists_copied",
     lists_damaged = "reader_lists_damaged",
     deleted_lists_skipped = "reader_deleted_lists_skipped",
     archive_reads = "reader_archive_reads",
@@ -63,6 +66,8 @@ pub struct Reader<D: Disk, C> {
     lists_due_ns: u64,
     /// The last list could not be written, and the log says so.
     is_failing: bool,
+    /// The list that the batcher requests from the peers.
+    wanted_list: Option<Place>,
     /// Runs the syncs that the log writer does not wait for.
     run_sync: Box<dyn FnMut(Arc<SyncTask>) + Send>,
     clock: C,
@@ -102,7 +107,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
         // Searches don't delay the lists. Without lists they would take even longer, and deletions would stop consumers.
         let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
         // Nothing delays the archive, because the trims wait for it.
-        let work = work + self.serve_archive(now_ns);
+        let work = work + self.serve_archive(now_ns) + self.report_wanted_list();
         if work == 0 {
             self.scrub(now_ns) + self.scrub_archive(now_ns) + self.continue_old_times(now_ns)
         } else {
@@ -128,6 +133,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
         self.caught_up.is_some()
             || self.cold.is_some()
             || has_request
+            || self.wanted_list != self.lists.wanted()
             || !self.rings.searches.1.is_empty()
             || !self.rings.archive.1.is_empty()
     }
@@ -153,6 +159,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             searched: Searched::default(),
             lists_due_ns: 0,
             is_failing: false,
+            wanted_list: None,
             run_sync: Box::new(run_sync),
             clock,
             rings,
@@ -247,6 +254,28 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         };
         self.lists_due_ns = self.clock.now_ns().max(now_ns) + pause_ns;
         1
+    }
+
+    fn report_wanted_list(&mut self) -> usize {
+        let wanted = self.lists.wanted();
+        if wanted == self.wanted_list || self.rings.archive.0.push(ArchiveNews::WantedList(wanted)).is_err() {
+            return 0;
+        }
+        self.wanted_list = wanted;
+        1
+    }
+
+    fn add_copied_list(&mut self, copy: &CopiedList) {
+        match self.lists.add_copy(copy) {
+            Ok(is_added) => self.counters.lists_copied.add(is_added.into()),
+            Err(_) if self.is_failing => {}
+            Err(error) => {
+                self.is_failing = true;
+                tracing::warn!(
+                    "{error}; until this node can copy topic lists, it stops all readers that are behind the start of its log"
+                );
+            }
+        }
     }
 
     /// Reads the next piece of the log that recovery did not read.

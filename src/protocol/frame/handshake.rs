@@ -62,7 +62,7 @@ pub const FEATURE_KEY_PREFIX: u64 = 1 << 22;
 pub const FEATURE_CLUSTER_VERSION_8: u64 = 1 << 23;
 /// The node supports cluster version 9, and its settings allow it. Clients may send it `place_consumer`.
 pub const FEATURE_CLUSTER_VERSION_9: u64 = 1 << 24;
-/// Clients may send the node `subscribe_stored`, and the questions 5 to 7 of `ask_archive`. The client knows rules with a history.
+/// Clients may send the node `subscribe_stored`, and the questions 5 to 11 of `ask_archive`. The client knows rules with a history.
 pub const FEATURE_STORED: u64 = 1 << 25;
 /// The node knows the refusal `Copy`, and peers may send it `copy_refused`.
 pub const FEATURE_COPIES: u64 = 1 << 26;
@@ -70,6 +70,8 @@ pub const FEATURE_COPIES: u64 = 1 << 26;
 pub const FEATURE_SLACK_AGE: u64 = 1 << 27;
 /// Only in a client's hello: it wants `starts` before the reply. So this bit is never agreed on.
 pub const REQUEST_STARTS: u64 = 1 << 28;
+/// Peers may send the node `fetch_topic_list` and `topic_list`.
+pub const FEATURE_LIST_COPIES: u64 = 1 << 29;
 /// Between nodes, the bits from this one on are a random tag of the sender's process. The layout of a hello can't change, but older
 /// nodes ignore unknown bits. Their tag is zero.
 pub const PROCESS_TAG_SHIFT: u32 = 48;
@@ -116,7 +118,8 @@ pub const FEATURES_KNOWN: u64 = FEATURE_PRODUCER_NAMES
     | FEATURE_CLUSTER_VERSION_9
     | FEATURE_STORED
     | FEATURE_COPIES
-    | FEATURE_SLACK_AGE;
+    | FEATURE_SLACK_AGE
+    | FEATURE_LIST_COPIES;
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.

@@ -97,6 +97,8 @@ kinds! {
     COPY_REFUSED = 0x2f, "copy_refused";
     /// `RETENTION` with `log.retention_slack_age`.
     RETENTION_WITH_SLACK = 0x30, "retention_with_slack";
+    FETCH_TOPIC_LIST = 0x31, "fetch_topic_list";
+    TOPIC_LIST = 0x32, "topic_list";
 
     // See `ClientMessage` and `ServerMessage`.
     CLIENT_HELLO = 0x40, "client_hello";

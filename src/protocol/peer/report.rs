@@ -4,7 +4,7 @@ use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, StartId};
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
 use crate::base::service::ServiceCondition;
-use crate::entry::{STATE_PART_BYTES_MAX, StatePart};
+use crate::entry::{CopiedList, Place, STATE_PART_BYTES_MAX, StatePart};
 
 use super::super::archive::{ArchiveReport, Piece, PieceRequest};
 use super::super::frame::{Field, Fields, FrameWriter, ProtocolError, Variants, wire_messages, wire_struct};
@@ -32,10 +32,17 @@ wire_messages! {
         FETCH_ARCHIVE => FetchArchive(request: PieceRequest),
         /// The answer to that.
         ARCHIVE_PIECE => ArchivePiece(piece: Box<Piece>),
+        /// It lacks the topics of the deleted events before this place.
+        FETCH_TOPIC_LIST => FetchTopicList(end: Place),
+        /// The answer to that, if the sender has them.
+        TOPIC_LIST => TopicList(list: Box<CopiedList>),
         /// A part of a snapshot for the leader, which appends it.
         SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
     }
 }
+
+wire_struct!(Place { index, offset, chain });
+wire_struct!(CopiedList { start, end, rows: bytes(CopiedList::ROWS_BYTES_MAX) });
 
 /// The space that the sender's log can grow into.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

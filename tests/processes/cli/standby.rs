@@ -249,6 +249,7 @@ fn backup_from_a_new_node_warns_of_missing_lists() {
     .expect_code(0);
     cluster.publish("other\n");
     cluster.wait_deleted(1);
+    std::fs::remove_dir_all(cluster.nodes[0].data_dir.join("group-0/topics")).expect("the lists");
     let new = cluster.add_node();
     let server = cluster.server(new);
     run(&["member", "remove", "--servers", &cluster.servers(), "--node", "1"]).expect_code(0);

@@ -124,6 +124,8 @@ impl<C: Clock> Batcher<C> {
                     self.note_own_report(report, aged, failure);
                     self.keep_up_archive(failure, has_just_failed);
                 }
+                ArchiveNews::WantedList(end) => self.want_list(end),
+                ArchiveNews::List(peer, list) => self.send_list(peer, list),
                 ArchiveNews::Fetch { request, turn } => self.fetch_piece(request, turn),
                 ArchiveNews::Answer(ArchiveAsker::Client(reply_to), answer) => {
                     self.send_answer(reply_to, answer)

@@ -12,7 +12,9 @@ use crate::archive::list_selectors;
 use crate::base::clock::{CLOCK_ERROR_NS_MAX, Clock};
 use crate::base::ids::Offset;
 use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Erasure, NEVER, Passing, Span, Stored};
-use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
+use crate::protocol::archive::{
+    ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
+};
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
 use crate::protocol::peer::RetentionSettings;
@@ -24,6 +26,14 @@ type Refusal = (RequestErrorCode, String);
 enum Handled {
     Answer(ArchiveAnswer),
     Query(ArchiveQuery),
+}
+
+fn describe_permissions(limited: Option<&LimitedClient>, topic: &str) -> ArchiveAnswer {
+    let permissions = TopicPermissions {
+        may_read: limited.is_none_or(|client| client.may_read(topic)),
+        may_publish: limited.is_none_or(|client| client.may_publish(topic)),
+    };
+    ArchiveAnswer::Permissions { permissions }
 }
 
 impl<C: Clock> Batcher<C> {
@@ -70,6 +80,7 @@ impl<C: Clock> Batcher<C> {
                 Handled::Query(ArchiveQuery::Older { log_time_ns })
             }
             ArchiveQuestion::ClockStep { unix_ns } => self.find_clock_step(unix_ns),
+            ArchiveQuestion::Permissions { topic } => Handled::Answer(describe_permissions(client, topic)),
             ArchiveQuestion::Consumers { topic, after } => {
                 return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
             }

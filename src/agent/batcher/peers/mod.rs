@@ -256,6 +256,8 @@ impl Peers {
             // The batcher takes them before.
             Report::StatePart { .. }
             | Report::CopyRefused { .. }
+            | Report::FetchTopicList(_)
+            | Report::TopicList(_)
             | Report::FetchArchive(_)
             | Report::ArchivePiece(_) => {}
             Report::RetentionWithSlack { settings, slack_age_ns } => {

@@ -6,8 +6,8 @@ use tercet::base::ids::{
 };
 use tercet::base::service::ServiceCondition;
 use tercet::entry::{
-    Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, Passing, SealContext, StatePart, Stored,
-    TopicCounts, TopicRow, encode_event, encode_noop,
+    CopiedList, Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, Passing, Place, SealContext,
+    StatePart, Stored, TopicCounts, TopicRow, encode_event, encode_noop,
 };
 use tercet::entry::{FOREVER_NS, NEVER, Span};
 use tercet::protocol::archive::{
@@ -145,7 +145,7 @@ fn append_frame(entries: Vec<Entry>) -> PeerFrame<'static> {
 const NODE_4: PeerAddress<'_> =
     PeerAddress { node_id: NodeId(4), client: "node-4.example:9001", peer: "node-4.example:9101" };
 
-fn reports() -> [Report; 14] {
+fn reports() -> [Report; 16] {
     let settings =
         RetentionSettings { bytes: Some(10 << 30), age_ns: None, slack_bytes: 256 << 20, slack_age_ns: None };
     let part = StatePart {
@@ -172,6 +172,8 @@ fn reports() -> [Report; 14] {
             span: Span::new(Offset(1), Offset(500)),
         }),
         Report::ArchivePiece(Box::new(Piece { boundary: Offset(500), ..Piece::default() })),
+        Report::FetchTopicList(PLACE),
+        Report::TopicList(Box::new(CopiedList::unfinished(PLACE))),
         Report::Service(Box::new(ServiceReport {
             name: "ledger".to_owned(),
             condition: ServiceCondition::Running,
@@ -693,6 +695,8 @@ const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
     ("", ClientMessage::AskArchive { request_id: 5, question: ArchiveQuestion::State {} }),
     ("", ClientMessage::ChangeArchive { request_id: 5, change: KEEP }),
 ];
+
+const PLACE: Place = Place { index: LogIndex(42), offset: Offset(1708), chain: 0x5eed };
 
 fn archive_report() -> ArchiveReport {
     let (index, gaps) = (LogIndex(7), vec![Span::new(Offset(900), NEVER)]);

@@ -1,7 +1,7 @@
 //! Which topic lists count, and which are deleted.
 
 use tercet::base::ids::{LogIndex, Offset};
-use tercet::entry::Entry;
+use tercet::entry::{Entry, Place, TopicRow};
 use tercet::log::{ListHeader, ListLimits, ListStep, LogReader, LogStore, TopicLists};
 use tercet_lab::sim::disk::{SimDisk, SimFile};
 
@@ -154,4 +154,28 @@ fn full_disk_only_delays_lists() {
     assert_eq!((bench.work(ALL), bench.starts(), bench.lists.has_work()), (0, vec![], true));
     bench.disk.heal();
     assert_eq!(bench.work(ALL), 4);
+}
+
+#[test]
+fn copy_ends_at_any_committed_entry() {
+    let mut bench = Bench::new(ListLimits { step_bytes: 1, ..ListLimits::default() });
+    bench.work(ALL);
+    let Bench { lists, reader, log, .. } = &mut bench;
+    let before = |index: usize| {
+        let entry = log[index - 1].header();
+        Place { index: entry.index, offset: entry.base_offset, chain: entry.prev_chain }
+    };
+    let mut copy = |end: Place, committed| {
+        let mut answers = std::iter::from_fn(|| lists.make_copy(end, reader, committed).unwrap());
+        answers.find(|copy| !copy.is_unfinished())
+    };
+    // The end of a list, its middle, and the segment without a list.
+    for (start, end) in [(12, 22), (12, 15), (42, 45)] {
+        let copied = copy(before(end), ALL).expect("a list");
+        assert_eq!([copied.start, copied.end], [start, end].map(before));
+        let events: u64 = TopicRow::parse_all(&copied.rows).unwrap().iter().map(|(_, row)| row.events).sum();
+        assert_eq!(events, 2 * (end - start) as u64);
+        assert_eq!(copy(Place { chain: 7, ..before(end) }, ALL), None, "that is another log");
+    }
+    assert_eq!(copy(before(45), LogIndex(43)), None);
 }

@@ -3,18 +3,20 @@
 //! A list only repeats the log. So it is never synced, and one that is missing or damaged is made again. Its name contains
 //! its whole header, so a start opens no list.
 
+mod copy;
+
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::layout::BLOCK_BYTES;
 use super::reader::{LogReader, ReadError};
-use super::topic_counter::{CountedPart, Place};
+use super::topic_counter::CountedPart;
 use crate::base::checksum::crc32;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::layout::layout;
-use crate::entry::{EntryHeader, TopicRow};
+use crate::entry::{EntryHeader, Place, TopicRow};
 
 /// The directory of the lists, beside the segments.
 pub const TOPICS_NAME: &str = "topics";
@@ -167,6 +169,10 @@ pub struct TopicLists<D> {
     draft: Option<CountedPart>,
     /// Segments that the log writer has counted, and that have no list yet.
     counted: Vec<CountedPart>,
+    /// The end of the next list to copy from another node.
+    wanted: Option<Place>,
+    /// The parts of the log that are counted for other nodes, each with its requested end.
+    requested: Vec<(Place, CountedPart)>,
     has_work: bool,
 }
 
@@ -184,6 +190,8 @@ impl<D: Disk> TopicLists<D> {
             unread: Vec::new(),
             draft: None,
             counted: Vec::new(),
+            wanted: None,
+            requested: Vec::new(),
             has_work: false,
         }
     }
@@ -219,6 +227,7 @@ impl<D: Disk> TopicLists<D> {
         self.starts = log.segments().map(Place::before).collect();
         // The chain values of both ends prove that the counts are of this log.
         self.counted.retain(|part| self.starts.contains(&part.start) && self.starts.contains(&part.end));
+        self.requested.retain(|(_, part)| log.first_index().is_some_and(|first| first <= part.start.index));
         // A later step repeats this, and reports the error.
         let _ = self.load();
         self.check_chain();
@@ -265,6 +274,7 @@ impl<D: Disk> TopicLists<D> {
             if fits { self.valid.push(list) } else { self.obsolete.push(list) }
         }
         self.valid.reverse();
+        self.wanted = self.find_wanted();
         self.has_work = true;
     }
 
@@ -284,7 +294,7 @@ impl<D: Disk> TopicLists<D> {
         let rows = rows.and_then(|rows| TopicRow::parse_all(rows).ok());
         let Some(rows) = rows.filter(|rows| rows.iter().all(is_inside)) else {
             tracing::warn!(
-                "the topic list {} is damaged or missing; this node makes it again, unless its events are deleted",
+                "the topic list {} is damaged or missing; this node makes it again, or copies it from another node",
                 path.display()
             );
             self.valid.retain(|other| other != list);

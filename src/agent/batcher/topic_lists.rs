@@ -1,0 +1,109 @@
+//! Passes the topic lists of deleted events between the reader and the peers (decision 0021).
+//!
+//! Nobody reports which lists it has. A node asks one peer for as long as that answers, and otherwise the next one, once a second. A
+//! learner gets no vote while it copies from its leader: the operator could then remove the only node that has the lists.
+
+use std::collections::BTreeMap;
+
+use super::Batcher;
+use crate::agent::commands::{ArchiveTask, SenderCommand};
+use crate::base::clock::{Clock, NS_PER_S};
+use crate::base::ids::{NodeId, Offset};
+use crate::entry::{CopiedList, Place};
+use crate::protocol::frame::FEATURE_LIST_COPIES;
+use crate::protocol::peer::Report;
+
+/// A peer that makes no progress for this time has all the lists that it can get.
+const COPY_PAUSE_NS_MAX: u64 = NS_PER_S;
+
+#[derive(Default)]
+pub(super) struct ListCopies {
+    /// The end of the list that this node lacks.
+    wanted: Option<Place>,
+    /// The peer that was asked last.
+    source: Option<NodeId>,
+    /// The copy has made progress since the last tick.
+    has_progressed: bool,
+    served: BTreeMap<NodeId, Served>,
+}
+
+/// The last answer that has brought a peer further.
+#[derive(Clone, Copy)]
+struct Served {
+    start: Place,
+    sent_ns: u64,
+}
+
+impl ListCopies {
+    pub(super) fn is_copying(&self, peer: NodeId, now_ns: u64) -> bool {
+        let is_recent = |served: &Served| now_ns < served.sent_ns + COPY_PAUSE_NS_MAX;
+        self.served.get(&peer).is_some_and(|served| served.start.offset > Offset(1) && is_recent(served))
+    }
+}
+
+impl<C: Clock> Batcher<C> {
+    pub(super) fn want_list(&mut self, wanted: Option<Place>) {
+        let copies = &mut self.list_copies;
+        let is_continued = wanted.zip(copies.wanted).is_some_and(|(next, last)| next.index < last.index);
+        if !is_continued {
+            copies.source = self.cx.raft.leader();
+        }
+        copies.wanted = wanted;
+        copies.has_progressed = true;
+        self.request_list();
+    }
+
+    /// Call this every second.
+    pub(super) fn tick_list_copies(&mut self) {
+        let copies = &mut self.list_copies;
+        if copies.wanted.is_none() || std::mem::take(&mut copies.has_progressed) {
+            return;
+        }
+        let linked = || self.peers.iter().filter(|peer| peer.link.is_some()).map(super::Peer::id);
+        copies.source = linked().filter(|peer| Some(*peer) > copies.source).min().or_else(|| linked().min());
+        self.request_list();
+    }
+
+    fn request_list(&mut self) {
+        if let ListCopies { wanted: Some(end), source: Some(peer), .. } = self.list_copies {
+            self.send_for_lists(peer, Report::FetchTopicList(end));
+        }
+    }
+
+    pub(super) fn send_list(&mut self, peer: NodeId, list: Box<CopiedList>) {
+        let served = &mut self.list_copies.served;
+        // A peer that can't store a list requests it for ever.
+        if list.is_unfinished() || served.get(&peer).is_none_or(|last| last.start != list.start) {
+            served.insert(peer, Served { start: list.start, sent_ns: self.cx.now_ns });
+        }
+        self.send_for_lists(peer, Report::TopicList(list));
+    }
+
+    fn send_for_lists(&mut self, peer: NodeId, report: Report) {
+        if let Some(slot) = self.peers.slot_of(peer) {
+            self.peers.send_if_supported(slot, FEATURE_LIST_COPIES, SenderCommand::Report(report), &self.cx);
+        }
+    }
+
+    /// Takes a message of a peer about topic lists. Returns any other one.
+    pub(super) fn receive_for_lists(&mut self, peer: NodeId, report: Report) -> Option<Report> {
+        let task = match report {
+            Report::FetchTopicList(end) => ArchiveTask::CopyList { peer, end },
+            Report::TopicList(list) if self.list_copies.wanted != Some(list.end) => return None,
+            Report::TopicList(list) if list.is_unfinished() => {
+                self.list_copies.source = Some(peer);
+                self.list_copies.has_progressed = true;
+                self.request_list();
+                return None;
+            }
+            Report::TopicList(list) => {
+                self.list_copies.source = Some(peer);
+                ArchiveTask::List(list)
+            }
+            _ => return Some(report),
+        };
+        // If the ring is full, a later tick repeats the request.
+        let _ = self.cx.rings.archive.0.push(task);
+        None
+    }
+}
