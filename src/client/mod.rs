@@ -83,7 +83,7 @@ pub(crate) use self::table::check_table_name;
 pub use self::table::{Change, Lock, Row, Table, TableStatus, Timer, Timers, Watcher};
 pub use self::wait::{Client, Readable, arm, wait};
 #[cfg(feature = "cli")]
-pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport, PieceRequest};
+pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport, PieceRequest, TopicPermissions};
 
 #[cfg(test)]
 mod tests;

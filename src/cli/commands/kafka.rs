@@ -19,7 +19,7 @@ use crate::node::raise_file_limit;
 
 #[derive(Args)]
 #[command(
-    after_help = "A topic has one partition, and every valid name can be used. There are no transactions, and no topic is compacted.\n\
+    after_help = "A topic has one partition, and by default every valid name can be used. There are no transactions, and no topic is compacted.\n\
 Without --logins, all clients have the permissions of --tls-cert."
 )]
 pub struct KafkaOptions {
@@ -43,6 +43,12 @@ pub struct KafkaOptions {
     /// Keep a created topic as long as its retention.ms says, and a compacted one for ever, as `tercet topic keep` does
     #[arg(long, requires = "allow_publish")]
     pub allow_keep: bool,
+    /// Let administrators delete topics. Upgrade all gateways first: those of release 0.4 still serve the deleted records
+    #[arg(long, requires = "allow_publish")]
+    pub allow_delete: bool,
+    /// As in Kafka, a topic without events is unknown until a client creates it. Use this with --allow-keep
+    #[arg(long)]
+    pub strict_topics: bool,
     /// File with a section for each login, which has a `password` and a `tls_cert`. Clients log in with SASL PLAIN
     #[arg(long, value_name = "FILE")]
     pub logins: Option<PathBuf>,
@@ -82,6 +88,8 @@ pub fn run(options: &KafkaOptions) -> Outcome {
         gateways: options.gateways.clone(),
         allows_publish: options.allow_publish,
         allows_keep: options.allow_keep,
+        allows_delete: options.allow_delete,
+        has_strict_topics: options.strict_topics,
         logins: options.logins.clone(),
         open_max,
     };
@@ -93,6 +101,11 @@ pub fn run(options: &KafkaOptions) -> Outcome {
         connections_max,
     };
     let _http = serve(&gateway, &ports, release_free_memory).map_err(Failure::usage)?;
+    if options.allow_keep && !options.strict_topics {
+        print_stderr(format_args!(
+            "warning: every topic seems to exist, so programs such as Kafka Connect never create theirs, and get no rule; add --strict-topics"
+        ));
+    }
     let mode = if options.allow_publish { "" } else { " (read-only; --allow-publish also accepts events)" };
     print_stderr(format_args!("kafka is ready: {listen}{mode}"));
     signals.forever().next();

@@ -186,13 +186,13 @@ impl Admin {
         )
     }
 
-    /// The matching topics of the archived events before this offset.
+    /// The matching topics of the archived events in this span.
     pub(in super::super) fn count_archived(
         &mut self,
         filter: &str,
-        end: Offset,
+        mut span: Span,
     ) -> Result<ArchivedTopics, Error> {
-        let (mut topics, mut span) = (ArchivedTopics::default(), Span::new(Offset(1), end));
+        let mut topics = ArchivedTopics::default();
         while !span.is_empty() {
             let part = self.ask_archive(ArchiveQuestion::Topics { filter, span }, |answer| match answer {
                 ArchiveAnswer::Topics { next_offset, rows } if *next_offset > span.first => {
@@ -225,7 +225,7 @@ impl Cluster {
     }
 
     pub fn count_archived(&self, filter: &str, end: Offset) -> Result<ArchivedTopics, Error> {
-        Admin::new(self)?.count_archived(filter, end)
+        Admin::new(self)?.count_archived(filter, Span::new(Offset(1), end))
     }
 
     /// Returns when the change is committed. [`Error::BadName`]: the leader has refused it.

@@ -425,6 +425,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
                 | ArchiveQuestion::Consumers { .. }
                 | ArchiveQuestion::Erased { .. }
                 | ArchiveQuestion::Aged { .. }
+                | ArchiveQuestion::Permissions { .. }
                 | ArchiveQuestion::ClockStep { .. },
             ..
         } => FEATURE_STORED,

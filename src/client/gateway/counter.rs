@@ -7,7 +7,7 @@ use crate::client::admin::times::judge_offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
-use crate::entry::ArchiveRules;
+use crate::entry::{ArchiveRules, Span};
 use crate::protocol::client::{ClientMessage, Purpose};
 
 /// The topics of a part of the log.
@@ -62,9 +62,17 @@ impl TopicCounter {
         Ok(unless_old(self.control.archive_state())?.unwrap_or_default().rules)
     }
 
-    /// The last archived event of each topic before this offset.
-    pub fn count_archived(&mut self, end: u64) -> Result<Vec<(String, u64)>, Error> {
-        let rows = self.control.count_archived("", Offset(end))?.rows.into_iter();
+    /// The kept events that the leader's archive lacks, as far as it has reported them.
+    pub fn find_archive_gaps(&mut self) -> Result<Vec<Span>, Error> {
+        let members = unless_old(self.control.archive_state())?.unwrap_or_default().members;
+        let (leader, _) = self.control.links().leader();
+        let own = members.into_iter().find(|member| Some(member.node) == leader);
+        Ok(own.map_or_else(Vec::new, |member| member.report.gaps))
+    }
+
+    /// The last archived event of each topic in this span. A gap in it is an error.
+    pub fn count_archived(&mut self, span: Span) -> Result<Vec<(String, u64)>, Error> {
+        let rows = self.control.count_archived("", span)?.rows.into_iter();
         Ok(rows.map(|(topic, (row, _))| (topic.into(), row.last_offset.0)).collect())
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::base::ids::Offset;
+use crate::client::admin::archive::unless_old;
 use crate::client::admin::consumers::ConsumerStatus;
 use crate::client::admin::members::Producer;
 use crate::client::admin::{Admin, Verdict, judge_consumer_error};
@@ -10,6 +11,7 @@ use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::{Answer, Queue, Requests};
+use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, TopicPermissions};
 use crate::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Purpose, RequestErrorCode, ServerMessage,
 };
@@ -62,12 +64,14 @@ impl PositionStore {
         // A new leader may not have applied them yet.
         self.control.committed()?;
         let (mut all, mut after) = (Vec::new(), prefix.to_owned());
-        while after.starts_with(prefix) {
+        loop {
             let (page, next) = self.control.describe_consumers(&after, false)?;
             all.extend(page.into_iter().filter(|consumer| consumer.name.starts_with(prefix)));
+            if next.is_empty() || !next.starts_with(prefix) {
+                return Ok(all);
+            }
             after = next;
         }
-        Ok(all)
     }
 
     /// Some of the producers with names after this one, sorted by name. Empty: there are no more. With `is_confirmed`, it includes
@@ -77,6 +81,14 @@ impl PositionStore {
             self.control.committed()?;
         }
         self.control.list_producers(after)
+    }
+
+    /// `None`: the leader is too old to say.
+    pub fn find_permissions(&mut self, topic: &str) -> Result<Option<TopicPermissions>, Error> {
+        unless_old(self.control.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
+            ArchiveAnswer::Permissions { permissions } => Some(Verdict::Done(*permissions)),
+            _ => None,
+        }))
     }
 
     pub fn delete(&mut self, name: &str) -> Result<(), Error> {

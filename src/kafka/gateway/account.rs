@@ -13,7 +13,7 @@ use super::facts::KnownFacts;
 use super::log::warn;
 use super::reset_guard::ResetGuard;
 use crate::base::checksum::hash64;
-use crate::client::{Cluster, Error, PositionStore};
+use crate::client::{Cluster, Error, PositionStore, TopicPermissions};
 use crate::kafka::wire::Code;
 
 /// How long a batch can wait for its commit.
@@ -29,29 +29,77 @@ pub struct Account {
     /// The beginning of the names of its producers and consumers.
     pub prefix: String,
     pub cluster: Cluster,
-    pub ends: Ends,
+    pub ends: Arc<Ends>,
     pub created: CreatedTopics,
     pub facts: KnownFacts,
     pub writable: AllowedTopics,
     /// Its login was changed or removed.
     pub is_revoked: AtomicBool,
     stores: [Mutex<Option<PositionStore>>; STORES],
+    /// For a login: the account of the gateway's own certificate, if it has one.
+    of_gateway: Option<Arc<Self>>,
+}
+
+/// What a login must be allowed to do with a topic, so that the gateway uses its own certificate for it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Needs {
+    Publish,
+    ReadOrPublish,
 }
 
 impl Account {
-    pub fn new(cluster: Cluster, guard: Arc<ResetGuard>) -> Self {
+    pub fn new(cluster: Cluster, guard: Arc<ResetGuard>, of_gateway: Option<Arc<Self>>) -> Self {
         static LAST_ID: AtomicU64 = AtomicU64::new(0);
         let (name, cluster) = (cluster.certificate_name.clone(), cluster.with_timeout(TIMEOUT));
         Self {
             id: LAST_ID.fetch_add(1, Ordering::Relaxed),
             prefix: name.as_ref().map_or_else(|| "kafka/".to_owned(), |name| format!("{name}/kafka/")),
-            ends: Ends::new(cluster.clone(), guard),
+            ends: Arc::new(Ends::new(
+                cluster.clone(),
+                guard,
+                of_gateway.as_ref().map(|it| Arc::clone(&it.ends)),
+            )),
             created: CreatedTopics::new(&cluster),
             facts: KnownFacts::new(&cluster),
             writable: AllowedTopics::new(&cluster),
             cluster,
             is_revoked: AtomicBool::new(false),
             stores: Default::default(),
+            of_gateway,
+        }
+    }
+
+    pub fn of_gateway(&self) -> Option<&Self> {
+        self.of_gateway.as_deref()
+    }
+
+    /// Sends a request that only an administrator may send.
+    pub fn check_administrator(&self) -> Result<(), Error> {
+        self.with_store("", |store| store.list_producers("", false)).map(drop)
+    }
+
+    /// `None`: the leader is too old to say.
+    pub fn is_allowed(&self, topic: &str, needs: Needs) -> Result<Option<bool>, Error> {
+        if self.cluster.certificate_name.is_none() {
+            return Ok(Some(true));
+        }
+        let is_enough =
+            |it: TopicPermissions| it.may_publish || (it.may_read && needs == Needs::ReadOrPublish);
+        Ok(self.with_store(topic, |store| store.find_permissions(topic))?.map(is_enough))
+    }
+
+    /// Runs `work` with this account. If the nodes refuse that, and the login may use the topic, runs it with the gateway's account.
+    pub fn with_rights<T>(
+        &self,
+        topic: &str,
+        needs: Needs,
+        work: impl Fn(&Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        match (work(self), self.of_gateway()) {
+            (Err(Error::Refused { .. }), Some(gateway)) if self.is_allowed(topic, needs)? == Some(true) => {
+                work(gateway)
+            }
+            (result, _) => result,
         }
     }
 
@@ -82,6 +130,14 @@ impl Account {
         let mut slot = slot.ok_or(Error::NoProgress { waiting: 1, waited: TIMEOUT })?;
         let mut store = slot.take().map_or_else(|| PositionStore::new(&self.cluster), Ok)?;
         work(&mut store).inspect(|_| *slot = Some(store))
+    }
+}
+
+/// `None`: the login lacks a permission, so a retry would not help.
+pub fn unless_refused<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Refused { .. }) => Ok(None),
+        result => result.map(Some),
     }
 }
 

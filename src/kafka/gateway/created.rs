@@ -1,26 +1,41 @@
 //! The topics that clients have created. They are rows of a table, so all gateways agree, and they outlast their events.
 //!
-//! Requests don't fail if the table does. They are then answered from the events of the log alone.
+//! If the table is full or forbidden, a retry would not help. Such a topic exists only at this gateway, until the table takes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::log::warn;
+use super::log::{shown, warn};
 use crate::client::{Cluster, Error, Table};
 use crate::kafka::wire::is_valid_topic;
 
 /// Kafka allows no such topic, so its clients don't see this one.
 const TABLE: &str = "kafka/topics";
 /// The longest time that a request waits for the table.
-const TIMEOUT: Duration = Duration::from_secs(2);
-/// After a failure, requests don't wait for the table again within this time.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-const UNSTORED_MAX: usize = 10_000;
+pub const TIMEOUT: Duration = Duration::from_secs(2);
+/// Requests get the last error for this time. Otherwise each one would wait for the timeouts of all before it.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const LASTING_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The value of a row is these as an object of JSON.
 pub type TopicSettings = BTreeMap<String, String>;
+
+#[derive(Clone, Default)]
+pub struct Created {
+    pub settings: TopicSettings,
+    /// The offset of its row. `None`: it has none.
+    pub version: Option<u64>,
+}
+
+/// A topic that the table has not taken. Its client was told that it exists.
+#[derive(Clone)]
+pub struct Unstored {
+    pub settings: TopicSettings,
+    /// The start after its last deletion. Another one means that it was deleted again.
+    pub start: u64,
+}
 
 pub struct CreatedTopics {
     cluster: Cluster,
@@ -28,104 +43,124 @@ pub struct CreatedTopics {
     reader: Mutex<Access>,
     writer: Mutex<Access>,
     /// Those that this gateway has seen in the table.
-    known: Mutex<BTreeSet<String>>,
-    /// Those that the table has not taken. Their clients were told that they exist, so they do at least here.
-    unstored: Mutex<BTreeMap<String, TopicSettings>>,
+    seen: Mutex<BTreeSet<String>>,
+    pub unstored: Mutex<BTreeMap<String, Unstored>>,
 }
 
 #[derive(Default)]
 struct Access {
     table: Option<Table>,
-    retry_at: Duration,
+    /// The last error, and until when it is repeated.
+    failure: Option<(Error, Duration)>,
+}
+
+/// Whether a table fails until an operator changes something.
+pub const fn is_lasting(error: &Error) -> bool {
+    matches!(error, Error::Refused { .. } | Error::NeedsUpgrade { .. } | Error::TablesFull { .. })
+}
+
+/// `None`: the table can't be used, and a retry would not help. That is logged.
+pub fn unless_lasting<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if is_lasting(&error) => {
+            warn(format_args!(
+                "cannot use the table '{TABLE}', so topics without events may be unknown: {error}"
+            ));
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
 }
 
 impl CreatedTopics {
     pub fn new(cluster: &Cluster) -> Self {
-        let (reader, writer, known, unstored) = Default::default();
-        Self { cluster: cluster.clone().with_timeout(TIMEOUT), reader, writer, known, unstored }
-    }
-
-    pub fn list(&self) -> BTreeSet<String> {
-        if let Some(rows) = self.with_table(&self.reader, |table| table.list("")) {
-            let names = rows.into_iter().filter_map(|row| String::from_utf8(row.key).ok());
-            *self.known.lock() = names.filter(|name| is_valid_topic(name)).collect();
+        Self {
+            cluster: cluster.clone().with_timeout(TIMEOUT),
+            reader: Mutex::default(),
+            writer: Mutex::default(),
+            seen: Mutex::default(),
+            unstored: Mutex::default(),
         }
-        let known = self.known.lock().clone();
-        known.into_iter().chain(self.unstored.lock().keys().cloned()).collect()
     }
 
-    /// `None`: the table has failed. `Some(None)`: nobody has created this topic.
-    #[expect(clippy::option_option, reason = "a failure is logged, and has no details")]
-    pub fn find(&self, topic: &str) -> Option<Option<TopicSettings>> {
-        let unstored = self.unstored.lock().get(topic).cloned();
-        unstored.map(Some).or_else(|| self.read(topic))
+    pub fn list(&self) -> Result<BTreeMap<String, TopicSettings>, Error> {
+        let mut all = BTreeMap::new();
+        for row in self.with_table(&self.reader, |table| table.list(""))? {
+            if let Some(topic) = str::from_utf8(&row.key).ok().filter(|topic| is_valid_topic(topic)) {
+                all.insert(topic.to_owned(), parse_settings(topic, &row.value));
+            }
+        }
+        *self.seen.lock() = all.keys().cloned().collect();
+        Ok(all)
     }
 
-    #[expect(clippy::option_option, reason = "as for `find`")]
-    fn read(&self, topic: &str) -> Option<Option<TopicSettings>> {
+    pub fn was_seen(&self, topic: &str) -> bool {
+        self.seen.lock().contains(topic)
+    }
+
+    pub fn read(&self, topic: &str) -> Result<Option<Created>, Error> {
         let row = self.with_table(&self.reader, |table| table.get(topic))?;
-        Some(row.map(|row| serde_json::from_slice(&row.value).unwrap_or_default()))
+        Ok(row.map(|row| Created { settings: parse_settings(topic, &row.value), version: Some(row.offset) }))
     }
 
     /// Returns whether the topic is new.
-    pub fn create(&self, topic: &str, settings: TopicSettings) -> bool {
-        let stored = self.store(topic, &settings);
-        let mut unstored = self.unstored.lock();
-        if stored.is_none() && unstored.len() < UNSTORED_MAX {
-            unstored.insert(topic.to_owned(), settings);
-        }
-        stored != Some(false)
-    }
-
-    /// Stores those that the table has not taken before.
-    pub fn store_again(&self) {
-        let all = self.unstored.lock().clone();
-        for (topic, _) in all.iter().take_while(|(topic, settings)| self.store(topic, settings).is_some()) {
-            self.unstored.lock().remove(topic);
-        }
-    }
-
-    /// Returns whether the topic is new. `None`: the table has failed.
-    fn store(&self, topic: &str, settings: &TopicSettings) -> Option<bool> {
+    pub fn add(&self, topic: &str, settings: &TopicSettings) -> Result<bool, Error> {
         // A conflict would need an entry of the log.
-        let exists = self.read(topic)?.is_some();
-        let value = serde_json::to_vec(settings).expect("these are texts");
-        let put = |table: &mut Table| match table.put_if(topic, value, None) {
-            Err(Error::Conflict { .. }) => Ok(false),
-            stored => stored.map(|_| true),
-        };
-        let is_new = !exists && self.with_table(&self.writer, put)?;
-        self.known.lock().insert(topic.to_owned());
-        Some(is_new)
+        let is_new = self.read(topic)?.is_none() && self.replace(topic, settings, None)?;
+        self.seen.lock().insert(topic.to_owned());
+        Ok(is_new)
     }
 
-    /// Creates those that don't exist. If they are very many, later requests create the rest.
-    pub fn create_missing(&self, topics: &[&str]) {
-        let deadline = self.cluster.now() + TIMEOUT;
-        for topic in
-            topics.iter().filter(|topic| is_valid_topic(topic) && !self.known.lock().contains(**topic))
-        {
-            if self.store(topic, &TopicSettings::new()).is_none() || self.cluster.now() >= deadline {
-                return;
-            }
-        }
+    /// False: the row has another version.
+    pub fn replace(
+        &self,
+        topic: &str,
+        settings: &TopicSettings,
+        version: Option<u64>,
+    ) -> Result<bool, Error> {
+        let value = serde_json::to_vec(settings).expect("these are texts");
+        self.with_table(&self.writer, |table| has_no_conflict(table.put_if(topic, value, version)))
+    }
+
+    /// False: the row has another version.
+    pub fn remove(&self, topic: &str, version: u64) -> Result<bool, Error> {
+        // A full table allows this, so it doesn't repeat the error of a put.
+        has_no_conflict(self.cluster.table(TABLE)?.delete_if(topic, version))
     }
 
     fn with_table<T>(
         &self,
         access: &Mutex<Access>,
         work: impl FnOnce(&mut Table) -> Result<T, Error>,
-    ) -> Option<T> {
-        let mut access =
-            access.try_lock_for(TIMEOUT).filter(|access| self.cluster.now() >= access.retry_at)?;
-        let table = access.table.take().map_or_else(|| self.cluster.table(TABLE), Ok);
-        let result = table.and_then(|mut table| work(&mut table).inspect(|_| access.table = Some(table)));
-        let note_failure = |error: &Error| {
-            warn(format_args!(
-                "cannot use the table '{TABLE}', so lists may lack topics without events: {error}"
-            ));
-            access.retry_at = self.cluster.now() + RETRY_INTERVAL;
+    ) -> Result<T, Error> {
+        let mut access = access.lock();
+        if let Some((error, _)) = access.failure.as_ref().filter(|(_, until)| self.cluster.now() < *until) {
+            return Err(error.clone());
+        }
+        let table = match &mut access.table {
+            Some(table) => table,
+            none => none.insert(self.cluster.table(TABLE)?),
         };
-        result.inspect_err(note_failure).ok()
+        work(table).inspect_err(|error| {
+            let interval = if is_lasting(error) { LASTING_RETRY_INTERVAL } else { RETRY_INTERVAL };
+            access.failure = Some((error.clone(), self.cluster.now() + interval));
+        })
+    }
+}
+
+fn parse_settings(topic: &str, value: &[u8]) -> TopicSettings {
+    serde_json::from_slice(value).unwrap_or_else(|_| {
+        warn(format_args!(
+            "the settings of '{}' in the table '{TABLE}' have no effect; write them as an object of JSON with strings",
+            shown(topic)
+        ));
+        TopicSettings::new()
+    })
+}
+
+pub fn has_no_conflict(written: Result<u64, Error>) -> Result<bool, Error> {
+    match written {
+        Err(Error::Conflict { .. }) => Ok(false),
+        written => written.map(|_| true),
     }
 }

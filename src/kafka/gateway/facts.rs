@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::ClusterId;
-use crate::client::{Cluster, NodeStatus};
+use crate::client::{Cluster, Error, NodeStatus};
 use crate::metrics::names;
 
 /// A status waits this long for a node that hangs.
@@ -67,7 +67,7 @@ pub struct KnownFacts {
     state: Mutex<State>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct State {
     /// The last facts, and the time of that answer.
     known: Option<(Facts, Duration)>,
@@ -81,17 +81,32 @@ impl KnownFacts {
 
     /// They are older if the nodes don't answer. `None`: they never have.
     pub fn get(&self, age_max: Duration) -> Option<Facts> {
-        let (State { known, retry_at }, now) = (*self.state.lock(), self.cluster.now());
-        if now >= retry_at && known.is_none_or(|(_, read)| now.saturating_sub(read) >= age_max) {
-            let answers = self.cluster.status().unwrap_or_default().into_iter();
-            let facts = Facts::of(&answers.filter_map(|(_, status)| status.ok()).collect::<Vec<_>>());
-            let (mut state, now) = (self.state.lock(), self.cluster.now());
-            match facts {
-                Some(facts) => state.known = Some((facts, now)),
-                None => state.retry_at = now + RETRY_INTERVAL,
-            }
+        let retry_at = self.state.lock().retry_at;
+        if self.cluster.now() >= retry_at && self.get_current(age_max).is_err() {
+            self.state.lock().retry_at = self.cluster.now() + RETRY_INTERVAL;
         }
         self.state.lock().known.map(|(facts, _)| facts)
+    }
+
+    /// Never returns older ones.
+    pub fn get_current(&self, age_max: Duration) -> Result<Facts, Error> {
+        let known = self.state.lock().known;
+        if let Some((facts, _)) = known.filter(|(_, read)| self.cluster.now().saturating_sub(*read) < age_max)
+        {
+            return Ok(facts);
+        }
+        let mut answers = Vec::new();
+        let mut failure =
+            Error::NotReady { text: "no node knows a leader; check `tercet status`".to_owned() };
+        for (_, status) in self.cluster.status()? {
+            match status {
+                Ok(status) => answers.push(status),
+                Err(error) => failure = error,
+            }
+        }
+        let facts = Facts::of(&answers).ok_or(failure)?;
+        self.state.lock().known = Some((facts, self.cluster.now()));
+        Ok(facts)
     }
 
     pub fn add_producers(&self, added: i64) {

@@ -85,6 +85,13 @@ impl<'a> Fetching<'a> {
         };
         loop {
             account.ends.update_if_due(&topics);
+            // With old watermarks, a client would take itself to be at the end, or get the records of a deleted topic.
+            if let Err(error) = account.ends.check_last_update() {
+                let code = read_error(&error);
+                let empty = all.iter_mut().filter(|reading| reading.batches.len_bytes() == 0);
+                empty.for_each(|reading| reading.cursor = reading.cursor.and(Err(code)));
+                break;
+            }
             self.adjust_subscribers(account, &mut all);
             let (mut is_complete, now) = (false, cluster.now());
             for reading in &mut all {
@@ -159,6 +166,12 @@ impl<'a> Fetching<'a> {
         let (pool, has_few, mut opened) = (&self.gateway.subscribers, all.len() <= FEW_TOPICS, 0);
         while let Some(reading) = all.split_off_first_mut() {
             let Ok(cursor) = &mut reading.cursor else { continue };
+            // After OFFSET_OUT_OF_RANGE, most clients would skip the first records of the new topic.
+            let start = account.ends.watermarks().deletions.start(reading.topic);
+            if cursor.position < start {
+                cursor.position = start;
+                reading.subscriber = None;
+            }
             let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
             // A subscriber reads ahead, so it can have events that later rules erase. A limited client can't see which ones do.
             let rules_index = account.ends.watermarks().rules_index();

@@ -29,12 +29,17 @@ pub struct Logins {
     /// Each login adds its certificate.
     cluster: Cluster,
     guard: Arc<ResetGuard>,
+    /// The account of `--tls-cert`.
+    of_gateway: Option<Arc<Account>>,
     known: Mutex<BTreeMap<String, (Login, Arc<Account>)>>,
 }
 
 impl Logins {
     pub fn read(file: &Path, cluster: Cluster, guard: Arc<ResetGuard>) -> Result<Self, BadOptions> {
-        let logins = Self { file: file.to_owned(), cluster, guard, known: Mutex::default() };
+        let has_certificate = cluster.credentials.is_some();
+        let of_gateway =
+            has_certificate.then(|| Arc::new(Account::new(cluster.clone(), Arc::clone(&guard), None)));
+        let logins = Self { file: file.to_owned(), cluster, guard, of_gateway, known: Mutex::default() };
         logins.load().map(|()| logins)
     }
 
@@ -63,7 +68,7 @@ impl Logins {
                     let [cert, key, ca] = &login.files;
                     let cluster = self.cluster.clone().with_tls_files(cert, key, ca);
                     let cluster = cluster.map_err(|error| failure(format!("[{}]: {error}", shown(&name))))?;
-                    Arc::new(Account::new(cluster, Arc::clone(&self.guard)))
+                    Arc::new(Account::new(cluster, Arc::clone(&self.guard), self.of_gateway.clone()))
                 }
             };
             new.insert(name, (login, account));

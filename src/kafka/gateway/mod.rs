@@ -8,10 +8,12 @@ mod allowed;
 mod brokers;
 mod coordinator;
 mod created;
+mod deletions;
 mod ends;
 mod facts;
 mod fetch;
 mod group;
+mod list_offsets;
 mod log;
 mod logins;
 mod offsets;
@@ -25,6 +27,7 @@ mod server;
 #[cfg(feature = "internals")]
 mod session;
 mod topics;
+mod watermarks;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -69,6 +72,9 @@ pub struct Options {
     pub allows_publish: bool,
     /// The retention of a created topic becomes a rule of the archive.
     pub allows_keep: bool,
+    pub allows_delete: bool,
+    /// A name without events is unknown until a client creates it.
+    pub has_strict_topics: bool,
     pub logins: Option<PathBuf>,
     /// The maximum number of publishers, and that of subscribers.
     pub open_max: usize,
@@ -103,6 +109,10 @@ pub struct Gateway {
     access: Access,
     allows_publish: bool,
     allows_keep: bool,
+    allows_delete: bool,
+    has_strict_topics: bool,
+    /// One request at a time creates, changes or deletes a topic.
+    topic_changes: Mutex<()>,
     brokers: Brokers,
     coordinator: Coordinator,
     producers: Producers,
@@ -134,10 +144,13 @@ impl Gateway {
         Ok(Self {
             access: match &options.logins {
                 Some(file) => Access::Logins(Box::new(Logins::read(file, own, guard)?)),
-                None => Access::Anonymous(Arc::new(Account::new(own, guard))),
+                None => Access::Anonymous(Arc::new(Account::new(own, guard, None))),
             },
             allows_publish: options.allows_publish,
             allows_keep: options.allows_keep,
+            allows_delete: options.allows_delete,
+            has_strict_topics: options.has_strict_topics,
+            topic_changes: Mutex::default(),
             brokers,
             coordinator: Coordinator::new(cluster.clone()),
             producers: Producers::new(&cluster, options.open_max),
@@ -202,6 +215,25 @@ impl Gateway {
     pub fn advance_groups(&self) {
         offsets::advance_members(self);
         self.accounts().iter().for_each(|account| offsets::advance_empty_groups(self, account));
+    }
+
+    /// Stores the created topics that wait for their table, and checks that the compacted ones are kept.
+    fn check_created_topics(&self) {
+        let mut are_checked = false;
+        for account in self.accounts() {
+            if let Err(refusal) = topics::store_again(self, &account) {
+                log::warn(format_args!("some created topics still exist only at this gateway: {refusal}"));
+            }
+            if are_checked {
+                continue;
+            }
+            // The gateway's own certificate serves for all logins.
+            are_checked = account.of_gateway().is_some();
+            let checked = topics::warn_of_unkept_topics(account.of_gateway().unwrap_or(&account));
+            if let Some(error) = checked.err().filter(|error| !created::is_lasting(error)) {
+                log::warn(format_args!("cannot check that the compacted topics are kept: {error}"));
+            }
+        }
     }
 
     /// Takes no more requests, and waits until the batches are answered.

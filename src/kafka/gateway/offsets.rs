@@ -86,6 +86,7 @@ impl Groups<'_> {
         // After the lock, so that a member of the next generation reads what this one has stored.
         self.gateway.coordinator.check_commit(name, caller)?;
         self.account.ends.update_if_due(&offsets.keys().map(|it| &*it.topic).collect::<Vec<_>>());
+        positions.forget_deleted(&self.account.ends);
         // The client may have committed a later offset at another gateway meanwhile.
         let check_age = || match self.account.cluster.now() - received {
             waited if waited >= PATIENCE => Err(Error::NoProgress { waiting: 1, waited }),
@@ -94,8 +95,9 @@ impl Groups<'_> {
         self.change(name, |store| {
             let mut valid = BTreeMap::new();
             for (partition, offset) in offsets {
+                let start = self.account.ends.watermarks().deletions.start(&partition.topic).max(1);
                 match u64::try_from(offset) {
-                    Ok(offset) => drop(valid.insert(partition, offset.max(1))),
+                    Ok(offset) => drop(valid.insert(partition, offset.max(start))),
                     // Tools of kafkajs reset a group like this.
                     Err(_) => check_age().and_then(|()| positions.delete(store, name, &partition))?,
                 }
@@ -168,6 +170,8 @@ impl Groups<'_> {
         let asked = asked.unwrap_or_else(|| listed.keys().cloned().collect());
         let existing = || asked.iter().filter(|it| listed.contains_key(it));
         if let Some(positions) = &mut positions {
+            ends.update_if_due(&[]);
+            positions.forget_deleted(ends);
             let is_current = asked.iter().all(|it| positions.is_current(it, listed.get(it)));
             let changed =
                 self.change(name, |store| Ok(is_current && positions.open(store, name, existing())?));
@@ -257,6 +261,7 @@ pub fn advance_members(gateway: &Gateway) {
         let Some(shared) = gateway.coordinator.positions(&name) else { continue };
         let Ok(mut positions) = lock(&shared) else { continue };
         account.ends.update_if_due(&positions.topics());
+        positions.forget_deleted(&account.ends);
         let _ = Groups { gateway, account: &account }.change(&name, |store| {
             positions.advance_quiet(store, &name, |topic, offset| skip_quiet(&account, topic, offset))
         });
@@ -271,7 +276,15 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
     }
     // A login without groups keeps no connections.
     let listed = PositionStore::new(&account.cluster).and_then(|mut store| store.list(&account.prefix));
-    let Ok(consumers) = listed else { return };
+    let consumers = match listed {
+        Ok(consumers) => consumers,
+        Err(Error::Refused { .. }) => return,
+        Err(error) => {
+            return warn(format_args!(
+                "cannot list the groups, so their positions can delay retention: {error}"
+            ));
+        }
+    };
     let mut groups: BTreeMap<GroupName, Vec<(PartitionId, u64)>> = BTreeMap::new();
     for consumer in consumers {
         let Some(name) = GroupName::of_consumer(&account.prefix, &consumer.name) else { continue };

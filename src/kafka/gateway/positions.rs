@@ -108,6 +108,15 @@ impl Positions {
         self.opened.keys().map(|partition| &*partition.topic).collect()
     }
 
+    /// The deletion of a topic has deleted these positions. That needs no rebalance: the members continue in the new topic.
+    pub fn forget_deleted(&mut self, ends: &Ends) {
+        let watermarks = ends.watermarks();
+        self.opened.retain(|partition, stored| {
+            let deletion = watermarks.deletions.find(&partition.topic);
+            deletion.is_none_or(|deletion| stored.consumer.position() > deletion.offset)
+        });
+    }
+
     /// Whether `status` shows no change by another program.
     pub fn is_current(&self, partition: &PartitionId, status: Option<&ConsumerStatus>) -> bool {
         match self.opened.get(partition) {

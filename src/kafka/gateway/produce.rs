@@ -4,14 +4,13 @@
 //! its open batches, in order.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::account::{Account, TIMEOUT};
 use super::log::{shown, warn};
 use super::producers::{Producer, ProducerKey};
-use super::repeats::Stored;
+use super::repeats::KnownSequences;
 use super::{Gateway, count};
 use crate::base::budget::Share;
 use crate::client::{Client, Error, Event, Permit};
@@ -48,6 +47,7 @@ struct Pending {
     batches: Vec<Partition<String, Produced>>,
     /// Number of batches in flight.
     in_flight: usize,
+    repeats_timestamps: bool,
     /// The publishers have its events until they are committed.
     _share: Option<Share>,
 }
@@ -108,7 +108,13 @@ impl<'a> Publishing<'a> {
             (request.wants_response.then_some(response), request.batches.iter().map(open).collect());
         self.gateway.unanswered.fetch_add(1, Ordering::SeqCst);
         // It is not complete before its last batch is sent.
-        self.pending.push_back(Pending { response, batches, in_flight: 1, _share: share });
+        self.pending.push_back(Pending {
+            response,
+            batches,
+            in_flight: 1,
+            repeats_timestamps: request.repeats_timestamps,
+            _share: share,
+        });
         let last = self.pending.len() - 1;
         for (at, batch) in request.batches.iter().enumerate() {
             let published = match self.check(request, batch) {
@@ -220,7 +226,9 @@ impl<'a> Publishing<'a> {
         assert_eq!(producer.publisher.next_sequence(), end, "each record has a sequence");
         if end > producer.next_sequence {
             count(&self.gateway.counts.published_records, end - producer.next_sequence);
-            producer.recent.add(first_sequence..end, batch.producer.map_or(0, |_| records.checksum()));
+            if batch.producer.is_some() {
+                producer.recent.add(first_sequence..end, records);
+            }
             producer.next_sequence = end;
         }
         let last = self.pending.len() - 1;
@@ -258,18 +266,23 @@ impl<'a> Publishing<'a> {
                 return Ok(Ok(place));
             } else if !sent.is_empty() {
                 self.finish_all()?;
-            } else if sequence <= expected {
-                let batch = (&*partition.topic, sequence..sequence + count, records);
-                if sequence < expected && !is_repeated(gateway, account, producer, batch)? {
+            } else if sequence != expected && !*is_new {
+                // Another gateway may have used the name, or deleted it with its topic.
+                self.active.swap_remove(place);
+            } else if sequence > expected {
+                return out_of_order("the cluster lacks earlier records of this producer; send them first");
+            } else {
+                let batch = KnownSequences {
+                    topic: &partition.topic,
+                    sequences: sequence..sequence + count,
+                    records,
+                    repeats_timestamps: self.pending.back().is_some_and(|request| request.repeats_timestamps),
+                };
+                if sequence < expected && !batch.is_repeated(gateway, account, producer)? {
                     return out_of_order("other records are stored under these sequences; use a new epoch");
                 }
                 producer.publisher.set_next_sequence(sequence);
                 return Ok(Ok(place));
-            } else if *is_new {
-                return out_of_order("the cluster lacks earlier records of this producer; send them first");
-            } else {
-                // Another gateway may have used the name.
-                self.active.swap_remove(place);
             }
         }
     }
@@ -386,49 +399,11 @@ impl Drop for Publishing<'_> {
     }
 }
 
-fn with_event<T>(topic: &str, record: &Record<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
+pub fn with_event<T>(topic: &str, record: &Record<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
     let owned: Vec<_> = record.attributes().collect();
     let attributes: Vec<_> = owned.iter().map(|(name, value)| (&**name, *value)).collect();
     let event = Event::new(topic, record.value.unwrap_or_default()).with_attributes(&attributes);
     send(Event { timestamp_unix_ns: record.timestamp_unix_ns, ..event })
-}
-
-/// False only if it is proven that the stored events are other records. After a wrong refusal, a client would send them twice.
-fn is_repeated(
-    gateway: &Gateway,
-    account: &Account,
-    producer: &mut Producer,
-    (topic, sequences, records): (&str, Range<u64>, &Records<'_>),
-) -> Result<bool, Error> {
-    let remembered = producer.recent.find(&sequences);
-    match remembered {
-        Some(checksum) if checksum == records.checksum() => return Ok(true),
-        None if producer.recent.cover(sequences.start) => return Ok(false),
-        // Another checksum can come from new timestamps alone.
-        _ => {}
-    }
-    // The cluster doesn't store it again, but says where it is.
-    let first = records.iter().next().and_then(Result::ok).expect("a batch has a valid record");
-    producer.publisher.set_next_sequence(sequences.start);
-    let offset = match with_event(topic, &first, |event| producer.publisher.publish(event)) {
-        Err(Error::NotAcknowledged { reason, .. }) => return Err(*reason),
-        published => published?.offset,
-    };
-    let sequences = sequences.start..sequences.end.min(producer.next_sequence);
-    let reason = match (Stored { producer: &producer.name, topic, sequences, offset })
-        .equal(&account.cluster, records)
-    {
-        Ok(Some(is_same)) => return Ok(is_same),
-        _ if remembered.is_some() => return Ok(false),
-        Ok(None) => "they are deleted, or too old to find".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    count(&gateway.counts.unverified_batches, 1);
-    warn(format_args!(
-        "producer '{}' has used its sequences again, so its batch is not stored again; if it had new records, they are lost, but the stored ones can't be compared: {reason}",
-        producer.name
-    ));
-    Ok(true)
 }
 
 pub fn read_only() -> Refusal {

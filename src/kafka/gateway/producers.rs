@@ -4,6 +4,7 @@
 //! batch has another sequence than 0, the name has it too: `kafka/ID.EPOCH+BASE/TOPIC`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use super::account::Account;
 use super::facts::SETTINGS_AGE_MAX;
 use super::log::warn;
-use super::repeats::Recent;
+use super::repeats::{ClosedProducers, Recent};
 use super::{Gateway, count};
 use crate::base::checksum::hash64;
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
@@ -94,11 +95,15 @@ impl Producer {
         partition: &PartitionId,
     ) -> Result<Result<Self, Refusal>, Error> {
         let names = Names { account, prefix: format!("{}{}.", account.prefix, stamp.id), partition };
-        let opened = match names.open_chosen(stamp) {
+        let mut opened = match names.open_chosen(stamp) {
             // Nodes of release 0.3 list producers only for administrators.
             Err(Error::Refused { .. }) => Ok(names.open_without_list(stamp)?),
             opened => opened?,
         };
+        if let Ok(producer) = &mut opened {
+            producer.recent =
+                Recent::reopen(&gateway.producers.closed, &producer.name, producer.next_sequence);
+        }
         Ok(opened.inspect(|producer| {
             if producer.next_sequence > 1 {
                 return;
@@ -225,6 +230,12 @@ fn choose(ProducerStamp { epoch, sequence, .. }: ProducerStamp, known: &[Known])
     Ok(Start { epoch, base })
 }
 
+/// Whether this is a name for the topic, in the account with this prefix.
+pub fn is_of_topic(prefix: &str, name: &str, topic: &str) -> bool {
+    let stamp = name.strip_prefix(prefix).and_then(|rest| rest.split_once('/'));
+    stamp.is_some_and(|(stamp, _)| shorten(format!("{prefix}{stamp}/{topic}")) == name)
+}
+
 fn shorten(mut name: String) -> String {
     if name.len() > PRODUCER_NAME_BYTES_MAX {
         let hash = format!("#{:016x}", hash64(0, name.as_bytes()));
@@ -243,13 +254,14 @@ fn find_sequence(sequence: u32, next: u64) -> u64 {
 
 pub struct Producers {
     pub pool: Pool<ProducerKey, Producer>,
+    closed: Arc<Mutex<ClosedProducers>>,
     /// There is no search for idle names before this time.
     next_search: Mutex<Duration>,
 }
 
 impl Producers {
     pub fn new(cluster: &Cluster, open_max: usize) -> Self {
-        Self { pool: Pool::new(cluster, open_max), next_search: Mutex::default() }
+        Self { pool: Pool::new(cluster, open_max), closed: Arc::default(), next_search: Mutex::default() }
     }
 
     pub fn tidy(&self) {

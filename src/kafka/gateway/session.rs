@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use super::account::Account;
 use super::fetch::Fetching;
+use super::list_offsets::list_offsets;
 use super::offsets::Groups;
 use super::produce::Publishing;
 use super::{Gateway, topics};
 use crate::kafka::wire::response::{Committed, Fetched, Found, Joined, Produced};
-use crate::kafka::wire::{Caller, Code, Fetch, Join, Partition, Produce, Writer};
+use crate::kafka::wire::{Caller, Code, Fetch, Join, NewTopic, Partition, Produce, Writer};
 
 pub struct Session<'a> {
     gateway: &'a Gateway,
     account: Arc<Account>,
+    accepted: Duration,
     publishing: Publishing<'a>,
     fetching: Fetching<'a>,
 }
@@ -23,7 +25,7 @@ impl<'a> Session<'a> {
     pub fn new(gateway: &'a Gateway, number: u64, accepted: Duration) -> Self {
         let (publishing, fetching) =
             (Publishing::new(gateway, number, accepted), Fetching::new(gateway, number));
-        Self { gateway, account: gateway.accounts().remove(0), publishing, fetching }
+        Self { gateway, account: gateway.accounts().remove(0), accepted, publishing, fetching }
     }
 
     /// A connection does this before each request. False: it must close.
@@ -33,6 +35,32 @@ impl<'a> Session<'a> {
 
     pub fn unverified_batches(&self) -> u64 {
         self.gateway.counts.unverified_batches.load(Ordering::Relaxed)
+    }
+
+    /// `None`: the connection must close.
+    pub fn list_topics(&self) -> Option<Vec<String>> {
+        let metadata = topics::metadata(self.gateway, &self.account, None, false).ok()?;
+        Some(metadata.topics.into_iter().map(|(topic, _)| topic).collect())
+    }
+
+    /// Asks for metadata, and forbids creation.
+    pub fn look_up(&self, topic: &str) -> Result<(), Code> {
+        let metadata = topics::metadata(self.gateway, &self.account, Some(&[topic]), false);
+        metadata.expect("only a list fails as a whole").topics.remove(0).1.map(drop)
+    }
+
+    pub fn create(&self, topic: NewTopic<'_>) -> Result<(), Code> {
+        topics::create(self.gateway, &self.account, &[topic], false)
+            .remove(0)
+            .1
+            .map_err(|refusal| refusal.code)
+    }
+
+    pub fn delete(&self, topic: &str) -> Result<(), Code> {
+        topics::delete(self.gateway, &self.account, &[topic], self.accepted)
+            .remove(0)
+            .1
+            .map_err(|refusal| refusal.code)
     }
 
     /// All requests are in flight together. If responses are missing, the connection must close.
@@ -53,7 +81,7 @@ impl<'a> Session<'a> {
     }
 
     pub fn list_offset(&self, partition: Partition<&str, i64>) -> Result<Found, Code> {
-        topics::list_offsets(&self.account, &[partition]).remove(0).value
+        list_offsets(&self.account, &[partition]).remove(0).value
     }
 
     /// Joins, and ends the rebalance.

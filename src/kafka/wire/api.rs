@@ -44,10 +44,13 @@ apis! {
     SaslHandshake = 17, 0..=1;
     ApiVersions = 18, 0..=3;
     CreateTopics = 19, 2..=4;
+    DeleteTopics = 20, 0..=3;
     InitProducerId = 22, 0..=1;
     DescribeConfigs = 32, 1..=3;
+    AlterConfigs = 33, 0..=1;
     SaslAuthenticate = 36, 0..=1;
     DeleteGroups = 42, 0..=1;
+    IncrementalAlterConfigs = 44, 0..=0;
 }
 
 /// An error code. The names and numbers are Kafka's.
@@ -56,6 +59,8 @@ pub enum Code {
     OffsetOutOfRange = 1,
     CorruptMessage = 2,
     UnknownTopicOrPartition = 3,
+    /// Clients try again.
+    LeaderNotAvailable = 5,
     /// Clients try again.
     NotLeader = 6,
     RequestTimedOut = 7,
@@ -78,12 +83,15 @@ pub enum Code {
     UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
     InvalidConfig = 40,
+    InvalidRequest = 42,
+    PolicyViolation = 44,
     OutOfOrderSequenceNumber = 45,
     InvalidProducerEpoch = 47,
     TransactionalIdAuthorizationFailed = 53,
     SaslAuthenticationFailed = 58,
     NonEmptyGroup = 68,
     GroupIdNotFound = 69,
+    TopicDeletionDisabled = 73,
     MemberIdRequired = 79,
     GroupMaxSizeReached = 81,
     FencedInstanceId = 82,

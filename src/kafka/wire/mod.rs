@@ -18,8 +18,8 @@ pub use self::batch::{Batch, BatchWriter, ProducerStamp};
 pub use self::fields::{Malformed, Reader, Writer};
 pub use self::record::{Record, Records};
 pub use self::request::{
-    Caller, ConfigQuery, Fetch, FetchFrom, Header, Join, NewTopic, Partition, PartitionId, Produce, Request,
-    RequestError,
+    Caller, ConfigChange, ConfigChanges, ConfigQuery, Fetch, FetchFrom, Header, Join, NewTopic, Operation,
+    Partition, PartitionId, Produce, Request, RequestError,
 };
 
 /// Largest request, and largest batch after decompression.

@@ -28,7 +28,7 @@ pub struct Record<'a> {
 #[derive(Debug)]
 pub struct Records<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
-    pub(super) base_timestamp_ms: i64,
+    pub base_timestamp_ms: i64,
 }
 
 impl From<Malformed> for Refusal {

@@ -86,6 +86,8 @@ pub struct Produce<'a> {
     pub is_transactional: bool,
     /// False with `acks=0`.
     pub wants_response: bool,
+    /// A repeated batch has the same timestamps. kafkajs takes new ones, and uses versions below 8.
+    pub repeats_timestamps: bool,
     pub batches: Partitions<'a, &'a [u8]>,
 }
 
@@ -142,6 +144,34 @@ pub struct ConfigQuery<'a> {
     pub keys: Vec<&'a str>,
 }
 
+/// The changes of one topic or broker.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ConfigChanges<'a> {
+    pub resource_type: i8,
+    pub name: &'a str,
+    /// Otherwise the settings that it doesn't name get their defaults.
+    pub is_incremental: bool,
+    pub changes: Vec<ConfigChange<'a>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConfigChange<'a> {
+    pub name: &'a str,
+    pub operation: Operation,
+    pub value: &'a str,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Operation {
+    Set,
+    Delete,
+    /// Adds to a list.
+    Append,
+    /// Removes from a list.
+    Subtract,
+    Unknown,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request<'a> {
     ApiVersions,
@@ -160,7 +190,13 @@ pub enum Request<'a> {
         topics: Vec<NewTopic<'a>>,
         only_validates: bool,
     },
+    DeleteTopics(Vec<&'a str>),
     DescribeConfigs(Vec<ConfigQuery<'a>>),
+    /// Also stands for IncrementalAlterConfigs.
+    AlterConfigs {
+        resources: Vec<ConfigChanges<'a>>,
+        only_validates: bool,
+    },
     InitProducerId {
         is_transactional: bool,
     },
@@ -232,6 +268,11 @@ impl<'a> Request<'a> {
             Api::DescribeConfigs => Self::DescribeConfigs(r.array(|r| {
                 Ok(ConfigQuery { resource_type: r.i8()?, name: r.string()?, keys: r.array(Reader::string)? })
             })?),
+            Api::DeleteTopics => Self::DeleteTopics(r.array(Reader::string)?),
+            Api::AlterConfigs | Api::IncrementalAlterConfigs => Self::AlterConfigs {
+                resources: r.array(|r| read_config_changes(r, api == Api::IncrementalAlterConfigs))?,
+                only_validates: r.i8()? != 0,
+            },
             Api::InitProducerId => Self::InitProducerId { is_transactional: !r.string()?.is_empty() },
             Api::Produce => Self::Produce(read_produce(r, version)?),
             Api::Fetch => Self::Fetch(read_fetch(r, version)?),
@@ -281,7 +322,7 @@ fn read_produce<'a>(r: &mut Reader<'a>, version: i16) -> Result<Produce<'a>, Mal
     let is_transactional = version >= 3 && !r.string()?.is_empty();
     let (acks, _timeout_ms) = (r.i16()?, r.i32()?);
     let batches = read_partitions(r, Reader::bytes)?.unwrap_or_default();
-    Ok(Produce { is_transactional, wants_response: acks != 0, batches })
+    Ok(Produce { is_transactional, wants_response: acks != 0, repeats_timestamps: version >= 8, batches })
 }
 
 fn read_fetch<'a>(r: &mut Reader<'a>, version: i16) -> Result<Fetch<'a>, Malformed> {
@@ -305,6 +346,28 @@ fn read_new_topic<'a>(r: &mut Reader<'a>) -> Result<NewTopic<'a>, Malformed> {
     // The brokers of each partition.
     r.array(|r| r.i32().and_then(|_| r.array(Reader::i32)).map(drop))?;
     Ok(NewTopic { name, partitions, configs: r.array(|r| Ok((r.string()?, r.string()?)))? })
+}
+
+fn read_config_changes<'a>(r: &mut Reader<'a>, is_incremental: bool) -> Result<ConfigChanges<'a>, Malformed> {
+    let read_change = |r: &mut Reader<'a>| {
+        let name = r.string()?;
+        let number = if is_incremental { r.i8()? } else { 0 };
+        let value = r.nullable_string()?;
+        let operation = match (number, value) {
+            (0, None) | (1, _) => Operation::Delete,
+            (0, _) => Operation::Set,
+            (2, _) => Operation::Append,
+            (3, _) => Operation::Subtract,
+            _ => Operation::Unknown,
+        };
+        Ok(ConfigChange { name, operation, value: value.unwrap_or_default() })
+    };
+    Ok(ConfigChanges {
+        resource_type: r.i8()?,
+        name: r.string()?,
+        is_incremental,
+        changes: r.array(read_change)?,
+    })
 }
 
 fn read_named_bytes<'a>(r: &mut Reader<'a>) -> Result<(&'a str, &'a [u8]), Malformed> {

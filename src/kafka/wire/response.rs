@@ -2,7 +2,7 @@
 
 use super::api::{Api, Code, Refusal};
 use super::fields::Writer;
-use super::request::{Caller, ConfigQuery, Partition};
+use super::request::{Caller, ConfigChanges, ConfigQuery, Partition};
 
 /// The value of fields that list what a client may do.
 const OPERATIONS_UNKNOWN: i32 = i32::MIN;
@@ -156,18 +156,38 @@ pub fn create_topics(w: &mut Writer, topics: &[(&str, Result<(), Refusal>)]) {
     w.throttle_since(2).array(topics, |w, (name, result)| w.string(name).code_of(result).text_of(result));
 }
 
-/// Names and values.
-pub type Configs<'a> = Result<Vec<(&'a str, String)>, Refusal>;
+pub fn delete_topics(w: &mut Writer, topics: &[(&str, Result<(), Refusal>)]) {
+    w.throttle_since(1).array(topics, |w, (name, result)| w.string(name).code_of(result));
+}
 
-pub fn describe_configs(w: &mut Writer, results: &[(&ConfigQuery<'_>, Configs<'_>)]) {
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Config {
+    pub name: &'static str,
+    pub value: String,
+    pub is_read_only: bool,
+    /// No client has set it for this topic.
+    pub is_default: bool,
+}
+
+pub type Configs = Result<Vec<Config>, Refusal>;
+
+pub fn describe_configs(w: &mut Writer, results: &[(&ConfigQuery<'_>, Configs)]) {
+    const DYNAMIC_TOPIC_CONFIG: i8 = 1;
     const DEFAULT_CONFIG: i8 = 5;
     w.throttle_since(0).array(results, |w, (query, configs)| {
         w.code_of(configs).text_of(configs).i8(query.resource_type).string(query.name);
-        w.array(configs.as_deref().unwrap_or_default(), |w, (name, value)| {
-            // It is read-only and no secret, and has no synonyms, type or documentation.
-            w.string(name).string(value).i8(1).i8(DEFAULT_CONFIG).i8(0).empty_array();
-            w.since(3, |w| w.i8(0).nullable_string(None))
+        w.array(configs.as_deref().unwrap_or_default(), |w, config| {
+            let source = if config.is_default { DEFAULT_CONFIG } else { DYNAMIC_TOPIC_CONFIG };
+            w.string(config.name).string(&config.value).i8(config.is_read_only.into()).i8(source);
+            // It is no secret, and has no synonyms, type or documentation.
+            w.i8(0).empty_array().since(3, |w| w.i8(0).nullable_string(None))
         })
+    });
+}
+
+pub fn alter_configs(w: &mut Writer, results: &[(&ConfigChanges<'_>, Result<(), Refusal>)]) {
+    w.throttle_since(0).array(results, |w, (resource, result)| {
+        w.code_of(result).text_of(result).i8(resource.resource_type).string(resource.name)
     });
 }
 

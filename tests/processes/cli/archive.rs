@@ -76,7 +76,7 @@ pub(super) fn archive_files(data_dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Changes a byte in the first block of the file with this order.
-fn damage(data_dir: &Path, key: &str) {
+pub(super) fn damage(data_dir: &Path, key: &str) {
     let has_key = |bytes: &[u8]| bytes.windows(key.len()).position(|part| part == key.as_bytes());
     let mut files = archive_files(data_dir).into_iter().map(|file| (fs::read(&file).expect("a file"), file));
     let (mut bytes, file) = files.find(|(bytes, _)| has_key(bytes).is_some()).expect("the order's file");

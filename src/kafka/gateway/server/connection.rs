@@ -14,6 +14,7 @@ use crate::base::budget::Share;
 use crate::client::{Client, Error, Readable};
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::fetch::Fetching;
+use crate::kafka::gateway::list_offsets::list_offsets;
 use crate::kafka::gateway::log::{shown, warn};
 use crate::kafka::gateway::offsets::Groups;
 use crate::kafka::gateway::produce::{PublishError, Publishing};
@@ -52,6 +53,8 @@ enum End {
     WrongPassword(String),
     #[error("must send its batches again, so its connection is closed: {0}")]
     Publish(#[from] PublishError),
+    #[error("must ask again for the list of topics, so its connection is closed: {0}")]
+    List(Error),
 }
 
 impl From<Error> for End {
@@ -81,6 +84,7 @@ struct Connection<'a> {
     socket: Socket,
     needs_tls: bool,
     host: IpAddr,
+    accepted: Duration,
     /// Its name in the log.
     client: String,
     login: Login,
@@ -103,7 +107,8 @@ pub fn serve(
     };
     let (publishing, fetching) = (Publishing::new(gateway, number, accepted), Fetching::new(gateway, number));
     let client = format!("a client at {host}");
-    let mut connection = Connection { gateway, socket, needs_tls, host, client, login, publishing, fetching };
+    let mut connection =
+        Connection { gateway, socket, needs_tls, host, accepted, client, login, publishing, fetching };
     let Err(mut end) = connection.run();
     // A client with `acks=0` doesn't wait for its batches.
     if !matches!(end, End::Publish(_))
@@ -212,6 +217,10 @@ impl Connection<'_> {
                 response::fetch(&mut w, &mut partitions);
                 _share = Some(share);
             }
+            (Request::Metadata { topics, creates_topics }, Login::Done(account)) => {
+                let metadata = topics::metadata(self.gateway, account, topics.as_deref(), creates_topics);
+                response::metadata(&mut w, &metadata.map_err(End::List)?);
+            }
             (request, Login::Done(account)) => self.answer(account, request, header.client_id, &mut w),
             _ => return Err(End::NoLogin),
         }
@@ -245,20 +254,23 @@ impl Connection<'_> {
     fn answer(&self, account: &Arc<Account>, request: Request<'_>, client_id: &str, w: &mut Writer) {
         let gateway = self.gateway;
         match request {
-            Request::Metadata { topics, creates_topics } => {
-                response::metadata(w, &topics::metadata(gateway, account, topics.as_deref(), creates_topics));
-            }
             Request::CreateTopics { topics, only_validates } => {
-                let created =
-                    topics.iter().map(|it| (it.name, topics::create(gateway, account, it, only_validates)));
-                response::create_topics(w, &created.collect::<Vec<_>>());
+                response::create_topics(w, &topics::create(gateway, account, &topics, only_validates));
+            }
+            Request::DeleteTopics(topics) => {
+                response::delete_topics(w, &topics::delete(gateway, account, &topics, self.accepted));
             }
             Request::DescribeConfigs(queries) => {
-                let configs = queries.iter().map(|query| (query, topics::describe_configs(account, query)));
-                response::describe_configs(w, &configs.collect::<Vec<_>>());
+                response::describe_configs(w, &topics::describe_configs(gateway, account, &queries));
+            }
+            Request::AlterConfigs { resources, only_validates } => {
+                response::alter_configs(
+                    w,
+                    &topics::alter_configs(gateway, account, &resources, only_validates),
+                );
             }
             Request::ListOffsets(partitions) => {
-                response::list_offsets(w, &mut topics::list_offsets(account, &partitions))
+                response::list_offsets(w, &mut list_offsets(account, &partitions))
             }
             Request::InitProducerId { is_transactional: true } => {
                 response::init_producer_id(w, Err(self.refuse_transactions().code));

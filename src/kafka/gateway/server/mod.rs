@@ -62,7 +62,7 @@ pub fn serve(
         }
         server.repeat("kafka-advance", ADVANCE_INTERVAL, move |it| {
             it.gateway.advance_groups();
-            it.gateway.accounts().iter().for_each(|account| account.created.store_again());
+            it.gateway.check_created_topics();
             release_memory();
         })?;
         for other in gateway.brokers.others() {

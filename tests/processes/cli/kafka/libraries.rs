@@ -10,8 +10,10 @@ mod deep {
     use tempfile::TempDir;
     use tercet::kafka::wire::Api;
 
-    use crate::cli::kafka::{Gateway, bodies, delete_up_to, offsets, with_short_retention};
-    use crate::cluster::{Running, TestCluster, run, signal_pid, spawn_program, wait_for};
+    use crate::cli::kafka::{
+        ALL_OPTIONS, Gateway, bodies, delete_up_to, logins, offsets, with_short_retention,
+    };
+    use crate::cluster::{Running, TestCluster, run, signal_pid, spawn_program, unused_address, wait_for};
     use crate::needs::{Skip, skip};
 
     const CONFLUENT: &str = "confluent-kafka>=2.16,<3";
@@ -184,11 +186,45 @@ mod deep {
                 "set KAFKA_CLASS_PATH to the jars of kafka-clients and slf4j-api",
             );
         };
-        check_defaults(|| {
+        let java = || {
             let mut java = Command::new("java");
             java.arg("-cp").arg(&class_path).arg(script("Defaults.java"));
             java
-        });
+        };
+        check_defaults(java);
+
+        let cluster = TestCluster::start(1);
+        let gateway = Gateway::start_with_all_options(&cluster);
+        let run = |arguments: &[&str]| {
+            spawn_program(java().arg(&gateway.address).args(arguments)).wait().expect_code(0).text()
+        };
+        for value in ["old", "new"] {
+            run(&["create"]);
+            run(&["publish", value]);
+            assert_eq!(run(&["earliest", "1"]).trim(), value);
+            run(&["delete"]);
+        }
+    }
+
+    #[test]
+    fn python_clients_administer_topics() {
+        let cluster = TestCluster::start(1);
+        let gateway = Gateway::start_with_all_options(&cluster);
+        let confluent = Library::install(CONFLUENT);
+        Library::install(KAFKA_PYTHON).spawn(&["again", &gateway.address]).wait().expect_code(0);
+        for scenario in ["again", "settings"] {
+            confluent.spawn(&[scenario, &gateway.address]).wait().expect_code(0);
+        }
+
+        let dir = tempfile::tempdir().expect("a directory");
+        let (cluster, file) = logins::start_cluster(dir.path());
+        let gateway = Gateway::start_at(
+            &cluster,
+            &unused_address(),
+            &[&ALL_OPTIONS[..], &["--logins", &file]].concat(),
+        );
+        confluent.spawn(&["kept", &gateway.address, "billing", "secret", "invoices.a"]).wait().expect_code(0);
+        assert!(run(&["topic", "keep", "--servers", &cluster.servers()]).text().contains("invoices.a"));
     }
 
     #[test]

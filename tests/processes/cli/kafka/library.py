@@ -51,6 +51,17 @@ class Confluent:
     def commit(self, consumer):
         consumer.commit(asynchronous=False)
 
+    def create(self, topic, settings):
+        from confluent_kafka.admin import AdminClient, NewTopic
+
+        self.admin = AdminClient({"bootstrap.servers": GATEWAYS})
+        self.admin.create_topics([NewTopic(topic, 1, config=settings)])[topic].result(LIMIT)
+
+    def delete(self, topic):
+        """Returns the remaining topics."""
+        self.admin.delete_topics([topic])[topic].result(LIMIT)
+        return list(self.admin.list_topics(timeout=LIMIT).topics)
+
 
 class KafkaPython:
     # Its producer refuses them.
@@ -89,6 +100,15 @@ class KafkaPython:
 
     def commit(self, consumer):
         consumer.commit()
+
+    def create(self, topic, settings):
+        self.admin = self.kafka.KafkaAdminClient(bootstrap_servers=GATEWAYS)
+        self.admin.create_topics([self.kafka.admin.NewTopic(topic, 1, 1, topic_configs=settings)])
+
+    def delete(self, topic):
+        """Returns the remaining topics."""
+        self.admin.delete_topics([topic])
+        return self.admin.list_topics()
 
 
 client = Confluent() if LIBRARY == "confluent-kafka" else KafkaPython()
@@ -217,6 +237,57 @@ def tools():
     assert (committed(), refused(admin.delete_consumer_groups(["mail er"])["mail er"])) == ([], 69)
 
 
+def again():
+    """Creates, fills and deletes a topic twice, with the same group."""
+    for value in [b"old", b"new"]:
+        client.create("state", {"cleanup.policy": "compact"})
+        producer = client.producer()
+        expected = publish(producer, "state", [(b"key", value, [], 1)])
+        member = client.consumer("readers")
+        member.subscribe(["state"])
+        expect(member, expected)
+        client.commit(member)
+        member.close()
+        publish(producer, "state", [(b"key", b"unread", [], 1)])
+        # Its requests for metadata would create the topic again.
+        producer.close()
+        assert client.delete("state") == []
+
+
+def settings():
+    """Asks before it creates, as Connect does, and changes the settings. The log keeps everything."""
+    from confluent_kafka import TopicCollection
+    from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
+
+    def wait(futures):
+        [future] = futures.values()
+        return future.result(LIMIT)
+
+    def show():
+        found = wait(admin.describe_configs([ConfigResource("topic", "asked")]))
+        return [found[name].value for name in ["cleanup.policy", "retention.ms"]]
+
+    admin = AdminClient({"bootstrap.servers": GATEWAYS})
+    assert refused(admin.describe_topics(TopicCollection(["asked"]))["asked"]) == 3
+    client.create("asked", {"retention.ms": "1000"})
+    assert show() == ["delete", "-1"]
+    entry = ConfigEntry("cleanup.policy", "compact", incremental_operation=AlterConfigOpType.APPEND)
+    wait(admin.incremental_alter_configs([ConfigResource("topic", "asked", incremental_configs=[entry])]))
+    assert show() == ["delete,compact", "-1"]
+    wait(admin.alter_configs([ConfigResource("topic", "asked", {"cleanup.policy": "compact"})]))
+    assert show() == ["compact", "-1"]
+
+
+def kept():
+    """Creates a compacted topic with a login."""
+    from confluent_kafka.admin import AdminClient, NewTopic
+
+    name, password, topic = ARGUMENTS
+    login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN"}
+    admin = AdminClient(login | {"bootstrap.servers": GATEWAYS, "sasl.username": name, "sasl.password": password})
+    admin.create_topics([NewTopic(topic, 1, config={"cleanup.policy": "compact"})])[topic].result(LIMIT)
+
+
 def transaction():
     """Prints the error, and how long it has taken."""
     started = time.monotonic()
@@ -229,4 +300,4 @@ def transaction():
         print(f"{error!r} after {time.monotonic() - started:.3f} s")
 
 
-{"records": records, "numbers": numbers, "tools": tools, "transaction": transaction}[SCENARIO]()
+globals()[SCENARIO]()

@@ -5,17 +5,17 @@ use std::path::Path;
 
 use tercet::kafka::wire::Api;
 
-use super::raw::{batch, produce_request, request, stamped};
-use super::{Gateway, bodies};
+use super::raw::{Client, batch, produce_request, request, stamped};
+use super::{ALL_OPTIONS, Gateway, bodies};
 use crate::certificates::Authority;
 use crate::cli::permissions;
-use crate::cluster::{TestCluster, run, unused_address, wait_for};
+use crate::cluster::{TestCluster, run, unused_address, use_certificate, wait_for};
 
 const LOGINS: &str = "[billing]\npassword = 'secret'\ntls_cert = 'billing.pem'\n\
                       [shipper]\npassword = 'other'\ntls_cert = 'shipper.pem'\n";
 
 /// Also returns the file of the logins.
-fn start_cluster(dir: &Path) -> (TestCluster, String) {
+pub(super) fn start_cluster(dir: &Path) -> (TestCluster, String) {
     let clients =
         "[billing]\npublish = ['invoices.*']\nread = ['invoices.*']\n[shipper]\npublish = ['logs']\n";
     fs::write(dir.join("logins.toml"), LOGINS).expect("a file");
@@ -169,4 +169,63 @@ fn certificate_is_replaced_without_a_restart() {
     wait_for("the old certificate", || accepts(&old));
     let (_, new) = issue("new.pem");
     wait_for("the new certificate", || accepts(&new));
+}
+
+fn log_in(gateway: &Gateway, name: &str, password: &str) -> Client {
+    let mut client = gateway.connect();
+    assert_eq!(client.log_in(name, password), Ok(()));
+    client
+}
+
+#[test]
+fn gateway_acts_for_a_limited_login() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (cluster, logins) = start_cluster(dir.path());
+    let mut gateway =
+        Gateway::start_at(&cluster, &unused_address(), &[&ALL_OPTIONS[..], &["--logins", &logins]].concat());
+    let mut billing = log_in(&gateway, "billing", "secret");
+    let mut shipper = log_in(&gateway, "shipper", "other");
+    assert_eq!(
+        ["invoices.a", "logs"].map(|topic| billing.create(topic, "compact", false)),
+        [Ok(()), Err(29)]
+    );
+    assert!(shipper.produce("logs", &stamped(0, &["old"])).is_ok());
+    let keep = ["retention.ms", "-1"];
+    assert_eq!([billing.alter("logs", 0, keep), shipper.alter("logs", 0, keep)], [Err(29), Ok(())]);
+    let rules = run(&["topic", "keep", "--servers", &cluster.servers()]).expect_code(0).text();
+    assert!(rules.contains("invoices.a") && rules.contains("logs"), "{rules}");
+
+    gateway.restart();
+    assert_eq!(log_in(&gateway, "shipper", "other").produce("logs", &stamped(0, &["new"])), Err(45));
+    let mut billing = log_in(&gateway, "billing", "secret");
+    assert_eq!(billing.list_topics(), ["invoices.a"]);
+    assert_eq!(
+        ["invoices.a", "invoices.b", "logs"].map(|topic| billing.look_up(topic)),
+        [Ok(()), Err(3), Err(29)]
+    );
+    assert!(billing.produce("invoices.a", &batch(&["deleted"])).is_ok());
+    assert_eq!(billing.delete("invoices.a"), Err(29));
+    assert_eq!(Gateway::start_with_all_options(&cluster).connect().delete("invoices.a"), Ok(()));
+    assert!(billing.produce("invoices.a", &batch(&["new"])).is_ok());
+    assert_eq!(billing.read("invoices.a", 1, 1)[0].1, "new");
+}
+
+#[test]
+fn missing_permissions_get_final_answers() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (cluster, logins) = start_cluster(dir.path());
+    use_certificate(None);
+    let mut gateway =
+        Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--logins", &logins]);
+    let mut billing = log_in(&gateway, "billing", "secret");
+    let topic = "invoices.counts-changelog";
+    assert_eq!(billing.look_up(topic), Err(3));
+    assert_eq!(billing.create(topic, "compact", false), Ok(()));
+    assert_eq!(billing.look_up(topic), Ok(()));
+    assert_eq!(billing.list_topics(), [topic]);
+    gateway.wait_log("may not read the table 'kafka/deleted-topics'");
+    for _ in 0..2 {
+        assert_eq!(log_in(&gateway, "shipper", "other").produce("logs", &stamped(0, &["once"])), Ok(1));
+        gateway.restart();
+    }
 }

@@ -1,6 +1,7 @@
 //! `tercet kafka`, with kcat and with a client that can make mistakes.
 
 mod bad_input;
+mod deletions;
 mod groups;
 mod kcat;
 mod libraries;
@@ -23,6 +24,8 @@ use crate::cluster::{
     CommandOutput, Running, TestCluster, run, spawn_program, tercet, unused_address, wait_for,
 };
 
+const ALL_OPTIONS: [&str; 4] = ["--allow-publish", "--allow-keep", "--allow-delete", "--strict-topics"];
+
 struct Gateway {
     address: String,
     arguments: Vec<String>,
@@ -42,6 +45,10 @@ impl Drop for Gateway {
 impl Gateway {
     fn start(cluster: &TestCluster) -> Self {
         Self::start_at(cluster, &unused_address(), &["--allow-publish"])
+    }
+
+    fn start_with_all_options(cluster: &TestCluster) -> Self {
+        Self::start_at(cluster, &unused_address(), &ALL_OPTIONS)
     }
 
     fn start_two(cluster: &TestCluster) -> [Self; 2] {

@@ -1,9 +1,11 @@
 //! Sequences of idempotent producers, and requests that don't wait for each other.
 
 use rustix::process::Signal;
+use tercet::kafka::wire::Api;
 
-use super::raw::{batch, produce_request, stamped, stamped_by};
+use super::raw::{batch, changed, produce_request, request, stamped, stamped_by};
 use super::{Gateway, bodies};
+use crate::cli::archive::keep_briefly;
 use crate::cluster::{TestCluster, run, signal_pid, wait_for};
 
 #[test]
@@ -138,4 +140,43 @@ fn responses_keep_the_order_of_requests() {
     client.send(&produce_request(0, "d", &batch(&["before the end"])));
     drop(client);
     wait_for("the last event", || (bodies(&cluster, "d").len() == 2).then_some(()));
+}
+
+#[test]
+fn purged_producer_is_refused_after_retention() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let mut gateway = Gateway::start(&cluster);
+    let old = [stamped(0, &["a"]), stamped(1, &["b"])];
+    assert_eq!(old.each_ref().map(|batch| gateway.connect().produce("t", batch)), [Ok(1), Ok(2)]);
+    cluster.wait_deleted(2);
+    assert_eq!(gateway.connect().produce("t", &old[0]), Ok(1), "the gateway remembers it");
+    gateway.restart();
+    let mut client = gateway.connect();
+    assert_eq!(client.produce("t", &old[1]), Ok(2), "no client begins again there");
+    assert_eq!(
+        [stamped(0, &["x"]), stamped(1, &["y"])].map(|batch| client.produce("t", &batch)),
+        [Err(45); 2]
+    );
+    assert_eq!(client.produce("t", &stamped_by((7, 1), 0, &["x", "y"])), Ok(3));
+}
+
+#[test]
+fn same_values_with_new_timestamps_are_new() {
+    const BASE_TIMESTAMP_AT: usize = 27;
+    let cluster = TestCluster::start(1);
+    let mut gateway = Gateway::start(&cluster);
+    let produce = |gateway: &Gateway, version: i16, time_ms: i64| {
+        let batch = changed(stamped(0, &["ping"]), BASE_TIMESTAMP_AT, &time_ms.to_be_bytes());
+        let mut client = gateway.connect();
+        client.send(&request(Api::Produce, version, |w| {
+            w.nullable_string(None).i16(-1).i32(0).i32(1).string("t").i32(1).i32(0).bytes(&batch)
+        }));
+        client.produced()
+    };
+    // First from its memory, and then from the log.
+    for _ in 0..2 {
+        assert_eq!([1000, 1000, 2000].map(|time_ms| produce(&gateway, 8, time_ms)), [Ok(1), Ok(1), Err(45)]);
+        assert_eq!(produce(&gateway, 7, 2000), Ok(1), "kafkajs repeats a batch like this");
+        gateway.restart();
+    }
 }

@@ -199,11 +199,42 @@ impl Client {
     }
 
     pub fn create(&mut self, topic: &str, policy: &str, only_validates: bool) -> Result<(), i16> {
+        self.create_with(topic, ["cleanup.policy", policy], only_validates)
+    }
+
+    pub fn create_with(
+        &mut self,
+        topic: &str,
+        [name, value]: [&str; 2],
+        only_validates: bool,
+    ) -> Result<(), i16> {
         self.send(&request(Api::CreateTopics, 2, |w| {
-            w.i32(1).string(topic).i32(1).i16(1).i32(0).i32(1).string("cleanup.policy").string(policy);
+            w.i32(1).string(topic).i32(1).i16(1).i32(0).i32(1).string(name).string(value);
             w.i32(0).i8(only_validates.into())
         }));
         self.receive(|r| Ok(result((r.take(8)?, r.string()?, r.i16()?).2, ())))
+    }
+
+    pub fn delete(&mut self, topic: &str) -> Result<(), i16> {
+        self.send(&request(Api::DeleteTopics, 1, |w| w.i32(1).string(topic).i32(0)));
+        self.receive(|r| Ok(result((r.take(8)?, r.string()?, r.i16()?).2, ())))
+    }
+
+    /// `operation` is Kafka's number.
+    pub fn alter(&mut self, topic: &str, operation: i8, [name, value]: [&str; 2]) -> Result<(), i16> {
+        self.send(&request(Api::IncrementalAlterConfigs, 0, |w| {
+            w.i32(1).i8(2).string(topic).i32(1).string(name).i8(operation).string(value).i8(0)
+        }));
+        self.receive(|r| Ok(result((r.take(8)?, r.i16()?).1, ())))
+    }
+
+    /// Asks for metadata, and forbids creation.
+    pub fn look_up(&mut self, topic: &str) -> Result<(), i16> {
+        self.metadata(Some(&[topic.to_owned()]), false).1[0].1.map(drop)
+    }
+
+    pub fn list_topics(&mut self) -> Vec<String> {
+        self.metadata(None, false).1.into_iter().map(|(name, _)| name).collect()
     }
 
     pub fn setting(&mut self, topic: &str, name: &str) -> String {

@@ -4,12 +4,13 @@ use tercet::kafka::wire::Api;
 
 use super::Gateway;
 use super::raw::{Client, batch, request};
-use crate::cli::archive::{archive_orders, give_up, keep_briefly, tercet};
-use crate::cluster::{TestCluster, run, unused_address};
+use crate::cli::archive::{archive_orders, damage, give_up, keep_briefly, tercet};
+use crate::cluster::{TestCluster, run, unused_address, wait_for};
 
-fn names(client: &mut Client) -> Vec<String> {
-    client.metadata(None, false).1.into_iter().map(|(name, _)| name).collect()
-}
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
 
 #[test]
 fn created_topics_exist_at_all_gateways() {
@@ -23,7 +24,7 @@ fn created_topics_exist_at_all_gateways() {
     );
     one.metadata(Some(&["automatic", "changelog__state"].map(str::to_owned)), true);
     assert!(one.metadata(Some(&["named".to_owned()]), false).1[0].1.is_ok());
-    assert_eq!(names(&mut other), ["automatic", "state"]);
+    assert_eq!(other.list_topics(), ["automatic", "state"]);
     assert_eq!(
         ["cleanup.policy", "retention.ms"].map(|name| other.setting("state", name)),
         ["compact", "-1"]
@@ -105,7 +106,7 @@ fn topic_exists_although_the_tables_are_full() {
         .expect("addresses")
         .with_timeout(std::time::Duration::from_millis(300));
     let mut keys = 0..;
-    crate::cluster::wait_for("full tables", || {
+    wait_for("full tables", || {
         let key = keys.next()?.to_string();
         let put = nodes.table("filler").and_then(|mut filler| filler.put(key, vec![0; 1 << 20]));
         matches!(put, Err(tercet::Error::TablesFull { .. })).then_some(())
@@ -145,4 +146,134 @@ fn delete_of_a_row_is_a_null_value() {
     run(&["table", "put", "--servers", &servers, "prices", "tea", ""]).expect_code(0);
     run(&["table", "delete", "--servers", &servers, "prices", "tea"]).expect_code(0);
     assert_eq!(gateway.kcat("-C -t prices -e -f %k,%S\\n", ""), "tea,0\ntea,-1\n");
+}
+
+#[test]
+fn strict_topic_is_unknown_until_created() {
+    let cluster = TestCluster::start(1);
+    cluster.publish("native\n");
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut client = gateway.connect();
+    let names = ["t", "created", "automatic"];
+    assert_eq!(names.map(|name| client.look_up(name)), [Ok(()), Err(3), Err(3)]);
+    assert_eq!(client.alter("created", SET, ["retention.ms", "-1"]), Err(3));
+    assert_eq!(client.create("created", "compact", false), Ok(()));
+    client.metadata(Some(&["automatic".to_owned()]), true);
+    assert_eq!(names.map(|name| client.look_up(name)), [Ok(()); 3]);
+    Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--allow-keep"])
+        .wait_log("add --strict-topics");
+}
+
+#[test]
+fn outage_gives_errors_to_retry() {
+    let mut cluster = TestCluster::start(1);
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    assert_eq!(client.fetch("t", 1), Ok((vec![], 1)));
+    cluster.nodes[0].kill();
+    let mut lister = gateway.connect();
+    lister.send(&request(Api::Metadata, 1, |w| w.i32(-1)));
+    assert_eq!(client.look_up("app-changelog"), Err(5));
+    assert_eq!(client.fetch("t", 1), Err(6), "it can't know the end");
+    assert!(lister.is_closed());
+    cluster.nodes[0].start();
+    let first_answer =
+        wait_for("an answer", || Some(client.look_up("app-changelog")).filter(|it| *it != Err(5)));
+    assert_eq!(first_answer, Err(3));
+    let shown = gateway.kcat("-L -t app-changelog -X allow.auto.create.topics=false", "");
+    assert!(shown.contains("Unknown topic"), "{shown}");
+}
+
+#[test]
+fn gap_hides_no_other_archived_topic() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    cluster.publish("whole\n");
+    cluster.wait_deleted(1);
+    archive_orders(&cluster, &["lost-key"]);
+    // Until its segment is removed, the node can repair the gap.
+    cluster.publish("later\n");
+    cluster.wait_deleted(4);
+    cluster.nodes[0].kill();
+    damage(&cluster.nodes[0].data_dir, "lost-key");
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_log("gets them from its log or from another node");
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let check_whole_topic = || {
+        assert!(gateway.kcat("-L -m 30", "").contains("topic \"t\""));
+        assert_eq!(gateway.kcat("-C -t t -o s@1 -c 1", ""), "whole\n");
+    };
+    check_whole_topic();
+    let mut client = gateway.connect();
+    assert_eq!(client.look_up("orders.new"), Err(5));
+    tercet(&cluster, "topic keep --accept-loss").expect_code(0);
+    wait_for("a final answer", || (client.look_up("orders.new") == Err(3)).then_some(()));
+    check_whole_topic();
+}
+
+#[test]
+fn settings_show_what_applies() {
+    let hour_ns = Some(3600 * tercet::base::clock::NS_PER_S);
+    for (age_ns, bytes, shown) in
+        [(None, None, "-1"), (hour_ns, None, "3600000"), (hour_ns, Some(8 << 20), "1000")]
+    {
+        let cluster = TestCluster::start_with(1, |settings| {
+            settings.log.retention_age_ns = age_ns;
+            settings.log.retention_bytes = bytes;
+        });
+        let gateway = Gateway::start_with_all_options(&cluster);
+        let mut client = gateway.connect();
+        assert_eq!(client.create_with("short", ["retention.ms", "1000"], false), Ok(()));
+        assert_eq!(
+            ["retention.ms", "retention.bytes"].map(|name| client.setting("short", name)),
+            [shown, "-1"]
+        );
+    }
+}
+
+#[test]
+fn client_lengthens_but_never_shortens() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut client = gateway.connect();
+    assert_eq!(client.create_with("t", ["retention.ms", "60000"], false), Ok(()));
+    assert_eq!(Gateway::start(&cluster).connect().alter("t", SET, ["retention.ms", "-1"]), Err(44));
+    for (operation, setting, result, shown) in [
+        (SET, ["retention.ms", "90000"], Ok(()), ["delete", "90000"]),
+        (SET, ["retention.ms", "60000"], Err(44), ["delete", "90000"]),
+        (DELETE, ["retention.ms", ""], Err(44), ["delete", "90000"]),
+        (SET, ["retention.ms", "1d"], Err(40), ["delete", "90000"]),
+        (SET, ["segment.ms", "1"], Err(40), ["delete", "90000"]),
+        (APPEND, ["cleanup.policy", "compact"], Ok(()), ["delete,compact", "90000"]),
+        (SUBTRACT, ["cleanup.policy", "delete"], Ok(()), ["compact", "-1"]),
+        (SET, ["cleanup.policy", "delete"], Err(44), ["compact", "-1"]),
+    ] {
+        assert_eq!(client.alter("t", operation, setting), result, "{setting:?}");
+        assert_eq!(["cleanup.policy", "retention.ms"].map(|name| client.setting("t", name)), shown);
+    }
+    tercet(&cluster, "topic keep t --stop --yes").expect_code(0);
+    assert_eq!(client.setting("t", "cleanup.policy"), "delete");
+    gateway.wait_log("run `tercet topic keep t --forever`");
+}
+
+#[test]
+fn group_continues_after_its_node_is_replaced() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    let mut gateway = Gateway::start(&cluster);
+    assert_eq!(gateway.connect().produce("quiet", &batch(&["read"])), Ok(1));
+    assert_eq!(gateway.connect().commit("g", &(-1, String::new()), "quiet", 2), Ok(()));
+    gateway.kill();
+    let consume = "subscribe --consumer native --topic quiet --until-end";
+    tercet(&cluster, consume).expect_code(0);
+    for offset in [2, 3] {
+        cluster.publish("other\n");
+        cluster.wait_deleted(offset);
+    }
+    cluster.add_node_with(|settings| settings.log.retention_age_ns = None);
+    tercet(&cluster, "member remove --node 1").expect_code(0);
+    cluster.nodes[0].kill();
+    let gateway = Gateway::start(&cluster);
+    gateway.kcat("-P -t quiet", "a\nb\nc\n");
+    assert_eq!(gateway.kcat("-G g -e -X auto.offset.reset=latest quiet", ""), "a\nb\nc\n");
+    assert_eq!(tercet(&cluster, consume).expect_code(0).text(), "a\nb\nc\n");
 }

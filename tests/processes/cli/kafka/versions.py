@@ -12,6 +12,14 @@ from kafka.record.default_records import DefaultRecordBatchBuilder
 import kafka
 
 SIZES = {"bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64": 8}
+# The gateway lacks the options for these.
+REFUSALS = {
+    "SaslHandshake": 33,
+    "SaslAuthenticate": 34,
+    "DeleteTopics": 73,
+    "AlterConfigs": 44,
+    "IncrementalAlterConfigs": 44,
+}
 host, port = sys.argv[1].rsplit(":", 1)
 files = Path(kafka.__file__).parent.glob("protocol/schemas/resources/*.json")
 schemas = [json.loads(re.sub(r"^\s*//.*$", "", file.read_text(), flags=re.MULTILINE)) for file in files]
@@ -79,7 +87,7 @@ def ask(name, version, values):
 def check(name, version, batch):
     group = f"{name}.{version}"
     values = dict.fromkeys(["GroupId", "Groups", "GroupsNames", "Key"], group) | {
-        **dict.fromkeys(["Name", "Topic", "ResourceName"], "new" if name == "CreateTopics" else "t"),
+        **dict.fromkeys(["Name", "Topic", "TopicNames", "ResourceName"], "new" if name == "CreateTopics" else "t"),
         **dict.fromkeys(["Index", "Partition", "PartitionIndex", "PartitionIndexes", "KeyType"], 0),
         **dict.fromkeys(["Metadata", "Assignment", "AuthBytes"], b"bytes"),
         **dict.fromkeys(["SessionTimeoutMs", "MaxWaitMs"], 50_000),
@@ -100,7 +108,7 @@ def check(name, version, batch):
     if name == "DeleteGroups":
         ask("LeaveGroup", 0, values)
     found = ask(name, version, values)
-    assert set(found["ErrorCode"]) == {{"SaslHandshake": 33, "SaslAuthenticate": 34}.get(name, 0)}, (group, found)
+    assert set(found["ErrorCode"]) == {REFUSALS.get(name, 0)}, (group, found)
     field, expected = {
         "Produce": ("BaseOffset", version + 1),
         "Fetch": ("HighWatermark", 10),

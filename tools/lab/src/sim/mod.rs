@@ -36,6 +36,7 @@ pub mod scenarios;
 mod services;
 mod standby;
 mod table_scenarios;
+mod topic_scenarios;
 mod totals;
 pub mod workers;
 pub mod workload;

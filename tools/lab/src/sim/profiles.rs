@@ -11,6 +11,7 @@ pub use super::profile::Profile;
 use super::round_trips::ROUND_TRIPS;
 use super::scenarios::SCENARIOS;
 use super::standby::STANDBY;
+use super::topic_scenarios::TOPIC_SCENARIOS;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 
@@ -22,13 +23,13 @@ const fn use_small_segments(plan: &mut Plan) {
     plan.shape.segment_bytes = 64 << 10;
 }
 
-const fn delete_soon(plan: &mut Plan) {
+pub(super) const fn delete_soon(plan: &mut Plan) {
     use_small_segments(plan);
     plan.shape.retention = [NO_HISTORY; 2];
 }
 
 /// Events take most of the time of a run.
-fn publish_little(plan: &mut Plan) {
+pub(super) fn publish_little(plan: &mut Plan) {
     plan.publishers.truncate(2);
     for publisher in &mut plan.publishers {
         publisher.frame_events = publisher.frame_events.min(6);
@@ -498,6 +499,7 @@ impl Profile {
             COPIES,
             BALANCED,
             ARCHIVE_SCENARIOS,
+            TOPIC_SCENARIOS,
         ]
         .into_iter()
         .flatten()

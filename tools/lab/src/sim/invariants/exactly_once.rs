@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::ids::find_skipped;
-use super::{End, Invariant, KAFKA_TOPICS};
+use super::{End, Invariant};
 use crate::sim::workload::{body_of, is_input};
 use tercet::base::ids::Offset;
 use tercet::entry::TIMERS_PRODUCER;
@@ -44,7 +44,7 @@ impl Invariant for ExactlyOnce {
                 *due += 1;
                 if !is_input(producer.name, event.topic)
                     || event.row().is_some()
-                    || KAFKA_TOPICS.contains(&event.topic)
+                    || event.topic.starts_with("kafka.")
                 {
                     continue;
                 }

@@ -31,6 +31,8 @@ pub struct KafkaHistory {
     pub seen: Vec<(&'static str, Seen)>,
     /// The nodes know the topics of all deleted events.
     pub has_all_lists: bool,
+    /// A client creates and deletes topics.
+    pub has_admin: bool,
 }
 
 impl KafkaHistory {

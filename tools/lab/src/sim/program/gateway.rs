@@ -9,12 +9,16 @@ use super::Upset;
 use super::machine::Machine;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::kafka::gateway::{Gateway, Options, Session};
+use tercet::protocol::archive::ArchiveQuestion;
+use tercet::protocol::client::ClientMessage;
 use tercet::{Cluster, Error};
 
 /// How often gateways and clients look into their sockets.
 const POLL_NS: u64 = 4 * NS_PER_MS;
 /// A request can wait for 2 s without a noticed pause, and then be handled for 2 s.
 const CLIENT_TIMEOUT_NS: u64 = 4_200 * NS_PER_MS;
+/// Longer than the timeout of a gateway.
+const OUTAGE_NS: u64 = 4 * NS_PER_S;
 
 /// Returns false if the connection must close.
 type Call = Box<dyn FnOnce(&mut Session<'_>) -> bool>;
@@ -25,6 +29,24 @@ struct Socket {
     gateway: usize,
     is_answered: Cell<bool>,
     is_closed: Cell<bool>,
+}
+
+/// For a while, a gateway can't read the tables, or can't count the archive. All else works.
+#[derive(Clone, Copy)]
+pub struct Outage {
+    is_of_tables: bool,
+    from_ns: u64,
+}
+
+impl Outage {
+    pub fn hits(self, message: &ClientMessage<'_>, now_ns: u64) -> bool {
+        let is_affected = match message {
+            ClientMessage::ReadTable { .. } => self.is_of_tables,
+            ClientMessage::AskArchive { question: ArchiveQuestion::Topics { .. }, .. } => !self.is_of_tables,
+            _ => false,
+        };
+        is_affected && (self.from_ns..self.from_ns + OUTAGE_NS).contains(&now_ns)
+    }
 }
 
 /// The network between the gateways and their clients.
@@ -102,8 +124,11 @@ impl Drop for Connection<'_> {
 
 /// The two gateways don't know each other, so both serve all groups.
 pub fn run(machine: &Machine, cluster: &Cluster, place: usize) -> Result<(), Error> {
+    let has_admin = machine.record.borrow().history.borrow().kafka.has_admin;
     let options = Options {
-        allows_keep: false,
+        allows_keep: has_admin,
+        allows_delete: has_admin,
+        has_strict_topics: has_admin,
         listen: "gateway:9092".parse().expect("an address"),
         advertise: None,
         gateways: Vec::new(),
@@ -161,6 +186,10 @@ fn plan_upset(machine: &Machine) {
             1 => Upset::Freeze { ms: machine.between(4300, 5500) },
             _ => Upset::Crash,
         };
+        if record.history.borrow().kafka.has_admin && machine.chance(500_000) {
+            let from_ns = machine.now_ns() + machine.between(0, 1) * machine.between(0, 2000) * NS_PER_MS;
+            record.outage = Some(Outage { is_of_tables: machine.chance(500_000), from_ns });
+        }
         record.upset = Some((machine.now_ns() + machine.between(1, 8000) * NS_PER_MS, upset));
     }
 }

@@ -11,14 +11,15 @@ use crate::sim::invariants::{IDEMPOTENT_TOPIC, KAFKA_TOPICS, Seen};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::Offset;
 use tercet::kafka::wire::{
-    BatchWriter, Caller, Code, Fetch, FetchFrom, Join, Malformed, Partition, Produce, Reader, Record,
+    BatchWriter, Caller, Code, Fetch, FetchFrom, Join, Malformed, Partition, Produce, ProducerStamp, Reader,
+    Record,
 };
 
 const SEQUENCES: u32 = 1 << 31;
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+pub(super) const LATEST: i64 = -1;
+pub(super) const EARLIEST: i64 = -2;
 
-const fn partition<T>(topic: &'static str, value: T) -> Partition<&'static str, T> {
+pub(super) const fn partition<T>(topic: &'static str, value: T) -> Partition<&'static str, T> {
     Partition { topic, index: 0, value }
 }
 
@@ -26,12 +27,33 @@ fn note(machine: &Machine, topic: &'static str, seen: Seen) {
     machine.record.borrow().history.borrow_mut().kafka.seen.push((topic, seen));
 }
 
-fn fail(machine: &Machine, invariant: &'static str, what: String) {
+pub(super) fn fail(machine: &Machine, invariant: &'static str, what: String) {
     machine.record.borrow_mut().fail(invariant, what);
 }
 
-fn is_stopping(machine: &Machine) -> bool {
+pub(super) fn is_stopping(machine: &Machine) -> bool {
     machine.record.borrow().is_stopping
+}
+
+/// Each value begins with its number.
+pub(super) fn encode_batch(machine: &Machine, stamp: ProducerStamp, numbers: Range<u64>) -> Vec<u8> {
+    let mut writer = BatchWriter::default();
+    for number in numbers {
+        let value = [&number.to_le_bytes()[..], &vec![0; machine.between(0, 300) as usize]].concat();
+        writer.push(number, &Record { value: Some(&value), timestamp_unix_ns: Some(0), ..Record::default() });
+    }
+    let mut bytes = writer.finish();
+    let stamp =
+        [&stamp.id.to_be_bytes()[..], &stamp.epoch.to_be_bytes(), &stamp.sequence.to_be_bytes()].concat();
+    bytes[43..57].copy_from_slice(&stamp);
+    let checksum = crc32c::crc32c(&bytes[21..]);
+    bytes[17..21].copy_from_slice(&checksum.to_be_bytes());
+    bytes
+}
+
+pub(super) fn to_request<'a>(topic: &'static str, batch: &'a [u8]) -> Produce<'a> {
+    let batches = vec![partition(topic, batch)];
+    Produce { is_transactional: false, wants_response: true, repeats_timestamps: true, batches }
 }
 
 #[derive(Default)]
@@ -42,8 +64,10 @@ struct Producer {
     sequence: u32,
     /// The first sequence of this epoch, once a batch is acknowledged.
     first_stored: Option<u32>,
-    /// It uses its sequences again, for other records. The cell is set if a gateway has warned that it can't compare them.
-    mistake: Option<Rc<Cell<bool>>>,
+    /// It has forgotten its topic, and uses its sequences again for other records.
+    has_purged: bool,
+    /// A gateway has warned that it can't compare a batch of this epoch.
+    has_warned: Rc<Cell<bool>>,
     /// The value of the next record.
     number: u64,
     /// The batches without a response: their sequences, values and bytes.
@@ -52,24 +76,12 @@ struct Producer {
 
 impl Producer {
     fn add_batch(&mut self, machine: &Machine) {
-        let (numbers, mut writer) =
-            (self.number..self.number + machine.between(1, 12), BatchWriter::default());
-        for number in numbers.clone() {
-            let value = [&number.to_le_bytes()[..], &vec![0; machine.between(0, 300) as usize]].concat();
-            writer.push(
-                number,
-                &Record { value: Some(&value), timestamp_unix_ns: Some(0), ..Record::default() },
-            );
-        }
-        let mut bytes = writer.finish();
-        let stamp =
-            [&self.id.to_be_bytes()[..], &self.epoch.to_be_bytes(), &self.sequence.to_be_bytes()].concat();
-        bytes[43..57].copy_from_slice(&stamp);
-        let checksum = crc32c::crc32c(&bytes[21..]);
-        bytes[17..21].copy_from_slice(&checksum.to_be_bytes());
-        self.open.push_back((self.sequence, numbers.clone(), bytes));
-        (self.sequence, self.number) =
-            ((self.sequence + numbers.clone().count() as u32) % SEQUENCES, numbers.end);
+        let count = machine.between(1, 12);
+        let numbers = self.number..self.number + count;
+        let stamp = ProducerStamp { id: self.id, epoch: self.epoch, sequence: self.sequence };
+        self.open.push_back((self.sequence, numbers.clone(), encode_batch(machine, stamp, numbers)));
+        self.sequence = (self.sequence + count as u32) % SEQUENCES;
+        self.number += count;
     }
 
     /// The open batches are given up. They can still be stored, but only before those of the new epoch.
@@ -87,7 +99,12 @@ impl Producer {
             }
             (1, _) => self.begin_epoch(),
             (2 | 3, Some(first)) => {
-                (self.sequence, self.mistake) = (first, Some(Rc::default()));
+                // Clients purge a topic when retention has deleted its records.
+                if machine.chance(300_000) {
+                    machine.sleep(machine.between(1, 4000) * NS_PER_MS);
+                }
+                self.sequence = first;
+                self.has_purged = true;
                 return self.add_batch(machine);
             }
             _ => {}
@@ -97,35 +114,32 @@ impl Producer {
 
     fn send(&mut self, machine: &Machine, connection: &mut Connection<'_>, topic: &'static str) {
         let batches: Vec<_> = self.open.iter().map(|(.., bytes)| bytes.clone()).collect();
-        let has_warned = self.mistake.clone().unwrap_or_default();
+        let has_warned = Rc::clone(&self.has_warned);
         let responses = connection.ask_or_close(move |session| {
-            let request = |bytes| Produce {
-                is_transactional: false,
-                wants_response: true,
-                batches: vec![partition(topic, bytes)],
-            };
             let before = session.unverified_batches();
-            let responses = session.produce(&batches.iter().map(|it| request(&it[..])).collect::<Vec<_>>());
+            let responses =
+                session.produce(&batches.iter().map(|it| to_request(topic, it)).collect::<Vec<_>>());
             has_warned.set(has_warned.get() || session.unverified_batches() > before);
             let is_complete = responses.len() == batches.len();
             (responses, is_complete)
         });
         for response in responses.unwrap_or_default() {
             let (sequence, numbers, _) = self.open.pop_front().expect("each response has a batch");
-            match (response, &self.mistake) {
-                (Ok(_), Some(has_warned)) if has_warned.get() => {}
-                (Ok(_), _) => note(machine, topic, Seen::Acknowledged(numbers)),
-                (Err(refusal), Some(_)) if refusal.code == Code::OutOfOrderSequenceNumber => {
+            let may_be_refused = self.has_purged || self.has_warned.get();
+            match response {
+                Ok(_) => note(machine, topic, Seen::Acknowledged(numbers)),
+                Err(refusal) if may_be_refused && refusal.code == Code::OutOfOrderSequenceNumber => {
                     note(machine, topic, Seen::Refused);
+                    return self.begin_epoch();
                 }
-                (Err(refusal), _) => {
+                Err(refusal) => {
                     fail(machine, "a valid batch is not refused", format!("{numbers:?}: {refusal}"))
                 }
             }
             self.first_stored.get_or_insert(sequence);
         }
         let gives_up = self.id >= 0 && !self.open.is_empty() && machine.chance(300_000);
-        if gives_up || (self.open.is_empty() && self.mistake.is_some()) {
+        if gives_up || (self.open.is_empty() && self.has_purged) {
             self.begin_epoch();
         }
     }
@@ -162,7 +176,7 @@ struct Group<'a> {
 }
 
 /// The offsets of the records, and the offset after the last batch.
-fn read_batches(bytes: &[u8]) -> Result<(Vec<u64>, Option<u64>), Malformed> {
+pub(super) fn read_batches(bytes: &[u8]) -> Result<(Vec<u64>, Option<u64>), Malformed> {
     let (mut batches, mut offsets, mut next) = (Reader::new(bytes), Vec::new(), None);
     while !batches.rest().is_empty() {
         let (base, mut r) = (batches.i64()?, Reader::new(batches.bytes()?));

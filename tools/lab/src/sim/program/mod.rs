@@ -5,6 +5,7 @@ mod consume;
 mod gateway;
 mod history;
 mod kafka;
+mod kafka_admin;
 mod machine;
 mod publish;
 mod read;
@@ -75,6 +76,8 @@ pub enum Kind {
     Gateway,
     KafkaProducer,
     KafkaGroup,
+    /// It creates and deletes a topic.
+    KafkaAdmin,
 }
 
 /// A fault of a program.
@@ -118,6 +121,8 @@ pub struct Record {
     /// It finishes what it has begun, and starts nothing new.
     pub is_stopping: bool,
     pub has_stopped: bool,
+    /// The requests of a gateway that get no answer for now.
+    outage: Option<gateway::Outage>,
     /// A subscriber no longer ends its subscription.
     pub stays_subscribed: bool,
     /// The last event that it has received.
@@ -310,6 +315,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
                 (if kind == Kind::KafkaGroup { kafka::read } else { kafka::produce })(machine, place);
                 (Ok(()), 1)
             }
+            Kind::KafkaAdmin => (kafka_admin::run(machine, &cluster), 1),
             Kind::Publisher => (publish::run(machine, &cluster), 600),
             Kind::Subscriber => (subscribe::run(machine, &cluster), 50),
             Kind::Table => (table::write_and_read(machine, &cluster, nodes), 100),

@@ -102,6 +102,7 @@ impl Tap {
                 ClientMessage::Hello(hello).encode(GROUP, &mut changed);
                 return Some(changed);
             }
+            _ if record.outage.is_some_and(|outage| outage.hits(&message, now_ns)) => return Some(Vec::new()),
             // Its groups have checks of their own.
             _ if record.kind == Kind::Gateway => {}
             ClientMessage::OpenConsumer { request_id, name, .. }

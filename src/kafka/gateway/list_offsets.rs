@@ -1,0 +1,86 @@
+//! ListOffsets: the first and the last offset of a topic, and the search by time.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::account::{Account, TIMEOUT, read_error};
+use super::log::{shown, warn};
+use crate::base::clock::NS_PER_MS;
+use crate::client::{Error, Read, ReadFrom, Reading, StartAt};
+use crate::entry::Passing;
+use crate::kafka::wire::response::Found;
+use crate::kafka::wire::{Code, Partition};
+
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+
+pub fn list_offsets<'a>(
+    account: &Account,
+    partitions: &[Partition<&'a str, i64>],
+) -> Vec<Partition<&'a str, Result<Found, Code>>> {
+    let topics: Vec<_> = partitions.iter().filter(|it| it.check().is_ok()).map(|it| it.topic).collect();
+    let updated = account.ends.update(&topics).map_err(|error| read_error(&error));
+    let find = |&Partition { topic, value: time_ms, .. }: &Partition<&str, i64>| {
+        updated.and_then(|()| account.check_readable(topic))?;
+        let at = |offset| Ok(Found { offset: Some(offset), timestamp_ms: None });
+        match (time_ms, u64::try_from(time_ms)) {
+            (LATEST, _) => at(account.ends.watermarks().end(topic)),
+            (EARLIEST, _) => at(account.ends.watermarks().start(topic)),
+            (_, Ok(time_ms)) => find_time(account, topic, time_ms).map_err(|error| read_error(&error)),
+            (_, Err(_)) => Err(Code::UnsupportedVersion),
+        }
+    };
+    partitions
+        .iter()
+        .map(|it| it.with(it.check().map_err(|refusal| refusal.code).and_then(|()| find(it))))
+        .collect()
+}
+
+/// The topic's first event that the leader has written at this time or later.
+fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Error> {
+    let in_log = account.ends.offset_at(time_ms.saturating_mul(NS_PER_MS))?;
+    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(u64::MAX / NS_PER_MS));
+    if let Some(step) = account.cluster.explain_clock_step(time) {
+        warn(format_args!("a client searches the topic '{}' by time: {step}", shown(topic)));
+    }
+    let is_kept = account.ends.watermarks().is_kept(topic);
+    // A read from a future time would wait for it. The log's start is read after that offset, because it can move.
+    let is_past = in_log < account.ends.watermarks().log_end;
+    let may_be_archived = is_kept && (is_past || in_log <= account.ends.offset_at(0)?);
+    let last_offset = account.ends.watermarks().last_offset(topic);
+    if last_offset < in_log && !may_be_archived {
+        return Ok(Found::default());
+    }
+    let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
+    // The table can lack the archived events.
+    let end = in_log.max(last_offset + 1);
+    let found = find_first(account, topic, from, end)?;
+    let start = account.ends.watermarks().deletions.start(topic);
+    match found.offset {
+        Some(offset) if offset < start && start < end => {
+            find_first(account, topic, ReadFrom::Passing(StartAt::Offset(start), Passing::LOSSES), end)
+        }
+        Some(offset) if offset < start => Ok(Found::default()),
+        _ => Ok(found),
+    }
+}
+
+fn find_first(account: &Account, topic: &str, from: ReadFrom, end: u64) -> Result<Found, Error> {
+    // Kafka has no warning for a time whose records are deleted.
+    let Reading { mut subscriber, first_lost, .. } = account.cluster.open_read(&Read::new(&[topic], from))?;
+    subscriber.end_before(end);
+    let found = subscriber.next(TIMEOUT)?.map(|event| Found {
+        offset: Some(event.offset),
+        timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS),
+    });
+    if let Some(first_lost) = first_lost {
+        account.ends.watermarks().log_passed_losses(topic, first_lost..subscriber.position().offset);
+    }
+    if let Some(found) = found {
+        return Ok(found);
+    }
+    if subscriber.has_ended() {
+        Ok(Found::default())
+    } else {
+        Err(Error::NoProgress { waiting: 1, waited: TIMEOUT })
+    }
+}

@@ -1,0 +1,111 @@
+//! Whether a topic exists: it has events, or a client has created it.
+
+use std::collections::BTreeSet;
+
+use super::unknown_topic;
+use crate::client::Error;
+use crate::kafka::gateway::Gateway;
+use crate::kafka::gateway::account::{Account, Needs, unless_refused};
+use crate::kafka::gateway::created::{Created, unless_lasting};
+use crate::kafka::gateway::deletions::Deletion;
+use crate::kafka::wire::{Code, Refusal};
+
+/// An account whose high watermarks were updated for this request.
+#[derive(Clone, Copy)]
+pub struct Lookup<'a> {
+    account: &'a Account,
+    /// The account whose watermarks are used. It is the gateway's if the login may read nothing.
+    counting: Option<&'a Account>,
+}
+
+impl<'a> Lookup<'a> {
+    pub fn new(account: &'a Account, topics: &[&str]) -> Result<Self, Error> {
+        let mut lookup = Self { account, counting: None };
+        for candidate in [account].into_iter().chain(account.of_gateway()) {
+            if unless_refused(candidate.ends.update(topics))?.is_some() {
+                lookup.counting = Some(candidate);
+                break;
+            }
+        }
+        account.created.unstored.lock().retain(|topic, unstored| unstored.start >= lookup.find_start(topic));
+        Ok(lookup)
+    }
+
+    pub fn find_deletion(self, topic: &str) -> Option<Deletion> {
+        self.counting?.ends.watermarks().deletions.find(topic)
+    }
+
+    /// Zero: the topic was never deleted.
+    pub fn find_start(self, topic: &str) -> u64 {
+        self.find_deletion(topic).map_or(0, |deletion| deletion.start)
+    }
+
+    fn may_read_any(self) -> bool {
+        self.counting.is_some_and(|counting| counting.id == self.account.id)
+    }
+
+    pub fn list(self) -> Result<BTreeSet<String>, Error> {
+        let mut all = unless_lasting(self.list_created())?.unwrap_or_default();
+        all.extend(self.account.created.unstored.lock().keys().cloned());
+        if self.may_read_any() {
+            all.extend(self.account.ends.watermarks().list_topics()?);
+        }
+        Ok(all)
+    }
+
+    fn list_created(self) -> Result<BTreeSet<String>, Error> {
+        let all = match (self.account.created.list(), self.account.of_gateway()) {
+            (Err(Error::Refused { .. }), Some(gateway)) => gateway.created.list()?,
+            (own, _) => return Ok(own?.into_keys().collect()),
+        };
+        let mut allowed = BTreeSet::new();
+        for topic in all.into_keys() {
+            if self.account.is_allowed(&topic, Needs::ReadOrPublish)? == Some(true) {
+                allowed.insert(topic);
+            }
+        }
+        Ok(allowed)
+    }
+
+    /// `None`: no client has created it, or the login may not know that.
+    pub fn find_created(self, topic: &str) -> Result<Option<Created>, Error> {
+        let stored =
+            self.account.with_rights(topic, Needs::ReadOrPublish, |acting| acting.created.read(topic));
+        let unstored = || {
+            let settings = self.account.created.unstored.lock().get(topic)?.settings.clone();
+            Some(Created { settings, version: None })
+        };
+        Ok(unless_lasting(stored)?.flatten().or_else(unstored))
+    }
+
+    /// `None`: the login may not know whether it has events.
+    pub fn exists(self, topic: &str) -> Result<Option<bool>, Error> {
+        let has_events = self.may_read_any() && self.account.ends.watermarks().has_counted_events(topic);
+        if has_events || self.find_created(topic)?.is_some() {
+            return Ok(Some(true));
+        }
+        unless_refused(self.account.with_rights(topic, Needs::Publish, |acting| {
+            acting.ends.check_readable(topic)?;
+            if self.counting.is_none_or(|counting| counting.id != acting.id) {
+                acting.ends.update(&[topic])?;
+            }
+            acting.ends.watermarks().has_events(topic)
+        }))
+    }
+
+    /// Fails for a name that a request can't use unless it creates the topic. With `must_exist`, that applies without any option.
+    pub fn check_known(self, gateway: &Gateway, topic: &str, must_exist: bool) -> Result<(), Refusal> {
+        let was_deleted = gateway.allows_delete && self.find_deletion(topic).is_some();
+        if !(must_exist || was_deleted || gateway.has_strict_topics) {
+            return Ok(());
+        }
+        match self.exists(topic)? {
+            Some(false) => Err(unknown_topic()),
+            None if gateway.has_strict_topics => Err(Code::TopicAuthorizationFailed.because(
+                "this client may not read it, and so can't know whether it exists; allow that, or give the gateway a --tls-cert that may",
+            )),
+            // A program that may not read a topic has no state in it.
+            Some(true) | None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Requests about topics: which exist, their settings, and their creation and deletion.
+//!
+//! Programs act on these answers. One that hears 'it exists' never asks for compaction, and retention then deletes its state. So an
+//! answer that can't be verified at the moment is an error that clients retry. Only a missing permission gets a final one.
+
+mod configs;
+mod create;
+mod delete;
+mod lookup;
+mod retention;
+mod settings;
+
+use std::time::Duration;
+
+use parking_lot::MutexGuard;
+
+pub use self::configs::{alter_configs, describe_configs};
+pub use self::create::{create, store_again};
+pub use self::delete::delete;
+use self::lookup::Lookup;
+pub use self::retention::warn_of_unkept_topics;
+use super::Gateway;
+use super::account::{Account, TIMEOUT};
+use super::log::{shown, warn};
+use crate::client::Error;
+use crate::kafka::wire::response::Metadata;
+use crate::kafka::wire::{Code, Refusal, is_valid_topic};
+
+/// Kafka Streams asks for compaction only if such a topic is unknown.
+const CHANGELOG_SUFFIX: &str = "-changelog";
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        let code = match error {
+            Error::Refused { .. } => Code::TopicAuthorizationFailed,
+            Error::BadName(_) | Error::NeedsUpgrade { .. } | Error::EventTooLarge { .. } => {
+                Code::InvalidConfig
+            }
+            Error::TablesFull { .. } => Code::PolicyViolation,
+            _ => Code::RequestTimedOut,
+        };
+        code.because(error.to_string())
+    }
+}
+
+/// The answers for the topics of one request.
+struct Answers {
+    /// What the request does with a topic.
+    verb: &'static str,
+    /// The remaining topics get this error too, because each could wait as long.
+    timeout: Option<Refusal>,
+}
+
+impl Answers {
+    const fn new(verb: &'static str) -> Self {
+        Self { verb, timeout: None }
+    }
+
+    /// Logs an error, because many clients show only its code.
+    fn answer<T>(&mut self, topic: &str, work: impl FnOnce() -> Result<T, Refusal>) -> Result<T, Refusal> {
+        if !is_valid_topic(topic) {
+            return Err(Refusal::of_topic_name());
+        }
+        if let Some(timeout) = &self.timeout {
+            return Err(timeout.clone());
+        }
+        work().inspect_err(|refusal| {
+            if !matches!(refusal.code, Code::UnknownTopicOrPartition | Code::TopicAlreadyExists) {
+                warn(format_args!("cannot {} the topic '{}': {refusal}", self.verb, shown(topic)));
+            }
+            self.timeout = (refusal.code == Code::RequestTimedOut).then(|| refusal.clone());
+        })
+    }
+}
+
+fn unknown_topic() -> Refusal {
+    Code::UnknownTopicOrPartition.because("the topic doesn't exist; create it")
+}
+
+fn changed_meanwhile() -> Refusal {
+    Code::RequestTimedOut.because("another request has changed the topic meanwhile; try again")
+}
+
+impl Gateway {
+    /// Whether any valid name can be unknown, and not only that of a changelog.
+    const fn has_unknown_topics(&self) -> bool {
+        self.has_strict_topics || self.allows_delete
+    }
+
+    /// A change has several steps. Without this lock, a deletion could stop the rule of a new topic.
+    fn lock_topics(&self) -> Result<MutexGuard<'_, ()>, Refusal> {
+        let guard = self.topic_changes.try_lock_for(TIMEOUT);
+        guard.ok_or_else(|| Code::RequestTimedOut.because("the gateway is busy with other topics; try again"))
+    }
+}
+
+/// `topics` is `None` for all. That list has no field for an error, so its connection must close then.
+pub fn metadata<'a>(
+    gateway: &'a Gateway,
+    account: &Account,
+    topics: Option<&[&str]>,
+    creates_topics: bool,
+) -> Result<Metadata<'a>, Error> {
+    let found = match topics {
+        None => Lookup::new(account, &[])?.list()?.into_iter().map(|topic| (topic, Ok(()))).collect(),
+        Some(topics) => {
+            let results = match creates_topics {
+                true => create::create_missing(gateway, account, topics),
+                false => check_names(gateway, account, topics),
+            };
+            Vec::from_iter(topics.iter().map(|topic| (*topic).to_owned()).zip(results))
+        }
+    };
+    let add_leader = |(topic, result): (String, Result<(), Refusal>)| {
+        let leader = match result.map_err(|refusal| refusal.code) {
+            Ok(()) => Ok(gateway.brokers.choose(&topic).id),
+            Err(Code::RequestTimedOut) => Err(Code::LeaderNotAvailable),
+            Err(code) => Err(code),
+        };
+        (topic, leader)
+    };
+    Ok(Metadata {
+        topics: found.into_iter().map(add_leader).collect(),
+        cluster_id: account.facts.get(Duration::MAX).map(|facts| facts.cluster_id.to_string()),
+        controller: gateway.brokers.choose("").id,
+        // Tools name no topic, and ask each listed gateway. Some producers and readers never return to one that was left out.
+        brokers: match topics {
+            Some([_, ..]) => gateway.brokers.all.iter().collect(),
+            _ => gateway.brokers.up().collect(),
+        },
+    })
+}
+
+fn check_names(gateway: &Gateway, account: &Account, topics: &[&str]) -> Vec<Result<(), Refusal>> {
+    let mut answers = Answers::new("look up");
+    let mut lookup = None;
+    let check = |topic: &&str| {
+        let is_changelog = topic.ends_with(CHANGELOG_SUFFIX);
+        if is_valid_topic(topic) && !is_changelog && !gateway.has_unknown_topics() {
+            return Ok(());
+        }
+        answers.answer(topic, || {
+            let lookup = lookup.get_or_insert_with(|| Lookup::new(account, topics)).clone()?;
+            lookup.check_known(gateway, topic, is_changelog)
+        })
+    };
+    topics.iter().map(check).collect()
+}

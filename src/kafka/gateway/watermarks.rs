@@ -1,0 +1,257 @@
+//! Where each topic starts and ends. Its high watermark is the offset after its last event.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::deletions::{self, Deletions};
+use super::log::{shown, warn};
+use crate::base::ids::{LogIndex, Offset};
+use crate::client::{CountedPart, Error};
+use crate::entry::{ArchiveRules, NEVER, Span};
+use crate::kafka::wire::is_valid_topic;
+
+/// Beyond this number of topics, the table gets only those that clients ask for.
+const TOPICS_MAX: usize = if cfg!(test) { 3 } else { 100_000 };
+
+#[derive(Default, Debug)]
+pub struct HighWatermarks {
+    /// Zero: the topic has no event.
+    last_offsets: HashMap<Box<str>, u64>,
+    /// Topics with events were left out.
+    is_partial: bool,
+    /// The table includes every event from this offset on.
+    first_counted: u64,
+    /// The offset after the last counted event. Zero: nothing is counted.
+    pub log_end: u64,
+    pub log_start: u64,
+    /// As of that start.
+    pub rules: Arc<ArchiveRules>,
+    /// The table lacks the archived events of these spans. They are in order.
+    pub uncounted: Vec<Span>,
+    /// The next attempt to count them waits until this time.
+    pub archive_due: Duration,
+    /// Why the last count of the archive has failed. A known gap is no failure.
+    archive_failure: Option<Error>,
+    pub deletions: Arc<Deletions>,
+    /// The counted events may have changed `deletions`.
+    pub has_old_deletions: bool,
+}
+
+/// The result of an attempt to count the uncounted spans.
+#[derive(Default)]
+pub struct ArchiveCount {
+    pub last_offsets: Vec<(String, u64)>,
+    pub uncounted: Vec<Span>,
+    pub failure: Option<Error>,
+    pub retry_at: Duration,
+}
+
+impl HighWatermarks {
+    /// Zero: it has no event.
+    pub fn last_offset(&self, topic: &str) -> u64 {
+        self.last_offsets.get(topic).copied().unwrap_or(0)
+    }
+
+    /// The offset after the topic's last event, and at least its start.
+    pub fn end(&self, topic: &str) -> u64 {
+        let is_counted = self.find_uncounted(topic).is_none() && self.knows(topic);
+        let known_end = self.start(topic).max(self.last_offset(topic) + 1);
+        if is_counted { known_end } else { known_end.max(self.log_start) }
+    }
+
+    /// The first offset that clients can read. From there on, the archive or the log has all events that aren't given up.
+    pub fn start(&self, topic: &str) -> u64 {
+        let first_stored = self.log_start.min(self.rules.keeps_topic_from(topic).0);
+        first_stored.max(self.deletions.start(topic))
+    }
+
+    /// A span in which the topic can have later events than the table knows.
+    fn find_uncounted(&self, topic: &str) -> Option<Span> {
+        let last = *self.uncounted.last()?;
+        (last.next.0 > self.start(topic).max(self.last_offset(topic) + 1)).then_some(last)
+    }
+
+    pub fn is_kept(&self, topic: &str) -> bool {
+        self.rules.keeps_topic_from(topic) < NEVER
+    }
+
+    /// A client has passed these offsets. Kafka has no warning for those that were given up, so the gateway logs them.
+    pub fn log_passed_losses(&self, topic: &str, offsets: Range<u64>) {
+        if self.rules.lost.is_empty() {
+            return;
+        }
+        let passed = Span::new(Offset(offsets.start.max(self.start(topic))), Offset(offsets.end));
+        for lost in self.rules.lost.iter().filter(|lost| !lost.clip(passed).is_empty()) {
+            warn(format_args!(
+                "a client of the topic '{}' passes the offsets {} to {}, which were given up; it can lack records there",
+                shown(topic),
+                lost.first,
+                lost.next.prev()
+            ));
+        }
+    }
+
+    pub fn rules_index(&self) -> LogIndex {
+        self.rules.index
+    }
+
+    /// The offset in the middle of the kept log.
+    pub const fn middle(&self) -> u64 {
+        self.log_start.midpoint(self.log_end)
+    }
+
+    pub fn has_counted_events(&self, topic: &str) -> bool {
+        self.last_offset(topic) >= self.start(topic).max(1)
+    }
+
+    /// An error: they can be in a part that isn't counted.
+    pub fn has_events(&self, topic: &str) -> Result<bool, Error> {
+        if self.has_counted_events(topic) {
+            return Ok(true);
+        }
+        let text = match self.find_uncounted(topic) {
+            Some(span) => explain_uncounted(span),
+            None if self.knows(topic) => return Ok(false),
+            None => "this topic isn't counted yet; try again".to_owned(),
+        };
+        Err(Error::NotReady { text })
+    }
+
+    /// The topics with events. Many clients can't start without this list, so a lack that can last is only logged.
+    pub fn list_topics(&self) -> Result<Vec<String>, Error> {
+        if let Some(error) = &self.archive_failure {
+            return Err(error.clone());
+        }
+        if let Some(span) = self.uncounted.first() {
+            warn(format_args!(
+                "lists lack the topics that have all their events in a gap: {}",
+                explain_uncounted(*span)
+            ));
+        }
+        if self.is_partial {
+            warn(format_args!("lists show only about {TOPICS_MAX} topics; let clients name the others"));
+        }
+        let names = self.last_offsets.keys().filter(|topic| self.has_counted_events(topic));
+        Ok(names.map(|topic| topic.to_string()).collect())
+    }
+
+    /// Where a reader at `offset` can continue, if the topic has no event from there on. `None`: it has one, or may have had one.
+    pub fn skip_quiet(&self, topic: &str, offset: u64) -> Option<u64> {
+        let offset = offset.max(self.deletions.start(topic));
+        let is_known = self.log_end > 0 && offset >= self.first_counted && self.knows(topic);
+        (is_known && self.last_offset(topic) < offset).then(|| offset.max(self.log_end))
+    }
+
+    pub fn add_archived(&mut self, count: ArchiveCount) {
+        self.uncounted = count.uncounted;
+        self.archive_due = count.retry_at;
+        self.archive_failure = count.failure;
+        self.add_topics(count.last_offsets);
+    }
+
+    pub fn knows(&self, topic: &str) -> bool {
+        !self.is_partial || self.last_offsets.contains_key(topic)
+    }
+
+    /// An empty table that will have these topics, and if there is space those of this one.
+    pub fn for_recount(&self, topics: &[&str]) -> Self {
+        let kept = self.last_offsets.keys().filter(|_| self.last_offsets.len() < 2 * TOPICS_MAX).cloned();
+        let topics = kept.chain(topics.iter().map(|topic| (*topic).into()));
+        Self {
+            last_offsets: topics.map(|topic| (topic, 0)).collect(),
+            log_start: self.log_start,
+            rules: Arc::clone(&self.rules),
+            deletions: Arc::clone(&self.deletions),
+            ..Self::default()
+        }
+    }
+
+    pub fn set_log_start(&mut self, log_start: u64) {
+        assert!((self.log_start..=self.log_end).contains(&log_start), "the start moves on within the log");
+        self.log_start = log_start;
+    }
+
+    pub fn add(&mut self, part: CountedPart) {
+        assert!(part.next_offset > self.log_end, "the count moves on");
+        if part.first_offset != self.log_end {
+            let skipped = Span::new(Offset(self.log_end.max(1)), Offset(part.first_offset));
+            self.uncounted.extend((!skipped.is_empty()).then_some(skipped));
+            self.first_counted = part.first_offset;
+            self.has_old_deletions = true;
+        }
+        self.has_old_deletions |= part.last_offsets.iter().any(|(topic, _)| topic == deletions::TABLE);
+        self.log_end = part.next_offset;
+        self.add_topics(part.last_offsets);
+    }
+
+    fn add_topics(&mut self, last_offsets: Vec<(String, u64)>) {
+        for (topic, offset) in last_offsets.into_iter().filter(|(topic, _)| is_valid_topic(topic)) {
+            assert!(offset < self.log_end, "a topic ends within the counted log");
+            if let Some(last) = self.last_offsets.get_mut(&*topic) {
+                *last = offset.max(*last);
+            } else if self.is_partial || self.last_offsets.len() >= TOPICS_MAX {
+                self.is_partial = true;
+            } else {
+                self.last_offsets.insert(topic.into(), offset);
+            }
+        }
+    }
+}
+
+fn explain_uncounted(span: Span) -> String {
+    format!(
+        "the leader can't read the archived events {} to {}; check `tercet status`",
+        span.first,
+        span.next.prev()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CountedPart, HighWatermarks};
+
+    fn part(first_offset: u64, next_offset: u64, rows: &[(&str, u64)]) -> CountedPart {
+        let last_offsets = rows.iter().map(|(topic, last)| ((*topic).to_owned(), *last)).collect();
+        CountedPart { first_offset, next_offset, last_offsets }
+    }
+
+    #[test]
+    fn topic_ends_after_its_last_event() {
+        let mut watermarks = HighWatermarks { log_start: 5, ..HighWatermarks::default() };
+        watermarks.add(part(1, 10, &[("old", 2), ("a", 7), ("no/name", 9)]));
+        watermarks.add(part(10, 20, &[("b", 19)]));
+        assert_eq!(["old", "a", "b", "new"].map(|topic| watermarks.end(topic)), [5, 8, 20, 5]);
+        let mut topics = watermarks.list_topics().unwrap();
+        topics.sort_unstable();
+        assert_eq!(topics, ["a", "b"]);
+    }
+
+    #[test]
+    fn readers_skip_only_what_was_counted() {
+        let mut watermarks = HighWatermarks::default();
+        assert_eq!(watermarks.skip_quiet("a", 1), None);
+        watermarks.add(part(5, 10, &[("a", 7)]));
+        assert_eq!(
+            [4, 7, 8, 12].map(|offset| watermarks.skip_quiet("a", offset)),
+            [None, None, Some(10), Some(12)]
+        );
+        assert_eq!([4, 5].map(|offset| watermarks.skip_quiet("b", offset)), [None, Some(10)]);
+        // Retention has deleted events that were never counted.
+        watermarks.add(part(30, 40, &[]));
+        assert_eq!([10, 30].map(|offset| watermarks.skip_quiet("a", offset)), [None, Some(40)]);
+    }
+
+    #[test]
+    fn full_table_counts_wanted_topics_again() {
+        let all = part(1, 6, &[("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)]);
+        let mut watermarks = HighWatermarks::default();
+        watermarks.add(all.clone());
+        assert_eq!(watermarks.skip_quiet("e", 1), None, "a topic that was left out is not quiet");
+        let mut watermarks = watermarks.for_recount(&["e", "f"]);
+        watermarks.add(all);
+        assert_eq!(["a", "d", "e", "f"].map(|topic| watermarks.knows(topic)), [true, false, true, true]);
+        assert_eq!((watermarks.end("e"), watermarks.skip_quiet("f", 1)), (6, Some(6)));
+    }
+}

@@ -1,0 +1,64 @@
+//! DeleteTopics.
+
+use super::raw::{batch, stamped};
+use super::{Gateway, bodies};
+use crate::cli::archive::{client, tercet};
+use crate::cluster::TestCluster;
+
+#[test]
+fn deleted_topic_is_empty_at_all_gateways() {
+    let cluster = TestCluster::start(1);
+    let deleting = Gateway::start_with_all_options(&cluster);
+    let mut other = Gateway::start(&cluster);
+    let mut admin = deleting.connect();
+    let mut user = other.connect();
+    assert_eq!(user.produce("t", &stamped(0, &["old", "unread"])), Ok(1));
+    assert_eq!(user.produce("t2", &stamped(0, &["stays"])), Ok(3));
+    let tool = (-1, String::new());
+    assert_eq!(["t", "t2"].map(|topic| user.commit("g", &tool, topic, 2)), [Ok(()); 2]);
+
+    assert_eq!([user.delete("t"), admin.delete("t"), admin.delete("t")], [Err(73), Ok(()), Err(3)]);
+    assert_eq!(admin.look_up("t"), Err(3));
+    assert_eq!(user.list_topics(), ["t2"]);
+    assert_eq!(["t", "t2"].map(|topic| user.committed("g", topic)), [Ok(-1), Ok(2)]);
+    assert_eq!(admin.create("t", "delete", false), Ok(()));
+    assert_eq!([-2, -1, 1].map(|time| user.list_offset("t", time)), [Ok(4), Ok(4), Ok(-1)]);
+
+    let offset = user.produce("t", &stamped(0, &["old", "unread"])).expect("a new producer");
+    other.restart();
+    let mut user = other.connect();
+    assert_eq!(user.list_offset("t", 1), Ok(offset));
+    assert_eq!(user.read("t", 2, 1)[0], (offset as u64, "old".to_owned()));
+    assert_eq!(bodies(&cluster, "t").len(), 4, "only Kafka clients don't get the old records");
+}
+
+#[test]
+fn member_continues_in_the_new_topic() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut client = gateway.connect();
+    assert_eq!(client.produce("t", &batch(&["read", "unread"])), Ok(1));
+    let member = client.join("g");
+    assert_eq!(client.commit("g", &member, "t", 2), Ok(()));
+    assert_eq!(client.delete("t"), Ok(()));
+    assert_eq!(client.produce("t", &batch(&["new"])), Ok(4));
+    assert_eq!(client.commit("g", &member, "t", 2), Ok(()));
+    assert_eq!(client.committed("g", "t"), Ok(3));
+}
+
+#[test]
+fn deletion_stops_only_its_own_rule() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut admin = gateway.connect();
+    tercet(&cluster, "topic keep earlier --for 10s").expect_code(0);
+    let topics = ["earlier", "later", "lengthened", "own", "replaced"];
+    assert_eq!(topics.map(|topic| admin.create_with(topic, ["retention.ms", "60000"], false)), [Ok(()); 5]);
+    assert_eq!(admin.alter("lengthened", 0, ["retention.ms", "-1"]), Ok(()));
+    for change in ["later --forever", "replaced --stop --yes", "replaced --for 60s"] {
+        tercet(&cluster, &format!("topic keep {change}")).expect_code(0);
+    }
+    assert_eq!(topics.map(|topic| admin.delete(topic)), [Ok(()); 5]);
+    let rules = client(&cluster).archive_state().unwrap().rules.rules;
+    assert_eq!(Vec::from_iter(rules.iter().map(|rule| &*rule.pattern)), ["earlier", "later", "replaced"]);
+}

@@ -1,0 +1,91 @@
+//! Scenarios about what nodes and gateways know of topics.
+
+use std::rc::Rc;
+
+use super::cluster::Cluster;
+use super::coverage::rare;
+use super::net::Host;
+use super::node::SimNode;
+use super::plan::{Feature, Plan};
+use super::profile::Profile;
+use super::profiles::{delete_soon, publish_little};
+use super::program::{Kind, Program};
+use super::report::Violation;
+use tercet::base::clock::NS_PER_S;
+use tercet::base::ids::{LogIndex, Offset};
+use tercet::base::prng::Prng;
+use tercet::log::ListLimits;
+
+const ADMIN: Host = 871;
+
+pub(super) const TOPIC_SCENARIOS: &[Profile] = &[
+    Profile {
+        name: "kafka-topics",
+        about: "a client creates and deletes a topic, while gateways crash, or can't read the tables or the archive",
+        features: &[Feature::Kafka],
+        adjust: keep_all_lists,
+        script: Some(create_and_delete_topics),
+        reaches: &[rare::KAFKA_TOPIC_CREATED_AGAIN],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "copied-lists",
+        about: "a node loses its disk after retention has deleted events with many topic lists",
+        adjust: |plan| {
+            keep_all_lists(plan);
+            plan.shape.lists.list_bytes = 1;
+        },
+        script: Some(replace_node_with_lists),
+        reaches: &[rare::TOPIC_LISTS_COPIED],
+        ..Profile::PLAIN
+    },
+];
+
+fn keep_all_lists(plan: &mut Plan) {
+    delete_soon(plan);
+    publish_little(plan);
+    // A node has no list for a segment that is deleted as soon as it ends.
+    plan.shape.retention.iter_mut().for_each(|retention| retention.bytes = Some(1));
+    plan.shape.lists = ListLimits { pause_ns: 100_000, ..ListLimits::default() };
+}
+
+fn create_and_delete_topics(cluster: &mut Cluster) -> Result<(), Violation> {
+    cluster.history.borrow_mut().kafka.has_admin = true;
+    let prng = Prng::new(cluster.world.borrow().trace());
+    let admin = Program::new((Kind::KafkaAdmin, ADMIN), cluster.shape.nodes, (&cluster.world, ADMIN), prng);
+    let gateway = cluster.programs.iter().find(|program| program.record().kind == Kind::Gateway);
+    admin.record_mut().sockets = Rc::clone(&gateway.expect("the profile has gateways").record().sockets);
+    cluster.programs.push(admin);
+    cluster.run_for(30 * NS_PER_S)?;
+    if cluster.programs.last().is_some_and(|admin| admin.record().checks > 1) {
+        cluster.coverage.count(rare::KAFKA_TOPIC_CREATED_AGAIN);
+    }
+    Ok(())
+}
+
+fn replace_node_with_lists(cluster: &mut Cluster) -> Result<(), Violation> {
+    let last = cluster.nodes.len() - 1;
+    let find_first_list = |cluster: &Cluster, place: usize| {
+        cluster.nodes[place].serving()?.reader.lists().find(Offset(1), LogIndex(u64::MAX))
+    };
+    cluster.reach("many deleted events", |cluster| {
+        let has_deleted =
+            |node: &SimNode| node.serving().is_some_and(|it| it.reader.first_stored() > Offset(600));
+        cluster.all_nodes_vote() && cluster.nodes.iter().all(has_deleted)
+    })?;
+    let now_ns = cluster.now_ns();
+    cluster.adversary.replace_disk(now_ns, &mut cluster.nodes, last, &cluster.shape);
+    cluster.reach("a learner", |cluster| !cluster.all_nodes_vote())?;
+    let has_vote_again = |cluster: &Cluster| cluster.operator.counts.promoted > 0;
+    cluster.watch(60 * NS_PER_S, has_vote_again)?;
+    cluster.reach("its promotion", has_vote_again)?;
+    let copied = find_first_list(cluster, last);
+    if copied.is_none() || copied != find_first_list(cluster, 0) {
+        return Err(Violation::new(
+            "a new voter has the old topic lists",
+            format!("its first one is {copied:?}"),
+        ));
+    }
+    cluster.coverage.count(rare::TOPIC_LISTS_COPIED);
+    Ok(())
+}
