@@ -18,6 +18,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests get the last error for this time. Otherwise each one would wait for the timeouts of all before it.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const LASTING_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const WRITTEN_STATES_MAX: usize = 10_000;
 
 /// The value of a row is these as an object of JSON.
 pub type TopicSettings = BTreeMap<String, String>;
@@ -44,6 +45,8 @@ pub struct CreatedTopics {
     writer: Mutex<Access>,
     /// Those that this gateway has seen in the table.
     seen: Mutex<BTreeSet<String>>,
+    /// The topics for state that clients have written since the last check of their retention.
+    pub written_states: Mutex<BTreeSet<String>>,
     pub unstored: Mutex<BTreeMap<String, Unstored>>,
 }
 
@@ -52,6 +55,16 @@ struct Access {
     table: Option<Table>,
     /// The last error, and until when it is repeated.
     failure: Option<(Error, Duration)>,
+}
+
+/// Kafka Streams asks for compaction only if such a topic is unknown.
+pub fn is_changelog(topic: &str) -> bool {
+    topic.ends_with("-changelog")
+}
+
+/// Kafka Streams and Quix Streams keep their state in such topics, and must create them themselves.
+pub fn is_state(topic: &str) -> bool {
+    is_changelog(topic) || topic.starts_with("changelog__")
 }
 
 /// Whether a table fails until an operator changes something.
@@ -79,6 +92,7 @@ impl CreatedTopics {
             reader: Mutex::default(),
             writer: Mutex::default(),
             seen: Mutex::default(),
+            written_states: Mutex::default(),
             unstored: Mutex::default(),
         }
     }
@@ -92,6 +106,16 @@ impl CreatedTopics {
         }
         *self.seen.lock() = all.keys().cloned().collect();
         Ok(all)
+    }
+
+    /// A producer that has its metadata can write such a topic without creating it, for example after its deletion.
+    pub fn note_written(&self, topic: &str) {
+        if is_state(topic) {
+            let mut written = self.written_states.lock();
+            if written.len() < WRITTEN_STATES_MAX && !written.contains(topic) {
+                written.insert(topic.to_owned());
+            }
+        }
     }
 
     pub fn was_seen(&self, topic: &str) -> bool {

@@ -15,7 +15,7 @@ pub const TABLE: &str = "kafka/deleted-topics";
 pub struct Deletion {
     /// The first offset of a new topic with this name.
     pub start: u64,
-    /// The offset of its row. No position, producer or rule from after this offset belongs to the old topic.
+    /// The offset of its row. No position or rule from after this offset belongs to the old topic.
     pub offset: u64,
 }
 

@@ -17,6 +17,11 @@ pub fn warn(text: impl Display) {
     if logged.len() < TEXTS_MAX && !logged.contains_key(&text) {
         tracing::warn!("{text}");
         logged.insert(text, Instant::now());
+        if logged.len() == TEXTS_MAX {
+            tracing::warn!(
+                "there were {TEXTS_MAX} different warnings within a minute, so further ones are left out for now"
+            );
+        }
     }
 }
 

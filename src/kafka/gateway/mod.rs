@@ -47,6 +47,7 @@ use self::reset_guard::ResetGuard;
 pub use self::server::{Ports, serve};
 #[cfg(feature = "internals")]
 pub use self::session::Session;
+pub use self::topics::disown_rule;
 use super::wire::PartitionId;
 use crate::base::address::Address;
 use crate::base::budget::Budget;
@@ -217,21 +218,15 @@ impl Gateway {
         self.accounts().iter().for_each(|account| offsets::advance_empty_groups(self, account));
     }
 
-    /// Stores the created topics that wait for their table, and checks that the compacted ones are kept.
+    /// Stores the created topics that wait for their table, and checks that all are kept.
     fn check_created_topics(&self) {
-        let mut are_checked = false;
         for account in self.accounts() {
             if let Err(refusal) = topics::store_again(self, &account) {
                 log::warn(format_args!("some created topics still exist only at this gateway: {refusal}"));
             }
-            if are_checked {
-                continue;
-            }
-            // The gateway's own certificate serves for all logins.
-            are_checked = account.of_gateway().is_some();
-            let checked = topics::warn_of_unkept_topics(account.of_gateway().unwrap_or(&account));
+            let checked = topics::warn_of_unkept_topics(&account);
             if let Some(error) = checked.err().filter(|error| !created::is_lasting(error)) {
-                log::warn(format_args!("cannot check that the compacted topics are kept: {error}"));
+                log::warn(format_args!("cannot check that the created topics are kept: {error}"));
             }
         }
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use parking_lot::MutexGuard;
 
-use super::Gateway;
 use super::account::{Account, TIMEOUT, group_error};
 use super::coordinator::SharedPositions;
 use super::facts::SETTINGS_AGE_MAX;
 use super::log::{shown, warn};
 use super::pauses::PATIENCE;
 use super::positions::{GroupName, Positions};
+use super::{Gateway, topics};
 use crate::client::{Error, PositionStore};
 use crate::kafka::wire::response::{Committed, GroupDescription};
 use crate::kafka::wire::{Caller, Code, Partition, PartitionId};
@@ -48,6 +48,12 @@ impl Groups<'_> {
         let (name, received) = (self.find(caller.group), self.account.cluster.now());
         let check = |offset: &Partition<&str, i64>| {
             name.as_ref().map_err(|code| *code).and_then(|name| self.check_topic(name, offset))?;
+            topics::check_commit(
+                self.gateway,
+                self.account,
+                offset.topic,
+                offset.value.max(0).unsigned_abs(),
+            )?;
             let is_known = || offset.value <= self.account.ends.watermarks().log_end.cast_signed();
             if !is_known() {
                 self.account.ends.update(&[]).map_err(|error| group_error(&error))?;

@@ -3,7 +3,7 @@
 //! An error for a batch means that nothing of it is stored. If that is unknown, the connection closes. The client then repeats all
 //! its open batches, in order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use crate::kafka::wire::{
 const PENDING_MAX: usize = 64;
 /// Any number of connections can expand a batch to this size at the same time.
 const SMALL_BATCH_BYTES: usize = 2 << 20;
+const RESTARTED_MAX: usize = 10_000;
 const PERMIT_PAUSE: Duration = Duration::from_millis(5);
 
 /// Why the connection must close.
@@ -79,11 +80,21 @@ pub struct Publishing<'a> {
     /// The number of the first pending request.
     first_number: usize,
     active: Vec<Active<'a>>,
+    /// The producers that have begun at sequence 0 again, and were refused. Their next batches can be on their way already.
+    restarted: BTreeSet<ProducerKey>,
 }
 
 impl<'a> Publishing<'a> {
     pub const fn new(gateway: &'a Gateway, connection: u64, accepted: Duration) -> Self {
-        Self { gateway, connection, accepted, pending: VecDeque::new(), first_number: 0, active: Vec::new() }
+        Self {
+            gateway,
+            connection,
+            accepted,
+            pending: VecDeque::new(),
+            first_number: 0,
+            active: Vec::new(),
+            restarted: BTreeSet::new(),
+        }
     }
 
     pub fn is_full(&self) -> bool {
@@ -174,6 +185,7 @@ impl<'a> Publishing<'a> {
             Ok(records) => records,
             Err(refusal) => return Ok(Err(refusal)),
         };
+        account.created.note_written(topic);
         // A refused topic ends its publisher, so no other batch may be in flight with the first one.
         let is_trial = !account.writable.contains(topic);
         if is_trial {
@@ -252,14 +264,28 @@ impl<'a> Publishing<'a> {
     ) -> Result<Result<usize, Refusal>, PublishError> {
         let (ProducerStamp { id, epoch, .. }, gateway) = (stamp, self.gateway);
         let out_of_order = |text| Ok(Err(Code::OutOfOrderSequenceNumber.because(text)));
+        let key = ProducerKey::Idempotent { account: account.id, id, epoch, partition: partition.clone() };
+        if stamp.sequence == 0 {
+            self.restarted.remove(&key);
+        } else if self.restarted.contains(&key) {
+            return out_of_order("the batch before it was refused; use a new epoch");
+        }
+        let refuse = |publishing: &mut Self, text| {
+            if stamp.sequence == 0 {
+                if publishing.restarted.len() == RESTARTED_MAX {
+                    publishing.restarted.pop_first();
+                }
+                publishing.restarted.insert(key.clone());
+            }
+            out_of_order(text)
+        };
         loop {
-            let key =
-                ProducerKey::Idempotent { account: account.id, id, epoch, partition: partition.clone() };
-            let place =
-                match self.activate(key, |gateway| Producer::open(gateway, account, stamp, partition))? {
-                    Ok(place) => place,
-                    refused => return Ok(refused),
-                };
+            let place = match self
+                .activate(key.clone(), |gateway| Producer::open(gateway, account, stamp, partition))?
+            {
+                Ok(place) => place,
+                refused => return Ok(refused),
+            };
             let Active { producer, is_new, sent, .. } = &mut self.active[place];
             let (sequence, expected) = (producer.sequence_of(stamp.sequence), producer.next_sequence);
             if sequence == expected && sequence == producer.publisher.next_sequence() {
@@ -270,7 +296,7 @@ impl<'a> Publishing<'a> {
                 // Another gateway may have used the name, or deleted it with its topic.
                 self.active.swap_remove(place);
             } else if sequence > expected {
-                return out_of_order("the cluster lacks earlier records of this producer; send them first");
+                return refuse(self, "the cluster lacks earlier records of this producer; send them first");
             } else {
                 let batch = KnownSequences {
                     topic: &partition.topic,
@@ -279,7 +305,7 @@ impl<'a> Publishing<'a> {
                     repeats_timestamps: self.pending.back().is_some_and(|request| request.repeats_timestamps),
                 };
                 if sequence < expected && !batch.is_repeated(gateway, account, producer)? {
-                    return out_of_order("other records are stored under these sequences; use a new epoch");
+                    return refuse(self, "other records are stored under these sequences; use a new epoch");
                 }
                 producer.publisher.set_next_sequence(sequence);
                 return Ok(Ok(place));

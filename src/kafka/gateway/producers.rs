@@ -112,8 +112,8 @@ impl Producer {
             if producer.base > 0 {
                 count(&gateway.counts.unverified_batches, 1);
                 warn(format_args!(
-                    "the cluster has forgotten producer '{}', or never had its first batch; it continues as '{}', but batches that \
-                     it has sent before can be stored twice",
+                    "the cluster has forgotten producer '{}', for example with its deleted topic; it continues as '{}', but batches \
+                     that it has sent before can be stored twice",
                     names.name(Start { epoch: stamp.epoch, base: 0 }),
                     producer.name
                 ));

@@ -2,8 +2,8 @@
 //!
 //! The cluster knows only sequences, and would drop other records in silence. Clients send such records when they forget a topic, and
 //! begin at sequence 0 again. But after a wrong refusal, a client stores its records twice. So the gateway compares the batch: with the
-//! checksums that it remembers, or else with the log. Without either, it refuses a first batch. A later one is a repetition, unless a
-//! refusal has come before it.
+//! checksums that it remembers, or else with the log. Without either, it refuses a first batch. A later one is a repetition, because
+//! no client begins again there.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::account::{Account, Needs};
+use super::account::{Account, Needs, unless_refused};
 use super::log::warn;
 use super::produce::with_event;
 use super::producers::Producer;
@@ -27,20 +27,14 @@ const CLOSED_MAX: usize = 10_000;
 /// The longest search for the stored records.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 
-#[derive(Clone)]
 struct SentBatch {
     sequences: Range<u64>,
     checksum: u32,
     base_timestamp_ms: i64,
 }
 
-#[derive(Default)]
-struct History {
-    /// The last ones, without gaps.
-    batches: VecDeque<SentBatch>,
-    /// A batch was refused, so the next ones can have new records too.
-    has_restarted: bool,
-}
+/// A producer's last batches, without gaps.
+type History = VecDeque<SentBatch>;
 
 /// The histories by the names of their producers.
 #[derive(Default)]
@@ -65,15 +59,30 @@ impl Recent {
         let older = all.older.remove(name);
         let mut history = all.newer.remove(name).or(older).filter(|_| next_sequence > 1).unwrap_or_default();
         // Batches in flight can be lost, and another gateway can have stored later ones.
-        history.batches.retain(|batch| batch.sequences.end <= next_sequence);
-        if history.batches.back().is_some_and(|last| last.sequences.end < next_sequence) {
-            history.batches.clear();
+        history.retain(|batch| batch.sequences.end <= next_sequence);
+        if history.back().is_some_and(|last| last.sequences.end < next_sequence) {
+            history.clear();
         }
         Self { history, name: name.to_owned(), closed: Some(Arc::clone(closed)) }
     }
 
+    /// `None`: it doesn't show which batch had these sequences.
+    fn compare(&self, batch: &KnownSequences<'_>) -> Option<Difference> {
+        let Some(sent) = self.history.iter().find(|sent| sent.sequences == batch.sequences) else {
+            let is_covered = self.history.front()?.sequences.start <= batch.sequences.start;
+            return (is_covered || self.history.len() == RECENT_MAX).then_some(Difference::Records);
+        };
+        Some(if sent.checksum != batch.records.checksum() {
+            Difference::Records
+        } else if sent.base_timestamp_ms != batch.records.base_timestamp_ms {
+            Difference::Timestamps
+        } else {
+            Difference::None
+        })
+    }
+
     pub fn add(&mut self, sequences: Range<u64>, records: &Records<'_>) {
-        let batches = &mut self.history.batches;
+        let batches = &mut self.history;
         assert!(
             batches.back().is_none_or(|last| sequences.start <= last.sequences.end),
             "no sequence is left out"
@@ -99,12 +108,12 @@ impl Drop for Recent {
     }
 }
 
-impl History {
-    /// Whether it shows which batch had this sequence, or that it is too old to be repeated.
-    fn covers(&self, sequence: u64) -> bool {
-        self.batches.len() == RECENT_MAX
-            || self.batches.front().is_some_and(|oldest| oldest.sequences.start <= sequence)
-    }
+/// How a batch differs from the stored one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Difference {
+    None,
+    Timestamps,
+    Records,
 }
 
 /// A batch whose first sequence the cluster has already.
@@ -125,48 +134,38 @@ impl KnownSequences<'_> {
         producer: &mut Producer,
     ) -> Result<bool, Error> {
         assert!(self.sequences.start < producer.next_sequence, "the cluster has its first sequence");
-        let is_repeated = self.decide(gateway, account, producer)?;
-        producer.recent.history.has_restarted |= !is_repeated;
-        Ok(is_repeated)
-    }
-
-    fn decide(&self, gateway: &Gateway, account: &Account, producer: &mut Producer) -> Result<bool, Error> {
-        let history = &producer.recent.history;
-        let has_restarted = history.has_restarted;
-        let may_be_new = self.sequences.start == 1 || has_restarted;
-        // New records can have the values of old ones, for example those of a heartbeat.
-        let compares_times = may_be_new && self.repeats_timestamps;
-        let remembered = history.batches.iter().find(|batch| batch.sequences == self.sequences).cloned();
-        match &remembered {
-            Some(batch) if compares_times && batch.base_timestamp_ms != self.records.base_timestamp_ms => {
-                return Ok(false);
-            }
-            Some(batch) if batch.checksum == self.records.checksum() => return Ok(true),
-            None if history.covers(self.sequences.start) => return Ok(false),
-            // Another checksum can come from new timestamps alone.
-            _ => {}
+        let remembered = producer.recent.compare(self);
+        if remembered == Some(Difference::None) {
+            return Ok(true);
         }
+        // The log knows better: a checksum includes timestamps, and the producer may have been deleted with its topic.
         let offset = self.find_offset(producer)?;
-        let search = Search { batch: self, producer, offset, compares_times };
-        let (is_repeated, reason) =
-            match account.with_rights(self.topic, Needs::Publish, |it| search.compare(&it.cluster)) {
-                Ok(Some(is_same)) => return Ok(is_same),
-                Ok(None) | Err(Error::Refused { .. }) if remembered.is_some() => return Ok(false),
-                Ok(None) => (!may_be_new, "they are deleted, or too old to find".to_owned()),
-                // Such a login can never compare, and must still be able to repeat its first batch.
-                Err(error @ Error::Refused { .. }) => {
-                    let is_recent = offset >= Some(account.ends.offset_at(0)?);
-                    (!may_be_new || (is_recent && !has_restarted), error.to_string())
-                }
-                Err(error) => return Err(error),
-            };
+        let search = Search { batch: self, producer, offset };
+        let found = unless_refused(
+            account.with_rights(self.topic, Needs::Publish, |it| search.compare(&it.cluster)),
+        )?;
+        let is_first = self.sequences.start == 1;
+        let (is_repeated, reason) = match found.flatten().or(remembered) {
+            Some(Difference::None) => return Ok(true),
+            Some(Difference::Records) => return Ok(false),
+            Some(Difference::Timestamps) if !is_first => return Ok(true),
+            // New records can have the values of old ones, for example those of a heartbeat.
+            Some(Difference::Timestamps) if self.repeats_timestamps => return Ok(false),
+            Some(Difference::Timestamps) => (true, "differ only in their timestamps"),
+            None if found.is_some() => (!is_first, "are deleted, or too old to find"),
+            // Such a login can never compare, and must still be able to repeat its first batch.
+            None => {
+                let is_in_log = offset >= Some(account.ends.offset_at(0)?);
+                (!is_first || is_in_log, "can't be read with this login or with --tls-cert")
+            }
+        };
         count(&gateway.counts.unverified_batches, 1);
         let outcome = match is_repeated {
             true => "counts as repeated; if it had new records, they are lost",
             false => "is refused; if it was a repetition, its client can store it twice",
         };
         warn(format_args!(
-            "producer '{}' has used its sequences again, and its batch {outcome}; the stored records can't be compared: {reason}",
+            "producer '{}' has used its sequences again, and the stored records {reason}; its batch {outcome}",
             producer.name
         ));
         Ok(is_repeated)
@@ -189,12 +188,11 @@ struct Search<'a> {
     producer: &'a Producer,
     /// That of the first one. `None`: the cluster has forgotten it.
     offset: Option<u64>,
-    compares_times: bool,
 }
 
 impl Search<'_> {
-    /// Whether they are the records of the batch. `None`: no difference was found, but some are missing.
-    fn compare(&self, cluster: &Cluster) -> Result<Option<bool>, Error> {
+    /// `None`: no difference was found, but some are missing.
+    fn compare(&self, cluster: &Cluster) -> Result<Option<Difference>, Error> {
         let KnownSequences { topic, sequences, records, .. } = self.batch;
         let stored = sequences.start..sequences.end.min(self.producer.next_sequence);
         let end = cluster.last_offset()?.unwrap_or(0) + 1;
@@ -207,7 +205,8 @@ impl Search<'_> {
         let deadline = cluster.now() + SEARCH_MAX;
         let mut records = stored.clone().zip(records.iter().map_while(Result::ok));
         let mut missing = stored.end - stored.start;
-        while missing > 0 && cluster.now() < deadline {
+        let mut largest = Difference::None;
+        while missing > 0 && largest < Difference::Records && cluster.now() < deadline {
             let before = subscriber.position().offset;
             let Some(event) = subscriber.next(SEARCH_MAX)? else {
                 if subscriber.has_ended() || subscriber.position().offset > before {
@@ -218,19 +217,21 @@ impl Search<'_> {
             if event.producer != self.producer.name || event.sequence < stored.start {
                 continue;
             }
-            match records.find(|(sequence, _)| *sequence == event.sequence) {
-                Some((_, record)) if self.is_same(&event, &record) => missing -= 1,
-                Some(_) => return Ok(Some(false)),
-                None => break,
-            }
+            let Some((_, record)) = records.find(|(sequence, _)| *sequence == event.sequence) else { break };
+            largest = largest.max(find_difference(&event, &record));
+            missing -= 1;
         }
-        Ok((missing == 0).then_some(true))
+        Ok((missing == 0 || largest > Difference::None).then_some(largest))
     }
+}
 
-    fn is_same(&self, event: &StoredEvent<'_>, record: &Record<'_>) -> bool {
-        let has_same_time = record.timestamp_unix_ns.is_none_or(|unix_ns| unix_ns == event.timestamp_unix_ns);
-        (has_same_time || !self.compares_times)
-            && event.body == record.value.unwrap_or_default()
-            && record.attributes().eq(event.attributes().map(|(name, value)| (name.into(), value)))
+fn find_difference(event: &StoredEvent<'_>, record: &Record<'_>) -> Difference {
+    let attributes = event.attributes().map(|(name, value)| (name.into(), value));
+    if event.body != record.value.unwrap_or_default() || !record.attributes().eq(attributes) {
+        Difference::Records
+    } else if record.timestamp_unix_ns.is_some_and(|unix_ns| unix_ns != event.timestamp_unix_ns) {
+        Difference::Timestamps
+    } else {
+        Difference::None
     }
 }

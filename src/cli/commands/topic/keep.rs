@@ -16,6 +16,8 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output;
 use crate::client::{ArchiveChange, ArchiveState};
 use crate::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, KeepRule, Keeping, Span, is_keep_pattern};
+use crate::kafka::gateway::disown_rule;
+use crate::kafka::wire::is_valid_topic;
 use crate::{Cluster, Error};
 
 /// The longest wait for each answer about the events of a rule. A change doesn't depend on them, because it can be the way out of a fault.
@@ -64,12 +66,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         accept_loss(cluster)?;
     }
     let Some(pattern) = &options.pattern else { return list(cluster, options.cluster.json) };
-    if !is_keep_pattern(pattern) {
-        return Err(Failure::usage(format!(
-            "bad pattern '{}': use a topic, a prefix that ends in '*', or '{DEAD_LETTERS_PATTERN}'",
-            pattern.escape_debug()
-        )));
-    }
+    check_pattern(pattern)?;
     let age_ns =
         options.duration.map_or(if options.forever { FOREVER_NS } else { 0 }, |age| age.as_nanos() as u64);
     let state = cluster.archive_state()?;
@@ -108,6 +105,9 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         }
     }
     changed?;
+    if old.is_some() && !options.stop {
+        take_from_gateways(counting, pattern);
+    }
     if let Some(younger) = younger {
         output::print_stderr(format_args!(
             "warning: this deletes {younger}. After downtime, a wrong clock or an upgrade from release 0.4, old events can stay as \
@@ -129,6 +129,26 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         return Ok(output::print_json(&changed)?);
     }
     Ok(output::print_stdout(format_args!("{}\n", describe_change(pattern, age_ns, first_offset, topics)))?)
+}
+
+fn check_pattern(pattern: &str) -> Result<(), Failure> {
+    if !is_keep_pattern(pattern) {
+        return Err(Failure::usage(format!(
+            "bad pattern '{}': use a topic, a prefix that ends in '*', or '{DEAD_LETTERS_PATTERN}'",
+            pattern.escape_debug()
+        )));
+    }
+    Ok(())
+}
+
+fn take_from_gateways(cluster: &Cluster, pattern: &str) {
+    if is_valid_topic(pattern)
+        && let Err(error) = disown_rule(cluster, pattern)
+    {
+        output::print_stderr(format_args!(
+            "warning: if a Kafka client has created this topic, deleting it can still stop the rule; repeat this command later: {error}"
+        ));
+    }
 }
 
 /// A rule that was removed has no `first_offset`.

@@ -1,17 +1,18 @@
 //! DescribeConfigs shows what applies to a topic, whatever a client has asked for. AlterConfigs can only keep it for longer.
 
 use super::lookup::Lookup;
-use super::retention::{Keep, Retention, is_repartition};
+use super::retention::{Retention, is_repartition};
+use super::rules::Keep;
 use super::settings::{self, CLEANUP_POLICY, DEFAULT_POLICY, RETENTION_MS};
 use super::{Answers, changed_meanwhile};
 use crate::base::clock::NS_PER_MS;
 use crate::entry::FOREVER_NS;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
-use crate::kafka::gateway::created::TopicSettings;
+use crate::kafka::gateway::created::{TopicSettings, is_changelog};
 use crate::kafka::gateway::log::{shown, warn};
 use crate::kafka::wire::response::{Config, Configs};
-use crate::kafka::wire::{Code, ConfigChanges, ConfigQuery, Refusal};
+use crate::kafka::wire::{Code, ConfigChanges, ConfigQuery, Operation, Refusal};
 
 const TOPIC_RESOURCE: i8 = 2;
 const CHANGEABLE: [&str; 2] = [CLEANUP_POLICY, RETENTION_MS];
@@ -48,7 +49,7 @@ fn fixed(name: &'static str, value: impl Into<String>) -> Config {
 
 fn describe_topic(gateway: &Gateway, account: &Account, topic: &str) -> Configs {
     let lookup = Lookup::new(account, &[topic])?;
-    lookup.check_known(gateway, topic, false)?;
+    lookup.check_known(gateway, topic, is_changelog(topic))?;
     let settings = lookup.find_created(topic)?.unwrap_or_default().settings;
     let mut all = list_configs(&settings, Retention::read(account, topic)?);
     for config in all.iter_mut().filter(|config| CHANGEABLE.contains(&config.name)) {
@@ -105,11 +106,12 @@ fn alter_topic(
     }
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
-    lookup.check_known(gateway, topic, false)?;
+    lookup.check_known(gateway, topic, is_changelog(topic))?;
     let old = lookup.find_created(topic)?.unwrap_or_default();
     let new = settings::apply(&old.settings, request)?;
     let retention = Retention::read(account, topic)?;
-    check_change(&old.settings, &new, retention)?;
+    check_ignored(request, &old.settings, retention)?;
+    check_length(&old.settings, &new, retention)?;
     let wanted_ns = settings::find_wanted_age_ns(&new);
     match wanted_ns {
         Some(age_ns) if !is_repartition(topic) => {
@@ -122,39 +124,63 @@ fn alter_topic(
         }
         _ => {}
     }
+    wanted_ns.into_iter().for_each(|age_ns| retention.warn_if_longer(topic, age_ns));
     if only_validates {
         return Ok(());
     }
-    if !account
-        .with_rights(topic, Needs::Publish, |acting| acting.created.replace(topic, &new, old.version))?
+    let has_new_rule = wanted_ns > retention.rule_ns && !is_repartition(topic);
+    if has_new_rule {
+        lookup.warn_of_deleted_records(topic);
+    }
+    let refusal =
+        match account.with_rights(topic, Needs::Publish, |it| it.created.replace(topic, &new, old.version)) {
+            Ok(true) => return Ok(()),
+            Ok(false) => changed_meanwhile(),
+            Err(error) => error.into(),
+        };
+    let note = if has_new_rule { "its rule is changed, but its settings are not stored: " } else { "" };
+    Err(refusal.code.because(format!("{note}{refusal}")))
+}
+
+/// Whether clients can change this setting, or it has that value anyway.
+pub(super) fn has_effect(name: &str, value: &str, retention: Retention) -> bool {
+    let is_same = |config: &Config| config.name == name && config.value == value;
+    CHANGEABLE.contains(&name) || list_configs(&TopicSettings::new(), retention).iter().any(is_same)
+}
+
+pub(super) fn warn_of_ignored<'a>(topic: &str, names: impl Iterator<Item = &'a str>) {
+    let names = Vec::from_iter(names).join(", ");
+    if !names.is_empty() {
+        warn(format_args!("some settings for the topic '{topic}' have no effect: {}", shown(&names)));
+    }
+}
+
+/// Tools send all settings back, so those that the topic was created with are accepted.
+fn check_ignored(
+    request: &ConfigChanges<'_>,
+    old: &TopicSettings,
+    retention: Retention,
+) -> Result<(), Refusal> {
+    let set = request.changes.iter().filter(|change| change.operation == Operation::Set);
+    let ignored = set.filter(|change| !has_effect(change.name, change.value, retention));
+    if let Some(new) =
+        ignored.clone().find(|change| old.get(change.name).is_none_or(|value| value != change.value))
     {
-        return Err(changed_meanwhile());
+        let text =
+            format!("'{}' has no effect here; change only retention.ms and cleanup.policy", shown(new.name));
+        return Err(Code::InvalidConfig.because(text));
     }
-    if wanted_ns.is_some_and(|age_ns| age_ns < retention.age_ns()) {
-        warn(format_args!(
-            "the log or another rule can keep the topic '{}' for longer than its new retention.ms; see `tercet topic list`",
-            shown(topic)
-        ));
-    }
+    warn_of_ignored(request.name, ignored.map(|change| change.name));
     Ok(())
 }
 
-/// A success must mean that the change has its effect.
-fn check_change(old: &TopicSettings, new: &TopicSettings, retention: Retention) -> Result<(), Refusal> {
-    let described = list_configs(old, retention);
-    for (name, value) in new.iter().filter(|(name, _)| !CHANGEABLE.contains(&name.as_str())) {
-        // Tools send all settings back.
-        let is_described = described.iter().any(|config| config.name == name && config.value == *value);
-        if !is_described && old.get(name) != Some(value) {
-            let text =
-                format!("'{}' has no effect here; change only retention.ms and cleanup.policy", shown(name));
-            return Err(Code::InvalidConfig.because(text));
-        }
-    }
-    let new_ns = settings::find_wanted_age_ns(new);
-    let is_lowered =
-        settings::find_wanted_age_ns(old).map_or(new_ns.is_some(), |old_ns| new_ns < Some(old_ns));
-    if is_lowered && new_ns < retention.rule_ns {
+fn check_length(old: &TopicSettings, new: &TopicSettings, retention: Retention) -> Result<(), Refusal> {
+    let old_ns = settings::find_wanted_age_ns(old);
+    let needs_shorter_rule = match settings::find_wanted_age_ns(new) {
+        Some(new_ns) => old_ns.is_none_or(|old_ns| new_ns < old_ns) && Some(new_ns) < retention.rule_ns,
+        None => old_ns.is_some() && retention.needs_rule(),
+    };
+    if needs_shorter_rule {
         return Err(Code::PolicyViolation.because("a client never shortens a rule; use `tercet topic keep`"));
     }
     Ok(())

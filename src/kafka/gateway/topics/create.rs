@@ -1,16 +1,18 @@
 //! CreateTopics, and the topics that a request for metadata creates.
 
+use super::Answers;
+use super::configs::{has_effect, warn_of_ignored};
 use super::lookup::Lookup;
-use super::retention::{Keep, Retention, is_repartition};
-use super::settings::{self, CLEANUP_POLICY, RETENTION_MS};
-use super::{Answers, CHANGELOG_SUFFIX};
+use super::retention::{Retention, is_repartition};
+use super::rules::Keep;
+use super::settings;
 use crate::client::Error;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::{self, TopicSettings, Unstored, unless_lasting};
-use crate::kafka::gateway::log::{shown, warn};
+use crate::kafka::gateway::log::warn;
 use crate::kafka::gateway::produce::read_only;
-use crate::kafka::wire::{Code, NewTopic, Refusal, is_valid_topic};
+use crate::kafka::wire::{Code, NewTopic, Refusal};
 
 const UNSTORED_MAX: usize = 10_000;
 
@@ -40,64 +42,66 @@ fn create_one(
     let settings: TopicSettings =
         new.configs.iter().map(|&(name, value)| (name.into(), value.into())).collect();
     let wanted_ns = settings::find_wanted_age_ns(&settings);
-    let is_kept = || {
-        wanted_ns.map_or(Ok(true), |age_ns| Retention::read(account, topic).map(|it| it.keeps_for(age_ns)))
-    };
     let exists = || Code::TopicAlreadyExists.because("the topic exists already");
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
+    let retention = (!settings.is_empty()).then(|| Retention::read(account, topic)).transpose()?;
+    let is_kept = retention.is_none_or(|retention| retention.meets(&settings));
     if lookup.exists(topic)? == Some(true) {
         // Most programs take this error for a success.
-        if !is_repartition(topic) && !is_kept()? {
+        if !is_kept && !is_repartition(topic) {
             warn(format_args!(
-                "the topic '{}' exists already, and is not kept as long as a client wants; use `tercet topic keep`",
-                shown(topic)
+                "the topic '{topic}' exists already, and is not kept as long as a client wants; use `tercet topic keep`"
             ));
         }
         return Err(exists());
     }
-    if gateway.allows_keep {
-        settings::check(&settings)?;
+    settings::check_size(&settings)?;
+    match settings::check(&settings) {
+        Err(refusal) if gateway.allows_keep => return Err(refusal),
+        Err(refusal) => warn(format_args!("a setting for the new topic '{topic}' has no effect: {refusal}")),
+        Ok(()) => {}
     }
-    let is_kept = match wanted_ns.filter(|_| gateway.allows_keep && !is_repartition(topic)) {
-        Some(age_ns) => {
-            Keep { topic, age_ns, is_creation: true, only_validates }.apply(account).map(|()| true)?
-        }
-        None => is_kept()?,
-    };
-    if !is_kept && settings::is_compacted(&settings) {
-        return Err(Code::InvalidConfig.because(
-            "retention would delete the last records of its keys; use `tercet topic keep --forever`, or --allow-keep and a name without -repartition",
-        ));
+    let rule_ns = wanted_ns.filter(|_| gateway.allows_keep && !is_repartition(topic));
+    match rule_ns {
+        Some(age_ns) => Keep { topic, age_ns, is_creation: true, only_validates }.apply(account)?,
+        None if is_kept => {}
+        None => check_unkept(topic, &settings)?,
+    }
+    if new.partitions > 1 {
+        warn(format_args!("the new topic '{topic}' has one partition, although a client wants more"));
+    }
+    if let Some(mut retention) = retention {
+        retention.rule_ns = retention.rule_ns.max(rule_ns);
+        let ignored = new.configs.iter().filter(|(name, value)| !has_effect(name, value, retention));
+        warn_of_ignored(topic, ignored.map(|(name, _)| *name));
+        wanted_ns.into_iter().for_each(|age_ns| retention.warn_if_longer(topic, age_ns));
     }
     if only_validates {
         return Ok(());
     }
-    warn_of_unmet_settings(new, &settings, is_kept);
+    if rule_ns.is_some() {
+        lookup.warn_of_deleted_records(topic);
+    }
     if add(account, topic, settings)? { Ok(()) } else { Err(exists()) }
 }
 
-fn warn_of_unmet_settings(new: &NewTopic<'_>, settings: &TopicSettings, is_kept: bool) {
-    let topic = shown(new.name);
-    let is_met = |&(name, value): &(&str, &str)| {
-        name == CLEANUP_POLICY
-            || (is_kept && name == RETENTION_MS)
-            || (is_kept
-                && name == "retention.bytes"
-                && value == "-1"
-                && settings::find_wanted_age_ns(settings).is_some())
-    };
-    if let Err(refusal) = settings::check(settings) {
-        warn(format_args!("a setting for the new topic '{topic}' has no effect: {refusal}"));
-    } else if !is_kept && !is_repartition(new.name) {
-        warn(format_args!(
-            "the new topic '{topic}' is not kept for its retention.ms; use `tercet topic keep`, or start the gateway with --allow-keep"
-        ));
-    } else if new.partitions > 1 || !new.configs.iter().all(is_met) {
-        warn(format_args!(
-            "some settings for the new topic '{topic}' have no effect: it has one partition, and the replicas of the log"
+/// For a new topic that gets no rule, although the log doesn't keep it for long enough.
+fn check_unkept(topic: &str, settings: &TopicSettings) -> Result<(), Refusal> {
+    if settings::is_compacted(settings) {
+        return Err(Code::InvalidConfig.because(
+            "retention would delete the last records of its keys; use `tercet topic keep --forever`, or --allow-keep and a name without -repartition",
         ));
     }
+    let advice = if is_repartition(topic) {
+        "if its readers can fall behind the log's retention"
+    } else {
+        "or start the gateway with --allow-keep"
+    };
+    warn(format_args!(
+        "the new topic '{topic}' is not kept for its retention.ms; use `tercet topic keep`, {advice}"
+    ));
+    Ok(())
 }
 
 /// Returns whether the topic is new. `None`: the table is full or forbidden.
@@ -106,7 +110,7 @@ fn store(account: &Account, topic: &str, settings: &TopicSettings) -> Result<Opt
 }
 
 /// Returns whether the topic is new.
-fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, Refusal> {
+pub(super) fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, Refusal> {
     if let Some(is_new) = store(account, topic, &settings)? {
         return Ok(is_new);
     }
@@ -121,32 +125,12 @@ fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, 
     Ok(true)
 }
 
-/// Creates the topics of a request for metadata. If they are very many, later requests create the rest.
-pub(super) fn create_missing(
-    gateway: &Gateway,
-    account: &Account,
-    topics: &[&str],
-) -> Vec<Result<(), Refusal>> {
-    let deadline = account.cluster.now() + created::TIMEOUT;
-    let mut answers = Answers::new("create");
-    let create = |topic: &&str| {
-        // Kafka Streams and Quix Streams ask for compaction only if nobody has created their topic.
-        let is_state = topic.ends_with(CHANGELOG_SUFFIX) || topic.starts_with("changelog__");
-        let was_created = (account.created.was_seen(topic) && !gateway.allows_delete)
-            || account.created.unstored.lock().contains_key(*topic);
-        if !is_valid_topic(topic) {
-            return Err(Refusal::of_topic_name());
-        } else if is_state || was_created || !gateway.allows_publish {
-            return Ok(());
-        }
-        let created = answers.answer(topic, || match account.cluster.now() < deadline {
-            true => Ok(store(account, topic, &TopicSettings::new()).map(drop)?),
-            false => Err(Code::RequestTimedOut.because("the request has too many new topics; repeat it")),
-        });
-        // Without that option, the name works all the same.
-        if gateway.has_strict_topics { created } else { Ok(()) }
-    };
-    topics.iter().map(create).collect()
+/// For a gateway at which every name works, so that only lists need the row.
+pub(super) fn add_to_list(account: &Account, topic: &str) -> Result<(), Error> {
+    if account.created.was_seen(topic) || account.created.unstored.lock().contains_key(topic) {
+        return Ok(());
+    }
+    store(account, topic, &TopicSettings::new()).map(drop)
 }
 
 /// Stores the topics that the table has not taken before.

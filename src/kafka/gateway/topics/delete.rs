@@ -1,17 +1,18 @@
 //! DeleteTopics.
 //!
-//! No entry of the log can do all its steps. So the first step hides the records, and the last one removes the created topic. After a
-//! failure in between, the same request finishes the others.
+//! No entry of the log can do all its steps. The topic exists until the last one, so a request that has failed can be repeated.
 
 use std::time::Duration;
 
 use super::lookup::Lookup;
-use super::retention::stop_own_rule;
+use super::rules::stop_own_rule;
 use super::{Answers, changed_meanwhile, unknown_topic};
-use crate::client::Error;
+use crate::client::{ConsumerStatus, Error, TableStatus};
+use crate::entry::LATER_PREFIX;
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::deletions::Deletion;
 use crate::kafka::gateway::ends::UPDATE_INTERVAL;
+use crate::kafka::gateway::log::warn;
 use crate::kafka::gateway::positions::GroupName;
 use crate::kafka::gateway::{Gateway, producers};
 use crate::kafka::wire::{Code, Refusal};
@@ -52,28 +53,40 @@ fn delete_one(
     account.check_administrator()?;
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
-    let log_end = account.ends.watermarks().log_end;
     let created = lookup.find_created(topic)?;
-    let exists = created.is_some() || lookup.exists(topic)? == Some(true);
-    check_age()?;
-    let deletion = match exists {
-        true => Deletion::store(&account.cluster, topic, log_end)?,
-        false => lookup.find_deletion(topic).ok_or_else(unknown_topic)?,
-    };
-    if exists {
-        tracing::info!(
-            "the topic '{topic}' is deleted, so Kafka clients get no record before offset {}",
-            deletion.start
-        );
+    if created.is_none() && list_positions(account, topic)?.is_empty() && lookup.exists(topic)? != Some(true)
+    {
+        return Err(unknown_topic());
     }
-    delete_positions(account, topic, deletion, check_age)?;
+    let remaining = find_remaining_rows(account, topic)?;
+    // They send their open batches again. Only the second copy may be in the new topic.
     delete_producers(account, topic, check_age)?;
+    let start = account.cluster.last_offset()?.unwrap_or(0) + 1;
+    check_age()?;
+    let deletion = Deletion::store(&account.cluster, topic, start)?;
+    tracing::info!(
+        "the topic '{topic}' is deleted, so Kafka clients get no record before offset {}",
+        deletion.start
+    );
+    remaining.into_iter().for_each(|rows| warn(format_args!("the deleted topic '{topic}' still has {rows}")));
+    for consumer in list_positions(account, topic)?.iter().filter(|it| it.position <= Some(deletion.offset)) {
+        check_age()?;
+        account.with_store(topic, |store| store.delete(&consumer.name))?;
+    }
     stop_own_rule(account, topic, deletion, check_age)?;
     match created.and_then(|created| created.version) {
         Some(version) if !account.created.remove(topic, version)? => Err(changed_meanwhile()),
-        _ if exists => Ok(()),
-        _ => Err(unknown_topic()),
+        _ => Ok(()),
     }
+}
+
+/// Describes what Tercet's own clients have stored for this topic, beside its events.
+fn find_remaining_rows(account: &Account, topic: &str) -> Result<Vec<&'static str>, Error> {
+    let describe = |table: &TableStatus| match table.name.strip_prefix(LATER_PREFIX) {
+        Some(target) => (target == topic).then_some("delayed events, which will appear in it; cancel them"),
+        None => (table.name == topic).then_some("the rows of its table; use `tercet table` to delete them"),
+    };
+    Ok(account.cluster.tables()?.iter().filter(|table| table.rows > 0).filter_map(describe).collect())
 }
 
 /// The prefixes of the accounts that can have this producer or consumer: `kafka/`, or `CERTIFICATE/kafka/`.
@@ -82,23 +95,14 @@ fn find_prefixes(name: &str) -> impl Iterator<Item = &str> {
     prefixes.filter(|prefix| *prefix == "kafka/" || prefix.ends_with("/kafka/"))
 }
 
-fn delete_positions(
-    account: &Account,
-    topic: &str,
-    deletion: Deletion,
-    check_age: impl Fn() -> Result<(), Error>,
-) -> Result<(), Error> {
-    for consumer in account.with_store(topic, |store| store.list(""))? {
-        let name = &consumer.name;
+/// Those of all logins.
+fn list_positions(account: &Account, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
+    let mut consumers = account.with_store(topic, |store| store.list(""))?;
+    consumers.retain(|ConsumerStatus { name, .. }| {
         let find_partition = |prefix| GroupName::of_consumer(prefix, name)?.partition_of(name);
-        let is_of_topic =
-            find_prefixes(name).filter_map(find_partition).any(|partition| partition.topic == topic);
-        if is_of_topic && consumer.position <= Some(deletion.offset) {
-            check_age()?;
-            account.with_store(topic, |store| store.delete(name))?;
-        }
-    }
-    Ok(())
+        find_prefixes(name).filter_map(find_partition).any(|partition| partition.topic == topic)
+    });
+    Ok(consumers)
 }
 
 /// Afterwards each of them can begin at sequence 0, or continue.

@@ -8,6 +8,7 @@ use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::{Created, unless_lasting};
 use crate::kafka::gateway::deletions::Deletion;
+use crate::kafka::gateway::log::warn;
 use crate::kafka::wire::{Code, Refusal};
 
 /// An account whose high watermarks were updated for this request.
@@ -38,6 +39,20 @@ impl<'a> Lookup<'a> {
     /// Zero: the topic was never deleted.
     pub fn find_start(self, topic: &str) -> u64 {
         self.find_deletion(topic).map_or(0, |deletion| deletion.start)
+    }
+
+    /// A new rule includes all events that the log still has.
+    pub fn warn_of_deleted_records(self, topic: &str) {
+        let start = self.find_start(topic);
+        let may_have_some = self.counting.is_some_and(|counting| {
+            let watermarks = counting.ends.watermarks();
+            watermarks.log_start < start && watermarks.log_start <= watermarks.last_offset(topic)
+        });
+        if may_have_some {
+            warn(format_args!(
+                "the rule for '{topic}' also keeps its deleted records before offset {start}, which only Tercet's own readers get; to remove them, use `tercet topic erase`"
+            ));
+        }
     }
 
     fn may_read_any(self) -> bool {

@@ -8,6 +8,7 @@ mod create;
 mod delete;
 mod lookup;
 mod retention;
+mod rules;
 mod settings;
 
 use std::time::Duration;
@@ -19,15 +20,14 @@ pub use self::create::{create, store_again};
 pub use self::delete::delete;
 use self::lookup::Lookup;
 pub use self::retention::warn_of_unkept_topics;
+pub use self::rules::disown_rule;
 use super::Gateway;
-use super::account::{Account, TIMEOUT};
+use super::account::{Account, TIMEOUT, group_error};
+use super::created::{TopicSettings, is_changelog, is_state};
 use super::log::{shown, warn};
 use crate::client::Error;
 use crate::kafka::wire::response::Metadata;
 use crate::kafka::wire::{Code, Refusal, is_valid_topic};
-
-/// Kafka Streams asks for compaction only if such a topic is unknown.
-const CHANGELOG_SUFFIX: &str = "-changelog";
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
@@ -104,10 +104,7 @@ pub fn metadata<'a>(
     let found = match topics {
         None => Lookup::new(account, &[])?.list()?.into_iter().map(|topic| (topic, Ok(()))).collect(),
         Some(topics) => {
-            let results = match creates_topics {
-                true => create::create_missing(gateway, account, topics),
-                false => check_names(gateway, account, topics),
-            };
+            let results = check_names(gateway, account, topics, creates_topics);
             Vec::from_iter(topics.iter().map(|topic| (*topic).to_owned()).zip(results))
         }
     };
@@ -131,18 +128,49 @@ pub fn metadata<'a>(
     })
 }
 
-fn check_names(gateway: &Gateway, account: &Account, topics: &[&str]) -> Vec<Result<(), Refusal>> {
+/// If there are very many topics to create, later requests create the rest.
+fn check_names(
+    gateway: &Gateway,
+    account: &Account,
+    topics: &[&str],
+    creates_topics: bool,
+) -> Vec<Result<(), Refusal>> {
+    let deadline = account.cluster.now() + TIMEOUT;
     let mut answers = Answers::new("look up");
     let mut lookup = None;
+    let mut look_up = || lookup.get_or_insert_with(|| Lookup::new(account, topics)).clone();
     let check = |topic: &&str| {
-        let is_changelog = topic.ends_with(CHANGELOG_SUFFIX);
-        if is_valid_topic(topic) && !is_changelog && !gateway.has_unknown_topics() {
-            return Ok(());
-        }
-        answers.answer(topic, || {
-            let lookup = lookup.get_or_insert_with(|| Lookup::new(account, topics)).clone()?;
-            lookup.check_known(gateway, topic, is_changelog)
-        })
+        let must_exist = is_changelog(topic) && !creates_topics;
+        let can_be_unknown = must_exist || gateway.has_unknown_topics();
+        let creates = creates_topics && gateway.allows_publish && !is_state(topic);
+        let result = answers.answer(topic, || match (creates, can_be_unknown) {
+            (true, _) if account.cluster.now() >= deadline => {
+                Err(Code::RequestTimedOut.because("the request has too many new topics; repeat it"))
+            }
+            (true, true) if look_up()?.find_created(topic)?.is_some() => Ok(()),
+            (true, true) => create::add(account, topic, TopicSettings::new()).map(drop),
+            (true, false) => Ok(create::add_to_list(account, topic)?),
+            (false, true) => look_up()?.check_known(gateway, topic, must_exist),
+            (false, false) => Ok(()),
+        });
+        // Such a name works whether it is listed or not.
+        if is_valid_topic(topic) && !can_be_unknown { Ok(()) } else { result }
     };
     topics.iter().map(check).collect()
+}
+
+/// A reader that closes after the deletion of its topic must not bring its position back.
+pub fn check_commit(gateway: &Gateway, account: &Account, topic: &str, offset: u64) -> Result<(), Code> {
+    if !gateway.allows_delete {
+        return Ok(());
+    }
+    account.ends.update_if_due(&[topic]);
+    if account.ends.watermarks().deletions.find(topic).is_none_or(|deletion| offset > deletion.start) {
+        return Ok(());
+    }
+    let exists = Lookup::new(account, &[topic]).and_then(|lookup| lookup.exists(topic));
+    match exists.map_err(|error| group_error(&error))? {
+        Some(false) => Err(Code::UnknownTopicOrPartition),
+        _ => Ok(()),
+    }
 }

@@ -1,6 +1,7 @@
 //! What the settings of a Kafka topic mean for its retention, and how a request changes them.
 
 use crate::base::clock::NS_PER_MS;
+use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::entry::FOREVER_NS;
 use crate::kafka::gateway::created::TopicSettings;
 use crate::kafka::wire::{Code, ConfigChange, ConfigChanges, Operation, Refusal};
@@ -27,6 +28,14 @@ pub fn check(settings: &TopicSettings) -> Result<(), Refusal> {
         return Err(Code::InvalidConfig.because("bad retention.ms; use milliseconds, or -1 for ever"));
     }
     Ok(())
+}
+
+/// They must fit into a row.
+pub fn check_size(settings: &TopicSettings) -> Result<(), Refusal> {
+    match serde_json::to_vec(settings).is_ok_and(|row| row.len() <= EVENT_BODY_BYTES_MAX) {
+        true => Ok(()),
+        false => Err(Code::InvalidConfig.because("the settings exceed 1 MiB; remove some")),
+    }
 }
 
 /// How long these settings keep records. Whoever keeps all of them also keeps the last one of each key.
@@ -57,6 +66,7 @@ pub fn apply(old: &TopicSettings, request: &ConfigChanges<'_>) -> Result<TopicSe
             _ => return Err(Code::InvalidConfig.because("only cleanup.policy is a list; use SET or DELETE")),
         };
     }
+    check_size(&new)?;
     check(&new).map(|()| new)
 }
 

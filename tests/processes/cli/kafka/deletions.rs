@@ -3,7 +3,7 @@
 use super::raw::{batch, stamped};
 use super::{Gateway, bodies};
 use crate::cli::archive::{client, tercet};
-use crate::cluster::TestCluster;
+use crate::cluster::{TestCluster, run_with};
 
 #[test]
 fn deleted_topic_is_empty_at_all_gateways() {
@@ -18,7 +18,7 @@ fn deleted_topic_is_empty_at_all_gateways() {
     assert_eq!(["t", "t2"].map(|topic| user.commit("g", &tool, topic, 2)), [Ok(()); 2]);
 
     assert_eq!([user.delete("t"), admin.delete("t"), admin.delete("t")], [Err(73), Ok(()), Err(3)]);
-    assert_eq!(admin.look_up("t"), Err(3));
+    assert_eq!([admin.look_up("t"), admin.commit("g", &tool, "t", 2)], [Err(3); 2]);
     assert_eq!(user.list_topics(), ["t2"]);
     assert_eq!(["t", "t2"].map(|topic| user.committed("g", topic)), [Ok(-1), Ok(2)]);
     assert_eq!(admin.create("t", "delete", false), Ok(()));
@@ -52,13 +52,29 @@ fn deletion_stops_only_its_own_rule() {
     let gateway = Gateway::start_with_all_options(&cluster);
     let mut admin = gateway.connect();
     tercet(&cluster, "topic keep earlier --for 10s").expect_code(0);
-    let topics = ["earlier", "later", "lengthened", "own", "replaced"];
-    assert_eq!(topics.map(|topic| admin.create_with(topic, ["retention.ms", "60000"], false)), [Ok(()); 5]);
+    let topics = ["earlier", "later", "lengthened", "own", "replaced", "same"];
+    assert_eq!(topics.map(|topic| admin.create_with(topic, ["retention.ms", "60000"], false)), [Ok(()); 6]);
     assert_eq!(admin.alter("lengthened", 0, ["retention.ms", "-1"]), Ok(()));
-    for change in ["later --forever", "replaced --stop --yes", "replaced --for 60s"] {
+    for change in ["later --forever", "replaced --stop --yes", "replaced --for 60s", "same --for 60s"] {
         tercet(&cluster, &format!("topic keep {change}")).expect_code(0);
     }
-    assert_eq!(topics.map(|topic| admin.delete(topic)), [Ok(()); 5]);
+    assert_eq!(topics.map(|topic| admin.delete(topic)), [Ok(()); 6]);
     let rules = client(&cluster).archive_state().unwrap().rules.rules;
-    assert_eq!(Vec::from_iter(rules.iter().map(|rule| &*rule.pattern)), ["earlier", "later", "replaced"]);
+    assert_eq!(
+        Vec::from_iter(rules.iter().map(|rule| &*rule.pattern)),
+        ["earlier", "later", "replaced", "same"]
+    );
+}
+
+#[test]
+fn deletion_warns_of_what_stays() {
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    cluster.publish("old\n");
+    run_with(&["publish", "--servers", &cluster.servers(), "--topic", "t", "--after", "1h"], b"later\n")
+        .expect_code(0);
+    assert_eq!(gateway.connect().delete("t"), Ok(()));
+    gateway.wait_log("the deleted topic 't' still has delayed events");
+    assert_eq!(gateway.connect().create("t", "compact", false), Ok(()));
+    gateway.wait_log("the rule for 't' also keeps its deleted records");
 }

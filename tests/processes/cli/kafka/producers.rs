@@ -154,8 +154,8 @@ fn purged_producer_is_refused_after_retention() {
     let mut client = gateway.connect();
     assert_eq!(client.produce("t", &old[1]), Ok(2), "no client begins again there");
     assert_eq!(
-        [stamped(0, &["x"]), stamped(1, &["y"])].map(|batch| client.produce("t", &batch)),
-        [Err(45); 2]
+        [stamped(0, &["x"]), stamped(1, &["y"]), stamped(2, &["z"])].map(|batch| client.produce("t", &batch)),
+        [Err(45); 3]
     );
     assert_eq!(client.produce("t", &stamped_by((7, 1), 0, &["x", "y"])), Ok(3));
 }
@@ -177,6 +177,7 @@ fn same_values_with_new_timestamps_are_new() {
     for _ in 0..2 {
         assert_eq!([1000, 1000, 2000].map(|time_ms| produce(&gateway, 8, time_ms)), [Ok(1), Ok(1), Err(45)]);
         assert_eq!(produce(&gateway, 7, 2000), Ok(1), "kafkajs repeats a batch like this");
+        gateway.wait_log("differ only in their timestamps");
         gateway.restart();
     }
 }

@@ -160,6 +160,7 @@ fn strict_topic_is_unknown_until_created() {
     assert_eq!(client.create("created", "compact", false), Ok(()));
     client.metadata(Some(&["automatic".to_owned()]), true);
     assert_eq!(names.map(|name| client.look_up(name)), [Ok(()); 3]);
+    assert_eq!(client.metadata(Some(&["app-changelog".to_owned()]), true).1[0].1, Err(3));
     Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--allow-keep"])
         .wait_log("add --strict-topics");
 }
@@ -224,6 +225,7 @@ fn settings_show_what_applies() {
         let gateway = Gateway::start_with_all_options(&cluster);
         let mut client = gateway.connect();
         assert_eq!(client.create_with("short", ["retention.ms", "1000"], false), Ok(()));
+        gateway.wait_log("can keep the topic 'short' for longer");
         assert_eq!(
             ["retention.ms", "retention.bytes"].map(|name| client.setting("short", name)),
             [shown, "-1"]
@@ -252,8 +254,9 @@ fn client_lengthens_but_never_shortens() {
         assert_eq!(["cleanup.policy", "retention.ms"].map(|name| client.setting("t", name)), shown);
     }
     tercet(&cluster, "topic keep t --stop --yes").expect_code(0);
+    assert!(client.produce("uncreated-changelog", &batch(&["state"])).is_ok());
     assert_eq!(client.setting("t", "cleanup.policy"), "delete");
-    gateway.wait_log("run `tercet topic keep t --forever`");
+    gateway.wait_log("that clients want to keep, in 2 topics: t, uncreated-changelog;");
 }
 
 #[test]

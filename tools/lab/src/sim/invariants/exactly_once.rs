@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::ids::find_skipped;
-use super::{End, Invariant};
+use super::{DELETED_TOPIC, End, Invariant};
 use crate::sim::workload::{body_of, is_input};
 use tercet::base::ids::Offset;
 use tercet::entry::TIMERS_PRODUCER;
@@ -18,6 +18,7 @@ impl Invariant for ExactlyOnce {
 
     fn finish(&mut self, end: &End) -> Result<(), String> {
         let mut next: BTreeMap<String, u64> = BTreeMap::new();
+        let mut id_of_deleted = None;
         let (mut next_offset, skipped) = (Offset(1), find_skipped(end));
         for entry in end.log() {
             let Ok(events) = entry.events() else { continue };
@@ -29,6 +30,10 @@ impl Invariant for ExactlyOnce {
                 }
                 next_offset = next_offset.next();
                 let due = next.entry(producer.name.to_owned()).or_insert(1);
+                // The deletion of this topic deletes its producer, so the name gets a new id.
+                if event.topic == DELETED_TOPIC && id_of_deleted.replace(producer.id) != Some(producer.id) {
+                    *due = 1;
+                }
                 if producer.name == TIMERS_PRODUCER {
                     *due = offset.0;
                 }

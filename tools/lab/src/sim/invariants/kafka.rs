@@ -8,6 +8,8 @@ use tercet::entry::Entry;
 
 pub const IDEMPOTENT_TOPIC: &str = "kafka.busy";
 pub const KAFKA_TOPICS: [&str; 2] = [IDEMPOTENT_TOPIC, "kafka.quiet"];
+/// A client creates and deletes this one.
+pub const DELETED_TOPIC: &str = "kafka.state-changelog";
 
 /// What a client has learned about a topic.
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use super::gateway::Connection;
 use super::kafka::{EARLIEST, LATEST, encode_batch, fail, is_stopping, partition, read_batches, to_request};
 use super::machine::Machine;
+use crate::sim::invariants::DELETED_TOPIC;
 use tercet::base::clock::NS_PER_MS;
 use tercet::entry::FOREVER_NS;
 use tercet::kafka::gateway::Session;
@@ -12,7 +13,6 @@ use tercet::kafka::wire::{Code, Fetch, FetchFrom, NewTopic, ProducerStamp};
 use tercet::protocol::archive::ArchiveChange;
 use tercet::{Cluster, Error};
 
-const STATE: &str = "kafka.state-changelog";
 /// It has an operator's rule, and no client creates it. So only the archive shows that it exists.
 const ARCHIVED: &str = "kafka.archived";
 const RECORDS: u64 = 3;
@@ -67,16 +67,17 @@ impl Admin<'_> {
     }
 
     fn create_fill_and_delete(&mut self) -> Option<()> {
-        self.check_existence(STATE, false)?;
-        let new = || NewTopic { name: STATE, partitions: 1, configs: vec![("cleanup.policy", "compact")] };
+        self.check_existence(DELETED_TOPIC, false)?;
+        let new =
+            || NewTopic { name: DELETED_TOPIC, partitions: 1, configs: vec![("cleanup.policy", "compact")] };
         let created = self.ask(move |session| unless_retried(session.create(new())))?;
         assert!(matches!(created, Ok(()) | Err(Code::TopicAlreadyExists)), "{created:?}");
-        self.check_existence(STATE, true)?;
+        self.check_existence(DELETED_TOPIC, true)?;
         self.check_records(0)?;
-        self.fill(STATE)?;
+        self.fill(DELETED_TOPIC)?;
         self.check_existence(ARCHIVED, true)?;
         self.check_records(RECORDS)?;
-        let deleted = self.ask(|session| unless_retried(session.delete(STATE)))?;
+        let deleted = self.ask(|session| unless_retried(session.delete(DELETED_TOPIC)))?;
         assert!(matches!(deleted, Ok(()) | Err(Code::UnknownTopicOrPartition)), "{deleted:?}");
         Some(())
     }
@@ -107,14 +108,15 @@ impl Admin<'_> {
     }
 
     fn check_records(&mut self, expected: u64) -> Option<()> {
-        let mut find =
-            |time: i64| self.ask(move |session| session.list_offset(partition(STATE, time)).ok()?.offset);
+        let mut find = |time: i64| {
+            self.ask(move |session| session.list_offset(partition(DELETED_TOPIC, time)).ok()?.offset)
+        };
         let mut offset = find(EARLIEST)?;
         let end = find(LATEST)?;
         let mut count = 0;
         while offset < end {
             let bytes_max = 1 << 20;
-            let partitions = vec![partition(STATE, FetchFrom { offset: offset as i64, bytes_max })];
+            let partitions = vec![partition(DELETED_TOPIC, FetchFrom { offset: offset as i64, bytes_max })];
             let request =
                 Fetch { wait_ms: 20, bytes_min: 1, bytes_max, takes_empty_batches: true, partitions };
             let fetched = self.ask(move |session| unless_retried(session.fetch(&request)))?;

@@ -1,0 +1,115 @@
+//! The rules of the archive that the gateway adds and stops.
+//!
+//! A rule doesn't say who has made it. So a table has a row for each rule of CreateTopics, and `tercet topic keep` deletes that row.
+//! The command of release 0.4 doesn't, so the row also has the rule's first index and its age. A rule that differs is an operator's.
+
+use super::retention::read_rules;
+use crate::base::units::days_text;
+use crate::client::{ArchiveChange, Cluster, Error};
+use crate::entry::{ArchiveRules, FOREVER_NS};
+use crate::kafka::gateway::account::{Account, Needs};
+use crate::kafka::gateway::created::has_no_conflict;
+use crate::kafka::gateway::deletions::Deletion;
+use crate::kafka::gateway::log::{shown, warn};
+
+/// Unlike the table of topics, no login needs to write it.
+const TABLE: &str = "kafka/rules";
+
+/// The value of the row for the rule with exactly this name.
+fn identify(rules: &ArchiveRules, topic: &str) -> Option<String> {
+    let rule = rules.rules.iter().find(|rule| rule.pattern == topic && !rule.is_remnant())?;
+    Some(format!("{} {}", rule.keeping.since, rule.keeping.age_ns))
+}
+
+/// The offset of the topic's row, if that describes this rule.
+fn find_own(account: &Account, topic: &str, identity: &str) -> Result<Option<u64>, Error> {
+    let row = account.cluster.table(TABLE)?.get(topic)?;
+    Ok(row.filter(|row| row.value == identity.as_bytes()).map(|row| row.offset))
+}
+
+/// A request that keeps a topic for at least some time. It never shortens a rule.
+#[derive(Clone, Copy)]
+pub struct Keep<'a> {
+    pub topic: &'a str,
+    pub age_ns: u64,
+    pub is_creation: bool,
+    pub only_validates: bool,
+}
+
+impl Keep<'_> {
+    pub fn apply(self, account: &Account) -> Result<(), Error> {
+        account.with_rights(self.topic, Needs::Publish, |acting| self.apply_as(acting))
+    }
+
+    fn apply_as(self, acting: &Account) -> Result<(), Error> {
+        let Self { topic, age_ns, .. } = self;
+        let rules = read_rules(acting)?;
+        if rules.find_age_ns(topic) >= Some(age_ns) {
+            return Ok(());
+        }
+        acting.check_administrator()?;
+        if self.only_validates {
+            return Ok(());
+        }
+        let is_own = match identify(&rules, topic) {
+            Some(identity) => find_own(acting, topic, &identity)?.is_some(),
+            None => self.is_creation,
+        };
+        acting.cluster.change_archive(ArchiveChange::Keep { pattern: topic, age_ns, may_delete: false })?;
+        let age = if age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(age_ns) };
+        tracing::info!("a client has asked to keep the topic '{topic}' for {age}, and a rule does that now");
+        // A retry would find the rule, and take it for that of an operator too.
+        if is_own && let Err(error) = self.note_as_own(acting) {
+            warn(format_args!(
+                "the rule for '{}' will stay if a client deletes that topic: {error}",
+                shown(topic)
+            ));
+        }
+        Ok(())
+    }
+
+    fn note_as_own(self, acting: &Account) -> Result<(), Error> {
+        let rules = read_rules(acting)?;
+        let is_unchanged = rules.find_age_ns(self.topic) == Some(self.age_ns);
+        match identify(&rules, self.topic).filter(|_| is_unchanged) {
+            Some(identity) => acting.cluster.table(TABLE)?.put(self.topic, identity).map(drop),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Stops the rule that CreateTopics has made for a topic that is deleted now. `check_age` fails if the request may be outdated.
+pub fn stop_own_rule(
+    account: &Account,
+    topic: &str,
+    deletion: Deletion,
+    check_age: impl Fn() -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut table = account.cluster.table(TABLE)?;
+    let row = table.get(topic)?.filter(|row| row.offset < deletion.offset);
+    match identify(&read_rules(account)?, topic) {
+        Some(identity) if row.as_ref().is_some_and(|row| row.value == identity.as_bytes()) => {
+            check_age()?;
+            account.cluster.change_archive(ArchiveChange::Keep {
+                pattern: topic,
+                age_ns: 0,
+                may_delete: true,
+            })?;
+            tracing::info!("the rule for the deleted topic '{topic}' is stopped");
+        }
+        Some(_) => warn(format_args!(
+            "the rule for the deleted topic '{topic}' stays, because it may be an operator's; to free its space, use `tercet topic keep --stop`"
+        )),
+        None => {}
+    }
+    row.map_or(Ok(()), |row| has_no_conflict(table.delete_if(topic, row.offset)).map(drop))
+}
+
+/// An operator has set this rule, so it stays if a client deletes the topic.
+pub fn disown_rule(cluster: &Cluster, topic: &str) -> Result<(), Error> {
+    let mut table = cluster.table(TABLE)?;
+    match table.get(topic)? {
+        Some(_) => table.delete(topic).map(drop),
+        None => Ok(()),
+    }
+}
