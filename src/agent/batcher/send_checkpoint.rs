@@ -30,6 +30,7 @@ impl<C: Clock> Batcher<C> {
         let is_needed = self.peers.needs_checkpoint(slot, &self.cx.raft);
         if is_needed && (self.peers[slot].checkpoint.is_sending() || self.start_checkpoint(slot).is_some()) {
             self.peers.send_chunks(slot, &mut self.cx.raft);
+            self.list_copies.note_checkpoint(self.peers[slot].id(), self.cx.now_ns);
         }
         is_needed
     }

@@ -30,14 +30,21 @@ pub(super) struct ListCopies {
 /// The last answer that has brought a peer further.
 #[derive(Clone, Copy)]
 struct Served {
-    start: Place,
+    /// `None`: it was a checkpoint, which leaves the peer without lists.
+    start: Option<Place>,
     sent_ns: u64,
 }
 
 impl ListCopies {
     pub(super) fn is_copying(&self, peer: NodeId, now_ns: u64) -> bool {
-        let is_recent = |served: &Served| now_ns < served.sent_ns + COPY_PAUSE_NS_MAX;
-        self.served.get(&peer).is_some_and(|served| served.start.offset > Offset(1) && is_recent(served))
+        let Some(served) = self.served.get(&peer) else { return false };
+        let has_all = served.start.is_some_and(|start| start.offset == Offset(1));
+        !has_all && now_ns < served.sent_ns + COPY_PAUSE_NS_MAX
+    }
+
+    /// The peer can catch up with the log before its first request for a list arrives.
+    pub(super) fn note_checkpoint(&mut self, peer: NodeId, now_ns: u64) {
+        self.served.insert(peer, Served { start: None, sent_ns: now_ns });
     }
 }
 
@@ -73,8 +80,8 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn send_list(&mut self, peer: NodeId, list: Box<CopiedList>) {
         let served = &mut self.list_copies.served;
         // A peer that can't store a list requests it for ever.
-        if list.is_unfinished() || served.get(&peer).is_none_or(|last| last.start != list.start) {
-            served.insert(peer, Served { start: list.start, sent_ns: self.cx.now_ns });
+        if list.is_unfinished() || served.get(&peer).is_none_or(|last| last.start != Some(list.start)) {
+            served.insert(peer, Served { start: Some(list.start), sent_ns: self.cx.now_ns });
         }
         self.send_for_lists(peer, Report::TopicList(list));
     }

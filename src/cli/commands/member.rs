@@ -11,7 +11,7 @@ use crate::base::limits::NODE_ID_MAX;
 use crate::base::units::counted;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::parse_timeout;
-use crate::cli::health::archive::{count_missing, find_unknown_files};
+use crate::cli::health::archive::{count_missing, find_consumer_without_lists, find_unknown_files};
 use crate::cli::health::standbys::{describe_standby, describe_time, progress_to_json};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::Interrupt;
@@ -143,6 +143,7 @@ fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOpt
     let remove = if *accept_loss { Cluster::remove_member_anyway } else { Cluster::remove_member };
     let members = remove(&cluster, options.node).map_err(explain)?;
     warn_if_even(&members);
+    warn_of_missing_lists(&cluster, &members);
     if let Some(node) = find_unknown_files(&cluster, &members) {
         output::print_stderr(format_args!(
             "warning: node {node} has archive files of unknown origin, so node {} may have had the last right copy; keep its data \
@@ -156,6 +157,17 @@ fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOpt
         output::print_stdout(format_args!("node {} is no longer a member; stop it\n", options.node))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Nodes of release 0.4 neither send nor copy topic lists.
+fn warn_of_missing_lists(cluster: &Cluster, members: &Members) {
+    if let Some(name) = find_consumer_without_lists(cluster, members) {
+        output::print_stderr(format_args!(
+            "warning: the leader doesn't know the topics of old deleted events, so consumers such as '{}' can stop, and Kafka groups \
+             can skip new records; for each one that has missed nothing, run `tercet consumer reset NAME --to earliest`",
+            name.escape_debug()
+        ));
+    }
 }
 
 fn warn_if_even(members: &Members) {
@@ -191,6 +203,7 @@ fn replace(options: &MemberReplaceOptions) -> Outcome {
     });
     let members = members.map_err(explain)?;
     wait_for_archive(&cluster, promote)?;
+    warn_of_missing_lists(&cluster, &members);
     report(promote, &members, begun)
 }
 

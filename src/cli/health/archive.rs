@@ -5,10 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Finding, counter, finding};
-use crate::base::ids::LogIndex;
+use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::counted;
 use crate::client::ArchiveState;
-use crate::entry::{FOREVER_NS, KeepRule};
+use crate::entry::{FOREVER_NS, KeepRule, Span};
 use crate::metrics::names;
 use crate::{Cluster, Error, Members, NodeStatus};
 
@@ -91,13 +91,28 @@ pub fn count_missing(report: &crate::client::ArchiveReport) -> Option<u64> {
     (report.rules_index > LogIndex::ZERO).then(|| report.count_missing())
 }
 
-/// A member that says that it has files of unknown origin.
-pub fn find_unknown_files(cluster: &Cluster, members: &Members) -> Option<u16> {
+/// A client for short questions to the connected members. The given addresses can be those of a removed one.
+fn connect_to_members(cluster: &Cluster, members: &Members) -> Option<Cluster> {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let connected = members.members.iter().filter(|member| member.is_connected);
     let addresses = Vec::from_iter(connected.filter_map(|member| member.address.as_deref()));
     let mut all = cluster.clone().with_timeout(TIMEOUT);
     all.servers = Cluster::new(&addresses.join(",")).ok()?.servers;
+    Some(all)
+}
+
+/// A consumer that is behind the log's start, and for whose position the leader has no topic list.
+pub fn find_consumer_without_lists(cluster: &Cluster, members: &Members) -> Option<String> {
+    let all = connect_to_members(cluster, members)?;
+    let behind = all.consumers().ok()?.into_iter().filter(|consumer| consumer.deleted_unread > 0);
+    let oldest = behind.min_by_key(|consumer| consumer.position)?;
+    let position = Offset(oldest.position?);
+    all.list_deleted("", Span::new(position, position.next())).is_none().then_some(oldest.name)
+}
+
+/// A member that says that it has files of unknown origin.
+pub fn find_unknown_files(cluster: &Cluster, members: &Members) -> Option<u16> {
+    let all = connect_to_members(cluster, members)?;
     let mut statuses = all.status_by_name().ok()?.into_iter().filter_map(|(_, status)| status.ok());
     statuses.find(|status| counter(status, names::ARCHIVE_UNKNOWN_FILES) > 0).map(|status| status.node_id)
 }

@@ -252,7 +252,9 @@ fn backup_from_a_new_node_warns_of_missing_lists() {
     std::fs::remove_dir_all(cluster.nodes[0].data_dir.join("group-0/topics")).expect("the lists");
     let new = cluster.add_node();
     let server = cluster.server(new);
-    run(&["member", "remove", "--servers", &cluster.servers(), "--node", "1"]).expect_code(0);
+    run(&["member", "remove", "--servers", &cluster.servers(), "--node", "1"])
+        .expect_code(0)
+        .expect_line("consumers such as 'rare' can stop");
     cluster.nodes[0].kill();
     let backup =
         run(&["backup", "--servers", &server, "--output", &cluster.path("backup").display().to_string()]);

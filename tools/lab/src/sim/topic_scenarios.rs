@@ -11,7 +11,7 @@ use super::profile::Profile;
 use super::profiles::{delete_soon, publish_little};
 use super::program::{Kind, Program};
 use super::report::Violation;
-use tercet::base::clock::NS_PER_S;
+use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{LogIndex, Offset};
 use tercet::base::prng::Prng;
 use tercet::log::ListLimits;
@@ -23,7 +23,11 @@ pub(super) const TOPIC_SCENARIOS: &[Profile] = &[
         name: "kafka-topics",
         about: "a client creates and deletes a topic, while gateways crash, or can't read the tables or the archive",
         features: &[Feature::Kafka],
-        adjust: keep_all_lists,
+        adjust: |plan| {
+            keep_all_lists(plan);
+            plan.publishers.truncate(1);
+            plan.publishers[0].pause_ns = 100 * NS_PER_MS;
+        },
         script: Some(create_and_delete_topics),
         reaches: &[rare::KAFKA_TOPIC_CREATED_AGAIN],
         ..Profile::PLAIN
@@ -56,7 +60,7 @@ fn create_and_delete_topics(cluster: &mut Cluster) -> Result<(), Violation> {
     let gateway = cluster.programs.iter().find(|program| program.record().kind == Kind::Gateway);
     admin.record_mut().sockets = Rc::clone(&gateway.expect("the profile has gateways").record().sockets);
     cluster.programs.push(admin);
-    cluster.run_for(30 * NS_PER_S)?;
+    cluster.run_for(20 * NS_PER_S)?;
     if cluster.programs.last().is_some_and(|admin| admin.record().checks > 1) {
         cluster.coverage.count(rare::KAFKA_TOPIC_CREATED_AGAIN);
     }
@@ -64,6 +68,7 @@ fn create_and_delete_topics(cluster: &mut Cluster) -> Result<(), Violation> {
 }
 
 fn replace_node_with_lists(cluster: &mut Cluster) -> Result<(), Violation> {
+    const PROMISE: &str = "a new voter has the old topic lists";
     let last = cluster.nodes.len() - 1;
     let find_first_list = |cluster: &Cluster, place: usize| {
         cluster.nodes[place].serving()?.reader.lists().find(Offset(1), LogIndex(u64::MAX))
@@ -75,17 +80,23 @@ fn replace_node_with_lists(cluster: &mut Cluster) -> Result<(), Violation> {
     })?;
     let now_ns = cluster.now_ns();
     cluster.adversary.replace_disk(now_ns, &mut cluster.nodes, last, &cluster.shape);
-    cluster.reach("a learner", |cluster| !cluster.all_nodes_vote())?;
-    let has_vote_again = |cluster: &Cluster| cluster.operator.counts.promoted > 0;
+    let count_voters = |cluster: &Cluster| {
+        cluster.nodes[0].serving().map(|it| it.batcher.configurations().newest().voters.len())
+    };
+    let is_learner = |cluster: &Cluster| count_voters(cluster) == Some(last);
+    cluster.watch(60 * NS_PER_S, is_learner)?;
+    cluster.reach("a learner", is_learner)?;
+    let has_vote_again = |cluster: &Cluster| count_voters(cluster) > Some(last);
     cluster.watch(60 * NS_PER_S, has_vote_again)?;
     cluster.reach("its promotion", has_vote_again)?;
+    let first = find_first_list(cluster, 0).expect("the other nodes have all lists");
+    // The last one can still be on its way.
     let copied = find_first_list(cluster, last);
-    if copied.is_none() || copied != find_first_list(cluster, 0) {
-        return Err(Violation::new(
-            "a new voter has the old topic lists",
-            format!("its first one is {copied:?}"),
-        ));
+    if copied.is_none_or(|copied| copied.first_offset > first.next_offset) {
+        return Err(Violation::new(PROMISE, format!("its first one is {copied:?}")));
     }
+    cluster
+        .expect(PROMISE, "its first one differs", |cluster| find_first_list(cluster, last) == Some(first))?;
     cluster.coverage.count(rare::TOPIC_LISTS_COPIED);
     Ok(())
 }
