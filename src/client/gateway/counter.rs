@@ -70,9 +70,9 @@ impl TopicCounter {
         Ok(own.map_or_else(Vec::new, |member| member.report.gaps))
     }
 
-    /// The last archived event of each topic in this span. A gap in it is an error.
-    pub fn count_archived(&mut self, span: Span) -> Result<Vec<(String, u64)>, Error> {
-        let rows = self.control.count_archived("", span)?.rows.into_iter();
+    /// The last archived event of each matching topic in this span. A gap in it is an error.
+    pub fn count_archived(&mut self, filter: &str, span: Span) -> Result<Vec<(String, u64)>, Error> {
+        let rows = self.control.count_archived(filter, span)?.rows.into_iter();
         Ok(rows.map(|(topic, (row, _))| (topic.into(), row.last_offset.0)).collect())
     }
 

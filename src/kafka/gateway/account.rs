@@ -96,9 +96,14 @@ impl Account {
         work: impl Fn(&Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
         match (work(self), self.of_gateway()) {
-            (Err(Error::Refused { .. }), Some(gateway)) if self.is_allowed(topic, needs)? == Some(true) => {
-                work(gateway)
-            }
+            (Err(Error::Refused { server, text }), Some(gateway)) => match self.is_allowed(topic, needs)? {
+                Some(true) => work(gateway),
+                Some(false) => Err(Error::Refused { server, text }),
+                None => Err(Error::Refused {
+                    server,
+                    text: format!("{text}, or upgrade them, so that the gateway can act for it"),
+                }),
+            },
             (result, _) => result,
         }
     }

@@ -11,7 +11,7 @@ use crate::client::{Cluster, Error, Row};
 /// Kafka allows no such topic, so its clients don't see this one. The value of a row is the start as a decimal number.
 pub const TABLE: &str = "kafka/deleted-topics";
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deletion {
     /// The first offset of a new topic with this name.
     pub start: u64,

@@ -11,6 +11,7 @@ use super::deletions::{self, Deletions};
 use super::log::warn;
 use super::reset_guard::ResetGuard;
 use super::watermarks::{ArchiveCount, HighWatermarks};
+use crate::base::ids::Offset;
 use crate::client::{Cluster, Error, Read, ReadFrom, StartAt, TopicCounter};
 use crate::entry::{ArchiveRules, Span};
 
@@ -126,6 +127,33 @@ impl Ends {
 
     pub fn check_last_update(&self) -> Result<(), Error> {
         self.failure.lock().clone().map_or(Ok(()), Err)
+    }
+
+    /// Whether the topic has counted events that are still stored. The table doesn't notice erasures and losses by itself.
+    pub fn has_counted_events(&self, topic: &str) -> Result<bool, Error> {
+        let watermarks = self.watermarks();
+        let first = Offset(watermarks.start(topic));
+        let last = Offset(watermarks.last_offset(topic));
+        if !watermarks.has_counted_events(topic) || last.0 >= watermarks.log_start {
+            return Ok(watermarks.has_counted_events(topic));
+        }
+        // A limited client gets the rules without their erasures.
+        let may_be_gone = self.cluster.certificate_name.is_some()
+            || watermarks.rules.may_erase_from(topic, last)
+            || watermarks.rules.find_archived(last) > last;
+        drop(watermarks);
+        if !may_be_gone {
+            return Ok(true);
+        }
+        self.with_counter(&mut self.updater.lock(), |counter| {
+            if !counter.count_archived(topic, Span::new(last, last.next()))?.is_empty() {
+                return Ok(true);
+            }
+            let earlier =
+                counter.count_archived(topic, Span::new(first, last))?.pop().map(|(_, offset)| offset);
+            self.watermarks.write().lower_last_offset(topic, last.0, earlier.unwrap_or(0));
+            Ok(self.watermarks().has_counted_events(topic))
+        })
     }
 
     /// The first event of any topic that was written at this time or later, or the next one.
@@ -264,7 +292,7 @@ fn count_archived(cluster: &Cluster, counter: &mut TopicCounter, spans: Vec<Span
     let began = cluster.now();
     let counted = counter.find_archive_gaps().and_then(|gaps| {
         for intact in spans.iter().flat_map(|span| span.without(gaps.iter().copied())) {
-            count.last_offsets.extend(counter.count_archived(intact)?);
+            count.last_offsets.extend(counter.count_archived("", intact)?);
             count.uncounted = count.uncounted.iter().flat_map(|span| span.without([intact])).collect();
         }
         Ok(())

@@ -4,8 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::sync::Arc;
 
 use super::account::Account;
+use super::deletions::Deletions;
 use super::ends::Ends;
 use crate::client::{ConsumerStatus, Error, OpenedConsumer, PositionChange, PositionStore};
 use crate::kafka::wire::{Code, PartitionId};
@@ -101,6 +103,8 @@ pub struct Positions {
     opened: BTreeMap<PartitionId, Stored>,
     /// The members were told that these have no offset. If one has a position all the same, another gateway has stored it.
     missing: BTreeSet<PartitionId>,
+    /// The opened positions are from after these.
+    deletions: Arc<Deletions>,
 }
 
 impl Positions {
@@ -110,10 +114,10 @@ impl Positions {
 
     /// The deletion of a topic has deleted these positions. That needs no rebalance: the members continue in the new topic.
     pub fn forget_deleted(&mut self, ends: &Ends) {
-        let watermarks = ends.watermarks();
-        self.opened.retain(|partition, stored| {
-            let deletion = watermarks.deletions.find(&partition.topic);
-            deletion.is_none_or(|deletion| stored.consumer.position() > deletion.offset)
+        let known = std::mem::replace(&mut self.deletions, Arc::clone(&ends.watermarks().deletions));
+        self.opened.retain(|PartitionId { topic, .. }, stored| {
+            let new = self.deletions.find(topic).filter(|deletion| Some(*deletion) != known.find(topic));
+            new.is_none_or(|deletion| stored.consumer.position() > deletion.offset)
         });
     }
 

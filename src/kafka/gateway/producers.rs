@@ -65,6 +65,7 @@ struct Start {
 /// A name that the cluster knows.
 #[derive(Clone, Copy, Debug)]
 struct Known {
+    id: u64,
     start: Start,
     has_events: bool,
 }
@@ -95,15 +96,11 @@ impl Producer {
         partition: &PartitionId,
     ) -> Result<Result<Self, Refusal>, Error> {
         let names = Names { account, prefix: format!("{}{}.", account.prefix, stamp.id), partition };
-        let mut opened = match names.open_chosen(stamp) {
+        let opened = match names.open_chosen(stamp, &gateway.producers) {
             // Nodes of release 0.3 list producers only for administrators.
             Err(Error::Refused { .. }) => Ok(names.open_without_list(stamp)?),
             opened => opened?,
         };
-        if let Ok(producer) = &mut opened {
-            producer.recent =
-                Recent::reopen(&gateway.producers.closed, &producer.name, producer.next_sequence);
-        }
         Ok(opened.inspect(|producer| {
             if producer.next_sequence > 1 {
                 return;
@@ -146,7 +143,11 @@ impl Names<'_> {
     }
 
     /// Each gateway opens its name first, and then reads the list. So of two that race, at least one sees the other's name.
-    fn open_chosen(&self, stamp: ProducerStamp) -> Result<Result<Producer, Refusal>, Error> {
+    fn open_chosen(
+        &self,
+        stamp: ProducerStamp,
+        producers: &Producers,
+    ) -> Result<Result<Producer, Refusal>, Error> {
         let (cluster, mut opened) = (&self.account.cluster, None::<(Start, Producer)>);
         let deadline = cluster.now() + EARLIER_WAIT[0];
         loop {
@@ -163,7 +164,7 @@ impl Names<'_> {
                 Ok(start) => start,
                 Err(refusal) => return Ok(Err(refusal)),
             };
-            let Some((_, producer)) = opened.filter(|(own, _)| *own == start) else {
+            let Some((_, mut producer)) = opened.filter(|(own, _)| *own == start) else {
                 opened = Some((start, self.open(start)?));
                 continue;
             };
@@ -173,6 +174,9 @@ impl Names<'_> {
                 for other in known.iter().filter(|it| it.start != start && Some(it.start.epoch) >= fenced) {
                     self.open(other.start)?;
                 }
+            }
+            if let Some(own) = known.iter().find(|it| it.start == start) {
+                producer.recent = Recent::reopen(&producers.closed, own.id, producer.next_sequence);
             }
             return Ok(Ok(producer));
         }
@@ -198,7 +202,7 @@ impl Names<'_> {
                 self.account.with_store(&self.prefix, |store| store.list_producers(&after, is_first))?;
             known.extend(page.iter().filter_map(|row| {
                 let (start, _) = self.parse(&row.name).filter(|(start, _)| self.name(*start) == row.name)?;
-                Some(Known { start, has_events: row.next_sequence > 1 })
+                Some(Known { id: row.id, start, has_events: row.next_sequence > 1 })
             }));
             let Some(last) = page.last() else { break };
             // A producer can have thousands of partitions, so this passes the names of the others.
@@ -363,7 +367,7 @@ mod tests {
 
     #[test]
     fn only_an_unknown_producer_starts_at_any_sequence() {
-        let name = |epoch, base, has_events| Known { start: Start { epoch, base }, has_events };
+        let name = |epoch, base, has_events| Known { id: 1, start: Start { epoch, base }, has_events };
         for (known, sequence, expected) in [
             (vec![], 50, Ok(50)),
             (vec![name(1, 20, true)], 50, Ok(20)),

@@ -36,42 +36,46 @@ struct SentBatch {
 /// A producer's last batches, without gaps.
 type History = VecDeque<SentBatch>;
 
-/// The histories by the names of their producers.
+/// The histories by the cluster's ids of their producers. A name that is deleted and opened again has a new id.
 #[derive(Default)]
 pub struct ClosedProducers {
-    newer: HashMap<String, History>,
-    older: HashMap<String, History>,
+    newer: HashMap<u64, History>,
+    older: HashMap<u64, History>,
 }
 
 /// The history of an open producer. It outlasts the producer, and also retention.
 #[derive(Default)]
 pub struct Recent {
     history: History,
-    name: String,
-    /// `None`: the producer is not idempotent.
+    id: u64,
+    /// `None`: the producer is not idempotent, or its id is unknown.
     closed: Option<Arc<Mutex<ClosedProducers>>>,
 }
 
 impl Recent {
     /// `next_sequence` is the one that the cluster expects.
-    pub fn reopen(closed: &Arc<Mutex<ClosedProducers>>, name: &str, next_sequence: u64) -> Self {
+    pub fn reopen(closed: &Arc<Mutex<ClosedProducers>>, id: u64, next_sequence: u64) -> Self {
         let mut all = closed.lock();
-        let older = all.older.remove(name);
-        let mut history = all.newer.remove(name).or(older).filter(|_| next_sequence > 1).unwrap_or_default();
+        let older = all.older.remove(&id);
+        let mut history = all.newer.remove(&id).or(older).unwrap_or_default();
         // Batches in flight can be lost, and another gateway can have stored later ones.
         history.retain(|batch| batch.sequences.end <= next_sequence);
         if history.back().is_some_and(|last| last.sequences.end < next_sequence) {
             history.clear();
         }
-        Self { history, name: name.to_owned(), closed: Some(Arc::clone(closed)) }
+        Self { history, id, closed: Some(Arc::clone(closed)) }
     }
 
-    /// `None`: it doesn't show which batch had these sequences.
+    /// Whether other batches had these sequences, or they are too old to be repeated.
+    fn rules_out(&self, sequences: &Range<u64>) -> bool {
+        let is_covered = self.history.front().is_some_and(|oldest| oldest.sequences.start <= sequences.start);
+        (is_covered || self.history.len() == RECENT_MAX)
+            && self.history.iter().all(|sent| sent.sequences != *sequences)
+    }
+
+    /// `None`: it has no batch with these sequences.
     fn compare(&self, batch: &KnownSequences<'_>) -> Option<Difference> {
-        let Some(sent) = self.history.iter().find(|sent| sent.sequences == batch.sequences) else {
-            let is_covered = self.history.front()?.sequences.start <= batch.sequences.start;
-            return (is_covered || self.history.len() == RECENT_MAX).then_some(Difference::Records);
-        };
+        let sent = self.history.iter().find(|sent| sent.sequences == batch.sequences)?;
         Some(if sent.checksum != batch.records.checksum() {
             Difference::Records
         } else if sent.base_timestamp_ms != batch.records.base_timestamp_ms {
@@ -104,7 +108,7 @@ impl Drop for Recent {
         if all.newer.len() >= CLOSED_MAX {
             all.older = std::mem::take(&mut all.newer);
         }
-        all.newer.insert(std::mem::take(&mut self.name), std::mem::take(&mut self.history));
+        all.newer.insert(self.id, std::mem::take(&mut self.history));
     }
 }
 
@@ -138,7 +142,10 @@ impl KnownSequences<'_> {
         if remembered == Some(Difference::None) {
             return Ok(true);
         }
-        // The log knows better: a checksum includes timestamps, and the producer may have been deleted with its topic.
+        if producer.recent.rules_out(&self.sequences) {
+            return Ok(false);
+        }
+        // Another checksum can come from new timestamps alone.
         let offset = self.find_offset(producer)?;
         let search = Search { batch: self, producer, offset };
         let found = unless_refused(
@@ -148,9 +155,9 @@ impl KnownSequences<'_> {
         let (is_repeated, reason) = match found.flatten().or(remembered) {
             Some(Difference::None) => return Ok(true),
             Some(Difference::Records) => return Ok(false),
-            Some(Difference::Timestamps) if !is_first => return Ok(true),
+            Some(Difference::Timestamps) if !is_first && !self.repeats_timestamps => return Ok(true),
             // New records can have the values of old ones, for example those of a heartbeat.
-            Some(Difference::Timestamps) if self.repeats_timestamps => return Ok(false),
+            Some(Difference::Timestamps) if is_first && self.repeats_timestamps => return Ok(false),
             Some(Difference::Timestamps) => (true, "differ only in their timestamps"),
             None if found.is_some() => (!is_first, "are deleted, or too old to find"),
             // Such a login can never compare, and must still be able to repeat its first batch.

@@ -1,6 +1,6 @@
 //! Where each topic starts and ends. Its high watermark is the offset after its last event.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,7 +120,7 @@ impl HighWatermarks {
     }
 
     /// The topics with events. Many clients can't start without this list, so a lack that can last is only logged.
-    pub fn list_topics(&self) -> Result<Vec<String>, Error> {
+    pub fn list_topics(&self) -> Result<BTreeSet<String>, Error> {
         if let Some(error) = &self.archive_failure {
             return Err(error.clone());
         }
@@ -142,6 +142,16 @@ impl HighWatermarks {
         let offset = offset.max(self.deletions.start(topic));
         let is_known = self.log_end > 0 && offset >= self.first_counted && self.knows(topic);
         (is_known && self.last_offset(topic) < offset).then(|| offset.max(self.log_end))
+    }
+
+    /// The event `gone` was erased or given up.
+    pub fn lower_last_offset(&mut self, topic: &str, gone: u64, earlier: u64) {
+        assert!(earlier < gone, "only a count raises an end");
+        self.last_offsets
+            .get_mut(topic)
+            .into_iter()
+            .filter(|last| **last == gone)
+            .for_each(|last| *last = earlier);
     }
 
     pub fn add_archived(&mut self, count: ArchiveCount) {
@@ -223,9 +233,7 @@ mod tests {
         watermarks.add(part(1, 10, &[("old", 2), ("a", 7), ("no/name", 9)]));
         watermarks.add(part(10, 20, &[("b", 19)]));
         assert_eq!(["old", "a", "b", "new"].map(|topic| watermarks.end(topic)), [5, 8, 20, 5]);
-        let mut topics = watermarks.list_topics().unwrap();
-        topics.sort_unstable();
-        assert_eq!(topics, ["a", "b"]);
+        assert_eq!(Vec::from_iter(watermarks.list_topics().unwrap()), ["a", "b"]);
     }
 
     #[test]

@@ -344,7 +344,8 @@ fn read_fetch<'a>(r: &mut Reader<'a>, version: i16) -> Result<Fetch<'a>, Malform
 fn read_new_topic<'a>(r: &mut Reader<'a>) -> Result<NewTopic<'a>, Malformed> {
     let (name, partitions, _replicas) = (r.string()?, r.i32()?, r.i16()?);
     // The brokers of each partition.
-    r.array(|r| r.i32().and_then(|_| r.array(Reader::i32)).map(drop))?;
+    let assigned = r.array(|r| r.i32().and_then(|_| r.array(Reader::i32)).map(drop))?;
+    let partitions = partitions.max(assigned.len() as i32);
     Ok(NewTopic { name, partitions, configs: r.array(|r| Ok((r.string()?, r.string()?)))? })
 }
 

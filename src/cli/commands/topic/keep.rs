@@ -105,7 +105,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         }
     }
     changed?;
-    if old.is_some() && !options.stop {
+    if old.is_some() {
         take_from_gateways(counting, pattern);
     }
     if let Some(younger) = younger {
@@ -146,7 +146,7 @@ fn take_from_gateways(cluster: &Cluster, pattern: &str) {
         && let Err(error) = disown_rule(cluster, pattern)
     {
         output::print_stderr(format_args!(
-            "warning: if a Kafka client has created this topic, deleting it can still stop the rule; repeat this command later: {error}"
+            "warning: if a Kafka client has created this topic, deleting it can still stop its rule; run `tercet table delete kafka/rules {pattern}` later: {error}"
         ));
     }
 }

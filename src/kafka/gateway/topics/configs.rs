@@ -60,6 +60,7 @@ fn describe_topic(gateway: &Gateway, account: &Account, topic: &str) -> Configs 
 }
 
 fn list_configs(settings: &TopicSettings, retention: Retention) -> Vec<Config> {
+    let retention = retention.now();
     // An operator can have stopped its rule, or turned on retention.
     let applies = settings::check(settings).is_ok() && (retention.meets(settings) || !retention.is_known);
     let mut all =

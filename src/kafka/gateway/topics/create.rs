@@ -83,7 +83,7 @@ fn create_one(
     if rule_ns.is_some() {
         lookup.warn_of_deleted_records(topic);
     }
-    if add(account, topic, settings)? { Ok(()) } else { Err(exists()) }
+    if add(gateway, account, topic, settings)? { Ok(()) } else { Err(exists()) }
 }
 
 /// For a new topic that gets no rule, although the log doesn't keep it for long enough.
@@ -110,9 +110,18 @@ fn store(account: &Account, topic: &str, settings: &TopicSettings) -> Result<Opt
 }
 
 /// Returns whether the topic is new.
-pub(super) fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, Refusal> {
+pub(super) fn add(
+    gateway: &Gateway,
+    account: &Account,
+    topic: &str,
+    settings: TopicSettings,
+) -> Result<bool, Refusal> {
     if let Some(is_new) = store(account, topic, &settings)? {
         return Ok(is_new);
+    }
+    if gateway.has_unknown_topics() && account.is_allowed(topic, Needs::Publish)? == Some(false) {
+        return Err(Code::TopicAuthorizationFailed
+            .because("this login may not publish it; change the clients file of the nodes"));
     }
     let start = Lookup::new(account, &[])?.find_start(topic);
     let mut unstored = account.created.unstored.lock();

@@ -63,7 +63,13 @@ impl<'a> Lookup<'a> {
         let mut all = unless_lasting(self.list_created())?.unwrap_or_default();
         all.extend(self.account.created.unstored.lock().keys().cloned());
         if self.may_read_any() {
-            all.extend(self.account.ends.watermarks().list_topics()?);
+            let ends = &self.account.ends;
+            let counted = ends.watermarks().list_topics()?;
+            let mut uncreated = counted.iter().filter(|topic| !all.contains(*topic));
+            if let Err(error) = uncreated.try_for_each(|topic| ends.has_counted_events(topic).map(drop)) {
+                warn(format_args!("lists can show topics whose events are all erased: {error}"));
+            }
+            all.extend(ends.watermarks().list_topics()?);
         }
         Ok(all)
     }
@@ -95,7 +101,7 @@ impl<'a> Lookup<'a> {
 
     /// `None`: the login may not know whether it has events.
     pub fn exists(self, topic: &str) -> Result<Option<bool>, Error> {
-        let has_events = self.may_read_any() && self.account.ends.watermarks().has_counted_events(topic);
+        let has_events = self.may_read_any() && self.account.ends.has_counted_events(topic)?;
         if has_events || self.find_created(topic)?.is_some() {
             return Ok(Some(true));
         }
@@ -104,7 +110,7 @@ impl<'a> Lookup<'a> {
             if self.counting.is_none_or(|counting| counting.id != acting.id) {
                 acting.ends.update(&[topic])?;
             }
-            acting.ends.watermarks().has_events(topic)
+            Ok(acting.ends.has_counted_events(topic)? || acting.ends.watermarks().has_events(topic)?)
         }))
     }
 

@@ -148,7 +148,13 @@ fn check_names(
                 Err(Code::RequestTimedOut.because("the request has too many new topics; repeat it"))
             }
             (true, true) if look_up()?.find_created(topic)?.is_some() => Ok(()),
-            (true, true) => create::add(account, topic, TopicSettings::new()).map(drop),
+            (true, true) => match create::add(gateway, account, topic, TopicSettings::new()) {
+                // Readers also allow automatic creation.
+                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => {
+                    look_up()?.check_known(gateway, topic, false)
+                }
+                added => added.map(drop),
+            },
             (true, false) => Ok(create::add_to_list(account, topic)?),
             (false, true) => look_up()?.check_known(gateway, topic, must_exist),
             (false, false) => Ok(()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::settings;
 use crate::base::clock::NS_PER_MS;
 use crate::base::units::counted;
-use crate::client::Error;
+use crate::client::{ArchiveState, Error};
 use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::{TopicSettings, is_lasting};
@@ -18,10 +18,26 @@ const FACTS_AGE_MAX: Duration = Duration::from_millis(100);
 /// A warning names this many topics.
 const NAMED_MAX: usize = 20;
 
+#[derive(Clone, Copy)]
+struct LogLimits {
+    age_ns: u64,
+    bytes: Option<u64>,
+}
+
+impl LogLimits {
+    fn of(facts: Facts) -> Self {
+        let age_ns = facts.retention_ms.map_or(FOREVER_NS, |ms| ms.saturating_mul(NS_PER_MS));
+        Self { age_ns, bytes: facts.retention_bytes }
+    }
+}
+
 /// What applies to one topic.
 #[derive(Clone, Copy)]
 pub struct Retention {
-    log: Facts,
+    /// The lowest limits of the nodes, which apply while the others are down.
+    log: LogLimits,
+    /// The limits that apply now.
+    log_now: LogLimits,
     /// The longest age of its rules.
     pub rule_ns: Option<u64>,
     /// False: the login may not see its rules.
@@ -30,26 +46,40 @@ pub struct Retention {
 
 impl Retention {
     pub fn read(account: &Account, topic: &str) -> Result<Self, Error> {
-        let log = account.facts.get_current(FACTS_AGE_MAX)?;
-        let rule_ns = unless_refused(account.with_rights(topic, Needs::Publish, |acting| {
+        let facts = account.facts.get_current(FACTS_AGE_MAX)?;
+        let state = unless_refused(account.with_rights(topic, Needs::Publish, |acting| {
             acting.ends.check_readable(topic)?;
-            Ok(read_rules(acting)?.find_age_ns(topic))
+            read_state(acting)
         }))?;
-        Ok(Self { log, rule_ns: rule_ns.flatten(), is_known: rule_ns.is_some() || log.keeps_everything() })
+        let mut retention = Self::new(facts, None);
+        retention.is_known = state.is_some() || facts.keeps_everything();
+        if let Some(state) = state.flatten() {
+            retention.rule_ns = state.rules.find_age_ns(topic);
+            retention.log_now = LogLimits {
+                age_ns: state.retention_age_ns.unwrap_or(FOREVER_NS),
+                bytes: state.retention_bytes,
+            };
+        }
+        Ok(retention)
+    }
+
+    fn new(facts: Facts, rule_ns: Option<u64>) -> Self {
+        Self { log: LogLimits::of(facts), log_now: LogLimits::of(facts), rule_ns, is_known: true }
+    }
+
+    /// What applies at the moment. If the settings of the nodes differ, that is more than can be promised.
+    pub const fn now(self) -> Self {
+        Self { log: self.log_now, ..self }
     }
 
     /// The size of the log at which records can go earlier.
     pub fn bytes(self) -> Option<u64> {
-        self.log.retention_bytes.filter(|_| self.rule_ns.is_none())
-    }
-
-    fn log_age_ns(self) -> u64 {
-        self.log.retention_ms.map_or(FOREVER_NS, |ms| ms.saturating_mul(NS_PER_MS))
+        self.log.bytes.filter(|_| self.rule_ns.is_none())
     }
 
     /// Some programs rely on the deletion of their records.
     pub fn warn_if_longer(self, topic: &str, wanted_ns: u64) {
-        if wanted_ns < self.log_age_ns().max(self.age_ns()) {
+        if wanted_ns < self.log_now.age_ns.max(self.age_ns()) {
             warn(format_args!(
                 "the log or another rule can keep the topic '{topic}' for longer than its retention.ms; check log.retention_age, and `tercet topic keep`"
             ));
@@ -59,9 +89,9 @@ impl Retention {
     /// Kafka has no setting for 'this age, or until the log has its size, whichever is later'. That case gives the rule's age.
     pub fn age_ns(self) -> u64 {
         match self.rule_ns {
-            Some(rule_ns) if self.log.retention_bytes.is_some() => rule_ns,
+            Some(rule_ns) if self.log.bytes.is_some() => rule_ns,
             // A rule never deletes earlier than the log.
-            rule_ns => self.log_age_ns().max(rule_ns.unwrap_or(0)),
+            rule_ns => self.log.age_ns.max(rule_ns.unwrap_or(0)),
         }
     }
 
@@ -84,16 +114,21 @@ pub fn is_repartition(topic: &str) -> bool {
     topic.ends_with("-repartition")
 }
 
-pub fn read_rules(account: &Account) -> Result<ArchiveRules, Error> {
+/// `None`: the cluster is too old for rules.
+fn read_state(account: &Account) -> Result<Option<ArchiveState>, Error> {
     match account.cluster.archive_state() {
-        Err(Error::NeedsUpgrade { .. }) => Ok(ArchiveRules::default()),
-        state => Ok(state?.rules),
+        Err(Error::NeedsUpgrade { .. }) => Ok(None),
+        state => state.map(Some),
     }
+}
+
+pub fn read_rules(account: &Account) -> Result<ArchiveRules, Error> {
+    Ok(read_state(account)?.unwrap_or_default().rules)
 }
 
 /// An operator can turn on retention, or stop a rule, long after a client has created its topic.
 pub fn warn_of_unkept_topics(account: &Account) -> Result<(), Error> {
-    let Some(log) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
+    let Some(facts) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
         return Ok(());
     };
     let acting = account.of_gateway().unwrap_or(account);
@@ -113,7 +148,7 @@ pub fn warn_of_unkept_topics(account: &Account) -> Result<(), Error> {
     let rules = read_rules(acting)?;
     let mut unkept = Vec::new();
     for (topic, age_ns) in wanted {
-        let is_kept = Retention { log, rule_ns: rules.find_age_ns(topic), is_known: true }.keeps_for(age_ns);
+        let is_kept = Retention::new(facts, rules.find_age_ns(topic)).keeps_for(age_ns);
         // A limited certificate sees only the rules of the topics that it may read.
         if !is_kept && !is_repartition(topic) && unless_refused(acting.ends.check_readable(topic))?.is_some()
         {

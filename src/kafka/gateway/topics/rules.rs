@@ -1,7 +1,7 @@
 //! The rules of the archive that the gateway adds and stops.
 //!
 //! A rule doesn't say who has made it. So a table has a row for each rule of CreateTopics, and `tercet topic keep` deletes that row.
-//! The command of release 0.4 doesn't, so the row also has the rule's first index and its age. A rule that differs is an operator's.
+//! The command of release 0.4 doesn't, so the row also has the rule's age. A rule with another one is an operator's.
 
 use super::retention::read_rules;
 use crate::base::units::days_text;
@@ -18,7 +18,7 @@ const TABLE: &str = "kafka/rules";
 /// The value of the row for the rule with exactly this name.
 fn identify(rules: &ArchiveRules, topic: &str) -> Option<String> {
     let rule = rules.rules.iter().find(|rule| rule.pattern == topic && !rule.is_remnant())?;
-    Some(format!("{} {}", rule.keeping.since, rule.keeping.age_ns))
+    Some(rule.keeping.age_ns.to_string())
 }
 
 /// The offset of the topic's row, if that describes this rule.
@@ -95,7 +95,9 @@ pub fn stop_own_rule(
                 age_ns: 0,
                 may_delete: true,
             })?;
-            tracing::info!("the rule for the deleted topic '{topic}' is stopped");
+            tracing::warn!(
+                "the rule that a client has made for the deleted topic '{topic}' is stopped, so Tercet's own readers lose its archived events too; if you need them, keep your last backup"
+            );
         }
         Some(_) => warn(format_args!(
             "the rule for the deleted topic '{topic}' stays, because it may be an operator's; to free its space, use `tercet topic keep --stop`"
@@ -105,7 +107,7 @@ pub fn stop_own_rule(
     row.map_or(Ok(()), |row| has_no_conflict(table.delete_if(topic, row.offset)).map(drop))
 }
 
-/// An operator has set this rule, so it stays if a client deletes the topic.
+/// An operator has set or stopped this rule. From now on, a rule with this name stays if a client deletes the topic.
 pub fn disown_rule(cluster: &Cluster, topic: &str) -> Result<(), Error> {
     let mut table = cluster.table(TABLE)?;
     match table.get(topic)? {

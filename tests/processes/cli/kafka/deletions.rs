@@ -44,6 +44,8 @@ fn member_continues_in_the_new_topic() {
     assert_eq!(client.produce("t", &batch(&["new"])), Ok(4));
     assert_eq!(client.commit("g", &member, "t", 2), Ok(()));
     assert_eq!(client.committed("g", "t"), Ok(3));
+    tercet(&cluster, "consumer reset kafka/g/t --to earliest").expect_code(0);
+    assert_eq!(client.commit("g", &member, "t", 5), Err(25), "a reset is noticed");
 }
 
 #[test]

@@ -50,6 +50,7 @@ fn other_records_with_old_sequences_are_refused() {
     let cluster = TestCluster::start(1);
     let mut gateway = Gateway::start(&cluster);
     assert_eq!(gateway.connect().produce("t", &stamped(0, &["a", "b"])), Ok(1));
+    assert_eq!(gateway.connect().produce("t", &stamped(0, &["a", "b", "c"])), Err(45));
     // First from its memory, and then from the log.
     for _ in 0..2 {
         for other in [&["x"][..], &["a", "x"], &["x", "y", "z"]] {

@@ -280,3 +280,28 @@ fn group_continues_after_its_node_is_replaced() {
     assert_eq!(gateway.kcat("-G g -e -X auto.offset.reset=latest quiet", ""), "a\nb\nc\n");
     assert_eq!(tercet(&cluster, consume).expect_code(0).text(), "a\nb\nc\n");
 }
+
+#[test]
+fn erased_topic_does_not_exist() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    archive_orders(&cluster, &["ada", "bob"]);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut client = gateway.connect();
+    for key in ["bob", "ada"] {
+        assert_eq!(client.look_up("orders.new"), Ok(()));
+        tercet(&cluster, &format!("topic erase orders.new --key {key} --yes")).expect_code(0);
+    }
+    assert!(!client.list_topics().contains(&"orders.new".to_owned()));
+    assert_eq!(client.look_up("orders.new"), Err(3));
+}
+
+#[test]
+fn longest_retention_of_the_voters_is_shown() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    cluster.add_node_with(|settings| settings.log.retention_age_ns = None);
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    wait_for("the other node's setting", || (client.setting("t", "retention.ms") == "-1").then_some(()));
+    assert_eq!(client.create("t", "compact", false), Err(40), "that can't be promised");
+}
