@@ -133,7 +133,8 @@ impl Ends {
     pub fn has_counted_events(&self, topic: &str) -> Result<bool, Error> {
         let watermarks = self.watermarks();
         let first = Offset(watermarks.start(topic));
-        let last = Offset(watermarks.last_offset(topic));
+        let last = Offset(watermarks.last_stored(topic));
+        let last_counted = watermarks.last_offset(topic);
         if !watermarks.has_counted_events(topic) || last.0 >= watermarks.log_start {
             return Ok(watermarks.has_counted_events(topic));
         }
@@ -151,7 +152,7 @@ impl Ends {
             }
             let earlier =
                 counter.count_archived(topic, Span::new(first, last))?.pop().map(|(_, offset)| offset);
-            self.watermarks.write().lower_last_offset(topic, last.0, earlier.unwrap_or(0));
+            self.watermarks.write().note_last_stored(topic, last_counted, earlier.unwrap_or(0));
             Ok(self.watermarks().has_counted_events(topic))
         })
     }

@@ -51,6 +51,8 @@ struct Reading<'a, 'r> {
     cursor: Result<Cursor, Code>,
     subscriber: Option<(Subscriber, SubscriberPermit<'a>)>,
     batches: BatchWriter,
+    /// The offset of their first record.
+    first_offset: Option<u64>,
 }
 
 pub struct Fetching<'a> {
@@ -146,7 +148,15 @@ impl<'a> Fetching<'a> {
                 Ok(Cursor { expected: offset, position: offset, last_event, rules_index: LogIndex::ZERO })
             });
             let (bytes_max, batches) = (size(asked.value.bytes_max), BatchWriter::default());
-            all.push(Reading { id: key.1, topic, bytes_max, cursor, subscriber, batches });
+            all.push(Reading {
+                id: key.1,
+                topic,
+                bytes_max,
+                cursor,
+                subscriber,
+                batches,
+                first_offset: None,
+            });
         }
         if !new_places.is_empty() {
             let topics: Vec<_> = new_places.iter().map(|place| all[*place].topic).collect();
@@ -218,6 +228,10 @@ impl<'a> Fetching<'a> {
         assert!(cursor.expected <= cursor.position, "a subscriber is never behind its client");
         let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
         let watermarks = account.ends.watermarks();
+        // The topic was deleted while this request waited for more records.
+        if reading.first_offset.is_some_and(|first| first < watermarks.deletions.start(reading.topic)) {
+            return Err(Code::NotLeader);
+        }
         let (end, log_start) = (watermarks.end(reading.topic), watermarks.start(reading.topic));
         // A client at the topic's end never gets to a later loss, which can have had the last records.
         let reached = quiet_until.unwrap_or(cursor.position);
@@ -314,6 +328,7 @@ impl Reading<'_, '_> {
             if response.bytes > 0 && (before + added > self.bytes_max || !response.has_space(added)) {
                 return false;
             }
+            self.first_offset.get_or_insert(event.offset);
             self.batches.push(event.offset, &record);
             response.bytes += self.batches.len_bytes() - before;
             response.records += 1;

@@ -52,35 +52,63 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     }
     let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
     // The table can lack the archived events.
-    let end = in_log.max(last_offset + 1);
-    let found = find_first(account, topic, from, end)?;
-    let start = account.ends.watermarks().deletions.start(topic);
-    match found.offset {
-        Some(offset) if offset < start && start < end => {
-            find_first(account, topic, ReadFrom::Passing(StartAt::Offset(start), Passing::LOSSES), end)
-        }
-        Some(offset) if offset < start => Ok(Found::default()),
-        _ => Ok(found),
+    let search = Search { account, topic, end: in_log.max(last_offset + 1) };
+    let found = search.find_first(from, 0);
+    let watermarks = account.ends.watermarks();
+    let start = watermarks.start(topic);
+    let is_deleted = |offset| offset < watermarks.deletions.start(topic);
+    let reads_from_start = match &found {
+        Ok(found) => found.offset.is_some_and(is_deleted),
+        // The nodes can't search by time across a gap of the archive, but a reader passes it if the topic had no event there.
+        Err(error) => error.is_temporary() && !watermarks.uncounted.is_empty(),
+    };
+    drop(watermarks);
+    match reads_from_start {
+        true if start >= search.end => Ok(Found::default()),
+        true => search.find_first(ReadFrom::Passing(StartAt::Offset(start), Passing::LOSSES), time_ms),
+        false => found,
     }
 }
 
-fn find_first(account: &Account, topic: &str, from: ReadFrom, end: u64) -> Result<Found, Error> {
-    // Kafka has no warning for a time whose records are deleted.
-    let Reading { mut subscriber, first_lost, .. } = account.cluster.open_read(&Read::new(&[topic], from))?;
-    subscriber.end_before(end);
-    let found = subscriber.next(TIMEOUT)?.map(|event| Found {
-        offset: Some(event.offset),
-        timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS),
-    });
-    if let Some(first_lost) = first_lost {
-        account.ends.watermarks().log_passed_losses(topic, first_lost..subscriber.position().offset);
-    }
-    if let Some(found) = found {
-        return Ok(found);
-    }
-    if subscriber.has_ended() {
-        Ok(Found::default())
-    } else {
-        Err(Error::NoProgress { waiting: 1, waited: TIMEOUT })
+struct Search<'a> {
+    account: &'a Account,
+    topic: &'a str,
+    end: u64,
+}
+
+impl Search<'_> {
+    /// The first event from there on that was written at this time or later.
+    fn find_first(&self, from: ReadFrom, time_ms: u64) -> Result<Found, Error> {
+        let Account { cluster, ends, .. } = self.account;
+        // Kafka has no warning for a time whose records are deleted.
+        let Reading { mut subscriber, first_lost, .. } =
+            cluster.open_read(&Read::new(&[self.topic], from))?;
+        subscriber.end_before(self.end);
+        let mut passed_from = match from {
+            ReadFrom::Passing(StartAt::Offset(start), _) => Some(start),
+            _ => first_lost,
+        };
+        let deadline = cluster.now() + TIMEOUT;
+        let mut found = Found::default();
+        while found.offset.is_none()
+            && let Some(left) = deadline.checked_sub(cluster.now())
+            && let Some(event) = subscriber.next(left)?
+        {
+            if event.written_unix_ns / NS_PER_MS >= time_ms {
+                found = Found {
+                    offset: Some(event.offset),
+                    timestamp_ms: Some(event.timestamp_unix_ns / NS_PER_MS),
+                };
+            } else {
+                passed_from = Some(event.offset);
+            }
+        }
+        if let Some(first) = passed_from {
+            ends.watermarks().log_passed_losses(self.topic, first..subscriber.position().offset);
+        }
+        if found.offset.is_none() && !subscriber.has_ended() {
+            return Err(Error::NoProgress { waiting: 1, waited: TIMEOUT });
+        }
+        Ok(found)
     }
 }

@@ -19,6 +19,8 @@ const TOPICS_MAX: usize = if cfg!(test) { 3 } else { 100_000 };
 pub struct HighWatermarks {
     /// Zero: the topic has no event.
     last_offsets: HashMap<Box<str>, u64>,
+    /// The topics whose last event was erased or given up. That must not lower `last_offsets`, which proves that a topic was quiet.
+    shortened: HashMap<Box<str>, Shortened>,
     /// Topics with events were left out.
     is_partial: bool,
     /// The table includes every event from this offset on.
@@ -37,6 +39,13 @@ pub struct HighWatermarks {
     pub deletions: Arc<Deletions>,
     /// The counted events may have changed `deletions`.
     pub has_old_deletions: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Shortened {
+    last_counted: u64,
+    /// Zero: no event is left.
+    last_stored: u64,
 }
 
 /// The result of an attempt to count the uncounted spans.
@@ -102,8 +111,17 @@ impl HighWatermarks {
         self.log_start.midpoint(self.log_end)
     }
 
+    /// The last event that is not known to be erased or given up.
+    pub fn last_stored(&self, topic: &str) -> u64 {
+        let last = self.last_offset(topic);
+        self.shortened
+            .get(topic)
+            .filter(|known| known.last_counted == last)
+            .map_or(last, |known| known.last_stored)
+    }
+
     pub fn has_counted_events(&self, topic: &str) -> bool {
-        self.last_offset(topic) >= self.start(topic).max(1)
+        self.last_stored(topic) >= self.start(topic).max(1)
     }
 
     /// An error: they can be in a part that isn't counted.
@@ -144,14 +162,9 @@ impl HighWatermarks {
         (is_known && self.last_offset(topic) < offset).then(|| offset.max(self.log_end))
     }
 
-    /// The event `gone` was erased or given up.
-    pub fn lower_last_offset(&mut self, topic: &str, gone: u64, earlier: u64) {
-        assert!(earlier < gone, "only a count raises an end");
-        self.last_offsets
-            .get_mut(topic)
-            .into_iter()
-            .filter(|last| **last == gone)
-            .for_each(|last| *last = earlier);
+    pub fn note_last_stored(&mut self, topic: &str, last_counted: u64, last_stored: u64) {
+        assert!(last_stored < last_counted, "only a count raises an end");
+        self.shortened.insert(topic.into(), Shortened { last_counted, last_stored });
     }
 
     pub fn add_archived(&mut self, count: ArchiveCount) {
@@ -249,6 +262,17 @@ mod tests {
         // Retention has deleted events that were never counted.
         watermarks.add(part(30, 40, &[]));
         assert_eq!([10, 30].map(|offset| watermarks.skip_quiet("a", offset)), [None, Some(40)]);
+    }
+
+    #[test]
+    fn lost_events_make_no_topic_quiet() {
+        let mut watermarks = HighWatermarks::default();
+        watermarks.add(part(1, 10, &[("a", 7)]));
+        watermarks.note_last_stored("a", 7, 0);
+        assert_eq!(watermarks.has_events("a"), Ok(false));
+        assert_eq!(watermarks.skip_quiet("a", 2), None);
+        watermarks.add(part(10, 20, &[("a", 12)]));
+        assert_eq!(watermarks.has_events("a"), Ok(true));
     }
 
     #[test]

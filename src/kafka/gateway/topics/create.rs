@@ -83,7 +83,15 @@ fn create_one(
     if rule_ns.is_some() {
         lookup.warn_of_deleted_records(topic);
     }
-    if add(gateway, account, topic, settings)? { Ok(()) } else { Err(exists()) }
+    // The rule comes first: after a crash in between, the client would hear that its topic exists, and never ask again.
+    let added =
+        add(gateway, account, topic, settings).and_then(|is_new| is_new.then_some(()).ok_or_else(exists));
+    if let Some(refusal) = added.as_ref().err().filter(|_| rule_ns.is_some()) {
+        warn(format_args!(
+            "the topic '{topic}' is kept as long as a client wants, although its request has failed: {refusal}; check `tercet topic keep`"
+        ));
+    }
+    added
 }
 
 /// For a new topic that gets no rule, although the log doesn't keep it for long enough.

@@ -55,7 +55,12 @@ impl Keep<'_> {
             Some(identity) => find_own(acting, topic, &identity)?.is_some(),
             None => self.is_creation,
         };
-        acting.cluster.change_archive(ArchiveChange::Keep { pattern: topic, age_ns, may_delete: false })?;
+        match acting.cluster.change_archive(ArchiveChange::Keep { pattern: topic, age_ns, may_delete: false })
+        {
+            // Another gateway or an operator was faster.
+            Err(Error::BadName(_)) if read_rules(acting)?.find_age_ns(topic) >= Some(age_ns) => return Ok(()),
+            changed => changed?,
+        }
         let age = if age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(age_ns) };
         tracing::info!("a client has asked to keep the topic '{topic}' for {age}, and a rule does that now");
         // A retry would find the rule, and take it for that of an operator too.

@@ -1,6 +1,8 @@
 //! DeleteTopics.
 
-use super::raw::{batch, stamped};
+use tercet::kafka::wire::Api;
+
+use super::raw::{batch, request, stamped};
 use super::{Gateway, bodies};
 use crate::cli::archive::{client, tercet};
 use crate::cluster::{TestCluster, run_with};
@@ -79,4 +81,25 @@ fn deletion_warns_of_what_stays() {
     gateway.wait_log("the deleted topic 't' still has delayed events");
     assert_eq!(gateway.connect().create("t", "compact", false), Ok(()));
     gateway.wait_log("the rule for 't' also keeps its deleted records");
+}
+
+#[test]
+fn waiting_fetch_returns_no_deleted_record() {
+    const BYTES_MIN: i32 = 10_000;
+    let cluster = TestCluster::start(1);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut admin = gateway.connect();
+    let mut reader = gateway.connect();
+    assert_eq!(admin.produce("t", &batch(&["old"])), Ok(1));
+    reader.send(&request(Api::Fetch, 4, |w| {
+        w.i32(-1).i32(i32::MAX).i32(BYTES_MIN).i32(i32::MAX).i8(0);
+        w.i32(1).string("t").i32(1).i32(0).i64(1).i32(i32::MAX)
+    }));
+    // This gives the waiting request time to take the record too.
+    admin.read("t", 1, 1);
+    assert_eq!(admin.delete("t"), Ok(()));
+    assert_eq!(admin.produce("t", &batch(&[[0; BYTES_MIN as usize]])), Ok(3));
+    let offsets =
+        reader.fetched().remove(0).map(|(records, _)| Vec::from_iter(records.iter().map(|it| it.0)));
+    assert!(offsets == Err(6) || offsets == Ok(vec![3]), "{offsets:?}");
 }

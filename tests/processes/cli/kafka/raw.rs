@@ -166,6 +166,10 @@ impl Client {
 
     pub fn fetch_all(&mut self, topics: &[(impl AsRef<str>, u64)]) -> Vec<Fetched> {
         self.send(&fetch_request(topics));
+        self.fetched()
+    }
+
+    pub fn fetched(&mut self) -> Vec<Fetched> {
         self.receive(|r| {
             r.i32()?;
             r.array(|r| {

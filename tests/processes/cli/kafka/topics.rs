@@ -193,6 +193,7 @@ fn gap_hides_no_other_archived_topic() {
     cluster.wait_deleted(1);
     archive_orders(&cluster, &["lost-key"]);
     // Until its segment is removed, the node can repair the gap.
+    let before_later_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
     cluster.publish("later\n");
     cluster.wait_deleted(4);
     cluster.nodes[0].kill();
@@ -203,6 +204,7 @@ fn gap_hides_no_other_archived_topic() {
     let check_whole_topic = || {
         assert!(gateway.kcat("-L -m 30", "").contains("topic \"t\""));
         assert_eq!(gateway.kcat("-C -t t -o s@1 -c 1", ""), "whole\n");
+        assert_eq!(gateway.connect().list_offset("t", before_later_ms), Ok(4));
     };
     check_whole_topic();
     let mut client = gateway.connect();
