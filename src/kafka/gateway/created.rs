@@ -108,7 +108,7 @@ impl CreatedTopics {
         Ok(all)
     }
 
-    /// A producer that has its metadata can write such a topic without creating it, for example after its deletion.
+    /// A producer can write such a topic without creating it.
     pub fn note_written(&self, topic: &str) {
         if is_state(topic) {
             let mut written = self.written_states.lock();

@@ -48,12 +48,12 @@ impl Groups<'_> {
         let (name, received) = (self.find(caller.group), self.account.cluster.now());
         let check = |offset: &Partition<&str, i64>| {
             name.as_ref().map_err(|code| *code).and_then(|name| self.check_topic(name, offset))?;
-            topics::check_commit(
-                self.gateway,
-                self.account,
-                offset.topic,
-                offset.value.max(0).unsigned_abs(),
-            )?;
+            // A reader that closes after the deletion of its topic must not bring its position back.
+            if topics::is_deleted(self.gateway, self.account, offset.topic)
+                .map_err(|error| group_error(&error))?
+            {
+                return Err(Code::UnknownTopicOrPartition);
+            }
             let is_known = || offset.value <= self.account.ends.watermarks().log_end.cast_signed();
             if !is_known() {
                 self.account.ends.update(&[]).map_err(|error| group_error(&error))?;

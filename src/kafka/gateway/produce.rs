@@ -11,7 +11,7 @@ use super::account::{Account, TIMEOUT};
 use super::log::{shown, warn};
 use super::producers::{Producer, ProducerKey};
 use super::repeats::KnownSequences;
-use super::{Gateway, count};
+use super::{Gateway, count, topics};
 use crate::base::budget::Share;
 use crate::client::{Client, Error, Event, Permit};
 use crate::kafka::wire::response::Produced;
@@ -129,6 +129,10 @@ impl<'a> Publishing<'a> {
         let last = self.pending.len() - 1;
         for (at, batch) in request.batches.iter().enumerate() {
             let published = match self.check(request, batch) {
+                // Its records would bring the topic back without its rule.
+                Ok(_) if topics::is_deleted(self.gateway, account, batch.topic)? => {
+                    Err(Code::UnknownTopicOrPartition.because("the topic was deleted; create it again"))
+                }
                 Ok(decoded) => self.expand_and_publish(account, &batch.id(), &decoded, at)?,
                 Err(refusal) => Err(refusal),
             };

@@ -132,7 +132,9 @@ pub struct Join<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewTopic<'a> {
     pub name: &'a str,
-    pub partitions: i32,
+    /// Zero stands for the default, as in the next field.
+    pub partitions: usize,
+    pub replicas: usize,
     pub configs: Vec<(&'a str, &'a str)>,
 }
 
@@ -342,11 +344,17 @@ fn read_fetch<'a>(r: &mut Reader<'a>, version: i16) -> Result<Fetch<'a>, Malform
 }
 
 fn read_new_topic<'a>(r: &mut Reader<'a>) -> Result<NewTopic<'a>, Malformed> {
-    let (name, partitions, _replicas) = (r.string()?, r.i32()?, r.i16()?);
-    // The brokers of each partition.
-    let assigned = r.array(|r| r.i32().and_then(|_| r.array(Reader::i32)).map(drop))?;
-    let partitions = partitions.max(assigned.len() as i32);
-    Ok(NewTopic { name, partitions, configs: r.array(|r| Ok((r.string()?, r.string()?)))? })
+    let name = r.string()?;
+    let partitions = usize::try_from(r.i32()?).unwrap_or(0);
+    let replicas = usize::try_from(r.i16()?).unwrap_or(0);
+    // In place of these numbers, a client can name the brokers of each partition.
+    let assigned = r.array(|r| r.i32().and_then(|_| r.array(Reader::i32)).map(|brokers| brokers.len()))?;
+    Ok(NewTopic {
+        name,
+        partitions: partitions.max(assigned.len()),
+        replicas: assigned.into_iter().fold(replicas, usize::max),
+        configs: r.array(|r| Ok((r.string()?, r.string()?)))?,
+    })
 }
 
 fn read_config_changes<'a>(r: &mut Reader<'a>, is_incremental: bool) -> Result<ConfigChanges<'a>, Malformed> {

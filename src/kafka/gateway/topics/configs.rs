@@ -15,6 +15,7 @@ use crate::kafka::wire::response::{Config, Configs};
 use crate::kafka::wire::{Code, ConfigChanges, ConfigQuery, Operation, Refusal};
 
 const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
 const CHANGEABLE: [&str; 2] = [CLEANUP_POLICY, RETENTION_MS];
 const TOPIC_CONFIGS: [(&str, &str); 3] = [
     ("compression.type", "uncompressed"),
@@ -33,7 +34,8 @@ pub fn describe_configs<'a, 'r>(
     let describe = |query: &'a ConfigQuery<'r>| {
         let mut configs = match query.resource_type {
             TOPIC_RESOURCE => answers.answer(query.name, || describe_topic(gateway, account, query.name)),
-            _ => Ok(BROKER_CONFIGS.map(|(name, value)| fixed(name, value)).into()),
+            BROKER_RESOURCE => Ok(BROKER_CONFIGS.map(|(name, value)| fixed(name, value)).into()),
+            _ => Ok(Vec::new()),
         };
         if let Ok(all) = &mut configs {
             all.retain(|config| query.keys.is_empty() || query.keys.contains(&config.name));
@@ -125,11 +127,12 @@ fn alter_topic(
         }
         _ => {}
     }
-    wanted_ns.into_iter().for_each(|age_ns| retention.warn_if_longer(topic, age_ns));
+    let rule_ns = wanted_ns.filter(|_| !is_repartition(topic));
+    warn_of_unmet_settings(topic, &new, retention.with_rule(rule_ns));
     if only_validates {
         return Ok(());
     }
-    let has_new_rule = wanted_ns > retention.rule_ns && !is_repartition(topic);
+    let has_new_rule = rule_ns > retention.rule_ns;
     if has_new_rule {
         lookup.warn_of_deleted_records(topic);
     }
@@ -144,13 +147,18 @@ fn alter_topic(
 }
 
 /// Whether clients can change this setting, or it has that value anyway.
-pub(super) fn has_effect(name: &str, value: &str, retention: Retention) -> bool {
+fn has_effect(name: &str, value: &str, retention: Retention) -> bool {
     let is_same = |config: &Config| config.name == name && config.value == value;
     CHANGEABLE.contains(&name) || list_configs(&TopicSettings::new(), retention).iter().any(is_same)
 }
 
-pub(super) fn warn_of_ignored<'a>(topic: &str, names: impl Iterator<Item = &'a str>) {
-    let names = Vec::from_iter(names).join(", ");
+/// `retention` is that after the request.
+pub(super) fn warn_of_unmet_settings(topic: &str, settings: &TopicSettings, retention: Retention) {
+    if let Some(age_ns) = settings::find_wanted_age_ns(settings) {
+        retention.warn_if_longer(topic, age_ns);
+    }
+    let ignored = settings.iter().filter(|(name, value)| !has_effect(name, value, retention));
+    let names = Vec::from_iter(ignored.map(|(name, _)| name.as_str())).join(", ");
     if !names.is_empty() {
         warn(format_args!("some settings for the topic '{topic}' have no effect: {}", shown(&names)));
     }
@@ -163,15 +171,12 @@ fn check_ignored(
     retention: Retention,
 ) -> Result<(), Refusal> {
     let set = request.changes.iter().filter(|change| change.operation == Operation::Set);
-    let ignored = set.filter(|change| !has_effect(change.name, change.value, retention));
-    if let Some(new) =
-        ignored.clone().find(|change| old.get(change.name).is_none_or(|value| value != change.value))
-    {
+    let mut ignored = set.filter(|change| !has_effect(change.name, change.value, retention));
+    if let Some(new) = ignored.find(|change| old.get(change.name).is_none_or(|value| value != change.value)) {
         let text =
             format!("'{}' has no effect here; change only retention.ms and cleanup.policy", shown(new.name));
         return Err(Code::InvalidConfig.because(text));
     }
-    warn_of_ignored(request.name, ignored.map(|change| change.name));
     Ok(())
 }
 

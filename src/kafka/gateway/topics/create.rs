@@ -1,9 +1,9 @@
 //! CreateTopics, and the topics that a request for metadata creates.
 
 use super::Answers;
-use super::configs::{has_effect, warn_of_ignored};
+use super::configs::warn_of_unmet_settings;
 use super::lookup::Lookup;
-use super::retention::{Retention, is_repartition};
+use super::retention::{Retention, is_repartition, read_state};
 use super::rules::Keep;
 use super::settings;
 use crate::client::Error;
@@ -56,6 +56,11 @@ fn create_one(
         }
         return Err(exists());
     }
+    if gateway.has_unknown_topics() && !may_create(account, topic)? {
+        return Err(Code::TopicAuthorizationFailed
+            .because("this login may not publish it; change the clients file of the nodes"));
+    }
+    warn_of_layout(account, new)?;
     settings::check_size(&settings)?;
     match settings::check(&settings) {
         Err(refusal) if gateway.allows_keep => return Err(refusal),
@@ -68,14 +73,8 @@ fn create_one(
         None if is_kept => {}
         None => check_unkept(topic, &settings)?,
     }
-    if new.partitions > 1 {
-        warn(format_args!("the new topic '{topic}' has one partition, although a client wants more"));
-    }
-    if let Some(mut retention) = retention {
-        retention.rule_ns = retention.rule_ns.max(rule_ns);
-        let ignored = new.configs.iter().filter(|(name, value)| !has_effect(name, value, retention));
-        warn_of_ignored(topic, ignored.map(|(name, _)| *name));
-        wanted_ns.into_iter().for_each(|age_ns| retention.warn_if_longer(topic, age_ns));
+    if let Some(retention) = retention {
+        warn_of_unmet_settings(topic, &settings, retention.with_rule(rule_ns));
     }
     if only_validates {
         return Ok(());
@@ -84,14 +83,33 @@ fn create_one(
         lookup.warn_of_deleted_records(topic);
     }
     // The rule comes first: after a crash in between, the client would hear that its topic exists, and never ask again.
-    let added =
-        add(gateway, account, topic, settings).and_then(|is_new| is_new.then_some(()).ok_or_else(exists));
+    let added = add(account, topic, settings).and_then(|is_new| is_new.then_some(()).ok_or_else(exists));
     if let Some(refusal) = added.as_ref().err().filter(|_| rule_ns.is_some()) {
         warn(format_args!(
             "the topic '{topic}' is kept as long as a client wants, although its request has failed: {refusal}; check `tercet topic keep`"
         ));
     }
     added
+}
+
+/// If the leader is too old to say, the permissions for the table decide.
+pub(super) fn may_create(account: &Account, topic: &str) -> Result<bool, Error> {
+    Ok(account.is_allowed(topic, Needs::Publish)? != Some(false))
+}
+
+/// A topic has one partition, and a replica on each node.
+fn warn_of_layout(account: &Account, new: &NewTopic<'_>) -> Result<(), Error> {
+    let topic = new.name;
+    if new.partitions > 1 {
+        warn(format_args!("the new topic '{topic}' has one partition, although a client wants more"));
+    }
+    if new.replicas > 1 && read_state(account)?.is_none_or(|state| state.members.len() < new.replicas) {
+        warn(format_args!(
+            "the new topic '{topic}' has one replica on each node, although a client wants {}",
+            new.replicas
+        ));
+    }
+    Ok(())
 }
 
 /// For a new topic that gets no rule, although the log doesn't keep it for long enough.
@@ -118,18 +136,9 @@ fn store(account: &Account, topic: &str, settings: &TopicSettings) -> Result<Opt
 }
 
 /// Returns whether the topic is new.
-pub(super) fn add(
-    gateway: &Gateway,
-    account: &Account,
-    topic: &str,
-    settings: TopicSettings,
-) -> Result<bool, Refusal> {
+fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, Refusal> {
     if let Some(is_new) = store(account, topic, &settings)? {
         return Ok(is_new);
-    }
-    if gateway.has_unknown_topics() && account.is_allowed(topic, Needs::Publish)? == Some(false) {
-        return Err(Code::TopicAuthorizationFailed
-            .because("this login may not publish it; change the clients file of the nodes"));
     }
     let start = Lookup::new(account, &[])?.find_start(topic);
     let mut unstored = account.created.unstored.lock();
@@ -140,6 +149,16 @@ pub(super) fn add(
     }
     unstored.insert(topic.to_owned(), Unstored { settings, start });
     Ok(true)
+}
+
+/// For a request for metadata.
+pub(super) fn add_automatically(account: &Account, lookup: Lookup<'_>, topic: &str) -> Result<(), Refusal> {
+    if add(account, topic, TopicSettings::new())? && lookup.find_deletion(topic).is_some() {
+        warn(format_args!(
+            "a request for metadata has created the deleted topic '{topic}' again, without settings; if it needs a rule, use `tercet topic keep`"
+        ));
+    }
+    Ok(())
 }
 
 /// For a gateway at which every name works, so that only lists need the row.
@@ -161,8 +180,12 @@ pub fn store_again(gateway: &Gateway, account: &Account) -> Result<(), Refusal> 
     let deadline = account.cluster.now() + created::TIMEOUT;
     let all = account.created.unstored.lock().clone();
     for (topic, unstored) in all.iter().take_while(|_| account.cluster.now() < deadline) {
-        if store(account, topic, &unstored.settings)?.is_some() {
-            account.created.unstored.lock().remove(topic);
+        let Some(is_new) = store(account, topic, &unstored.settings)? else { continue };
+        account.created.unstored.lock().remove(topic);
+        if !is_new && !unstored.settings.is_empty() {
+            warn(format_args!(
+                "the topic '{topic}' was created twice, and has the settings of the other request; check them"
+            ));
         }
     }
     Ok(())

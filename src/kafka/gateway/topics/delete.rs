@@ -33,11 +33,26 @@ pub fn delete<'r>(
     let answer =
         |topic: &&'r str| (*topic, answers.answer(topic, || delete_one(gateway, account, topic, &check_age)));
     let results: Vec<_> = topics.iter().map(answer).collect();
-    if results.iter().any(|(_, result)| result.is_ok()) {
-        // After this time, the next fetch at any gateway updates its watermarks. The topics are deleted even if the wait fails.
-        let _ = account.cluster.wait(&mut [], UPDATE_INTERVAL);
+    let deleted =
+        Vec::from_iter(results.iter().filter(|(_, result)| result.is_ok()).map(|(topic, _)| *topic));
+    if !deleted.is_empty()
+        && let Err(error) = wait_for_gateways(account, &deleted)
+    {
+        warn(format_args!("cannot check that the deleted topics have no new records: {error}"));
     }
     results
+}
+
+/// Afterwards the next request at any gateway notices the deletions. Until then, producers can still write.
+fn wait_for_gateways(account: &Account, deleted: &[&str]) -> Result<(), Error> {
+    account.cluster.wait(&mut [], 2 * UPDATE_INTERVAL)?;
+    account.ends.update(deleted)?;
+    for topic in deleted.iter().filter(|topic| account.ends.watermarks().has_counted_events(topic)) {
+        warn(format_args!(
+            "the deleted topic '{topic}' has new records, so it exists again, without its settings; stop its producers, and delete it again"
+        ));
+    }
+    Ok(())
 }
 
 fn delete_one(

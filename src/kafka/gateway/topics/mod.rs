@@ -22,8 +22,8 @@ use self::lookup::Lookup;
 pub use self::retention::warn_of_unkept_topics;
 pub use self::rules::disown_rule;
 use super::Gateway;
-use super::account::{Account, TIMEOUT, group_error};
-use super::created::{TopicSettings, is_changelog, is_state};
+use super::account::{Account, TIMEOUT, unless_refused};
+use super::created::{is_changelog, is_state};
 use super::log::{shown, warn};
 use crate::client::Error;
 use crate::kafka::wire::response::Metadata;
@@ -148,15 +148,11 @@ fn check_names(
                 Err(Code::RequestTimedOut.because("the request has too many new topics; repeat it"))
             }
             (true, true) if look_up()?.find_created(topic)?.is_some() => Ok(()),
-            (true, true) => match create::add(gateway, account, topic, TopicSettings::new()) {
-                // Readers also allow automatic creation.
-                Err(Refusal { code: Code::TopicAuthorizationFailed, .. }) => {
-                    look_up()?.check_known(gateway, topic, false)
-                }
-                added => added.map(drop),
-            },
+            (true, true) if create::may_create(account, topic)? => {
+                create::add_automatically(account, look_up()?, topic)
+            }
             (true, false) => Ok(create::add_to_list(account, topic)?),
-            (false, true) => look_up()?.check_known(gateway, topic, must_exist),
+            (_, true) => look_up()?.check_known(gateway, topic, must_exist),
             (false, false) => Ok(()),
         });
         // Such a name works whether it is listed or not.
@@ -165,18 +161,26 @@ fn check_names(
     topics.iter().map(check).collect()
 }
 
-/// A reader that closes after the deletion of its topic must not bring its position back.
-pub fn check_commit(gateway: &Gateway, account: &Account, topic: &str, offset: u64) -> Result<(), Code> {
+/// Whether a client has deleted the topic, and it doesn't exist again. Each batch asks this, so it seldom waits for the cluster.
+pub fn is_deleted(gateway: &Gateway, account: &Account, topic: &str) -> Result<bool, Error> {
     if !gateway.allows_delete {
-        return Ok(());
+        return Ok(false);
     }
-    account.ends.update_if_due(&[topic]);
-    if account.ends.watermarks().deletions.find(topic).is_none_or(|deletion| offset > deletion.start) {
-        return Ok(());
+    let ends = &account.of_gateway().unwrap_or(account).ends;
+    if matches!(ends.check_last_update(), Err(Error::Refused { .. })) {
+        warn(
+            "clients can still write to deleted topics; give this gateway a --tls-cert that may read all topics",
+        );
+        return Ok(false);
     }
-    let exists = Lookup::new(account, &[topic]).and_then(|lookup| lookup.exists(topic));
-    match exists.map_err(|error| group_error(&error))? {
-        Some(false) => Err(Code::UnknownTopicOrPartition),
-        _ => Ok(()),
+    ends.update_if_due(&[topic]);
+    unless_refused(ends.check_last_update())?;
+    let watermarks = ends.watermarks();
+    let is_counted = watermarks.log_end > 0;
+    if is_counted && watermarks.last_offset(topic) >= watermarks.deletions.start(topic) {
+        return Ok(false);
     }
+    drop(watermarks);
+    let lookup = Lookup::new(account, &[topic])?;
+    Ok(lookup.find_deletion(topic).is_some() && lookup.exists(topic)? == Some(false))
 }

@@ -67,6 +67,10 @@ impl Retention {
         Self { log: LogLimits::of(facts), log_now: LogLimits::of(facts), rule_ns, is_known: true }
     }
 
+    pub fn with_rule(self, rule_ns: Option<u64>) -> Self {
+        Self { rule_ns: self.rule_ns.max(rule_ns), ..self }
+    }
+
     /// What applies at the moment. If the settings of the nodes differ, that is more than can be promised.
     pub const fn now(self) -> Self {
         Self { log: self.log_now, ..self }
@@ -115,7 +119,7 @@ pub fn is_repartition(topic: &str) -> bool {
 }
 
 /// `None`: the cluster is too old for rules.
-fn read_state(account: &Account) -> Result<Option<ArchiveState>, Error> {
+pub fn read_state(account: &Account) -> Result<Option<ArchiveState>, Error> {
     match account.cluster.archive_state() {
         Err(Error::NeedsUpgrade { .. }) => Ok(None),
         state => state.map(Some),

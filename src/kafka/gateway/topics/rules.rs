@@ -101,7 +101,7 @@ pub fn stop_own_rule(
                 may_delete: true,
             })?;
             tracing::warn!(
-                "the rule that a client has made for the deleted topic '{topic}' is stopped, so Tercet's own readers lose its archived events too; if you need them, keep your last backup"
+                "the rule that a client has made for the deleted topic '{topic}' is stopped, so Tercet's own readers lose the archived events that no other rule keeps; if you need them, keep your last backup"
             );
         }
         Some(_) => warn(format_args!(

@@ -43,7 +43,9 @@ fn member_continues_in_the_new_topic() {
     let member = client.join("g");
     assert_eq!(client.commit("g", &member, "t", 2), Ok(()));
     assert_eq!(client.delete("t"), Ok(()));
-    assert_eq!(client.produce("t", &batch(&["new"])), Ok(4));
+    assert_eq!(client.produce("t", &batch(&["early"])), Err(3));
+    assert_eq!(client.create("t", "delete", false), Ok(()));
+    assert_eq!(client.produce("t", &batch(&["new"])), Ok(5));
     assert_eq!(client.commit("g", &member, "t", 2), Ok(()));
     assert_eq!(client.committed("g", "t"), Ok(3));
     tercet(&cluster, "consumer reset kafka/g/t --to earliest").expect_code(0);
@@ -98,7 +100,7 @@ fn waiting_fetch_returns_no_deleted_record() {
     // This gives the waiting request time to take the record too.
     admin.read("t", 1, 1);
     assert_eq!(admin.delete("t"), Ok(()));
-    assert_eq!(admin.produce("t", &batch(&[[0; BYTES_MIN as usize]])), Ok(3));
+    cluster.publish("x".repeat(BYTES_MIN as usize));
     let offsets =
         reader.fetched().remove(0).map(|(records, _)| Vec::from_iter(records.iter().map(|it| it.0)));
     assert!(offsets == Err(6) || offsets == Ok(vec![3]), "{offsets:?}");

@@ -189,6 +189,7 @@ fn gateway_acts_for_a_limited_login() {
         ["invoices.a", "logs"].map(|topic| billing.create(topic, "compact", false)),
         [Ok(()), Err(29)]
     );
+    assert_eq!(billing.create("logs", "delete", true), Err(29));
     assert!(shipper.produce("logs", &stamped(0, &["old"])).is_ok());
     let keep = ["retention.ms", "-1"];
     assert_eq!([billing.alter("logs", 0, keep), shipper.alter("logs", 0, keep)], [Err(29), Ok(())]);
@@ -206,6 +207,8 @@ fn gateway_acts_for_a_limited_login() {
     assert!(billing.produce("invoices.a", &batch(&["deleted"])).is_ok());
     assert_eq!(billing.delete("invoices.a"), Err(29));
     assert_eq!(Gateway::start_with_all_options(&cluster).connect().delete("invoices.a"), Ok(()));
+    assert_eq!(billing.produce("invoices.a", &batch(&["early"])), Err(3));
+    assert_eq!(billing.create("invoices.a", "delete", false), Ok(()));
     assert!(billing.produce("invoices.a", &batch(&["new"])).is_ok());
     assert_eq!(billing.read("invoices.a", 1, 1)[0].1, "new");
 }

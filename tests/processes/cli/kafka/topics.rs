@@ -307,3 +307,20 @@ fn longest_retention_of_the_voters_is_shown() {
     wait_for("the other node's setting", || (client.setting("t", "retention.ms") == "-1").then_some(()));
     assert_eq!(client.create("t", "compact", false), Err(40), "that can't be promised");
 }
+
+#[test]
+fn unmet_settings_get_warnings() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(8 << 20));
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut client = gateway.connect();
+    assert_eq!(client.create_with("t", ["retention.bytes", "8388608"], false), Ok(()));
+    assert_eq!(client.alter("t", SET, ["retention.ms", "-1"]), Ok(()));
+    gateway.wait_log("have no effect: retention.bytes");
+    client.send(&request(Api::CreateTopics, 2, |w| {
+        w.i32(1).string("wide").i32(-1).i16(-1);
+        w.array([0, 1], |w, partition| w.i32(partition).array([1, 2, 3], |w, broker| w.i32(broker)));
+        w.i32(0).i32(0).i8(0)
+    }));
+    gateway.wait_log("'wide' has one partition");
+    gateway.wait_log("one replica on each node, although a client wants 3");
+}

@@ -68,8 +68,12 @@ impl Admin<'_> {
 
     fn create_fill_and_delete(&mut self) -> Option<()> {
         self.check_existence(DELETED_TOPIC, false)?;
-        let new =
-            || NewTopic { name: DELETED_TOPIC, partitions: 1, configs: vec![("cleanup.policy", "compact")] };
+        let new = || NewTopic {
+            name: DELETED_TOPIC,
+            partitions: 1,
+            replicas: 1,
+            configs: vec![("cleanup.policy", "compact")],
+        };
         let created = self.ask(move |session| unless_retried(session.create(new())))?;
         assert!(matches!(created, Ok(()) | Err(Code::TopicAlreadyExists)), "{created:?}");
         self.check_existence(DELETED_TOPIC, true)?;
