@@ -8,6 +8,7 @@
 //! Equal seeds give equal traces, so a seed replays its violation. Code here must not read the system's time or
 //! randomness, or depend on the order of a hash map.
 
+mod adjustments;
 mod archive;
 mod archive_scenarios;
 mod balancer;

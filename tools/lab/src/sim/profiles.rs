@@ -1,12 +1,13 @@
 //! Profiles: named sets of features and faults. Random faults reach some states only once in thousands of runs, and a profile
 //! reaches them in a few. Each injected bug names a profile that finds it.
 
+use super::adjustments::{NO_HISTORY, delete_soon, publish_little, use_small_segments};
 use super::archive_scenarios::ARCHIVE_SCENARIOS;
 use super::balancer::BALANCED;
 use super::copies::COPIES;
 use super::coverage::rare;
 use super::faults::{Focus, fault};
-use super::plan::{Feature, Plan};
+use super::plan::Feature;
 pub use super::profile::Profile;
 use super::round_trips::ROUND_TRIPS;
 use super::scenarios::SCENARIOS;
@@ -14,28 +15,6 @@ use super::standby::STANDBY;
 use super::topic_scenarios::TOPIC_SCENARIOS;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-
-/// Keeps as little as possible.
-const NO_HISTORY: RetentionSettings =
-    RetentionSettings { bytes: Some(0), age_ns: None, slack_bytes: 0, slack_age_ns: None };
-
-const fn use_small_segments(plan: &mut Plan) {
-    plan.shape.segment_bytes = 64 << 10;
-}
-
-pub(super) const fn delete_soon(plan: &mut Plan) {
-    use_small_segments(plan);
-    plan.shape.retention = [NO_HISTORY; 2];
-}
-
-/// Events take most of the time of a run.
-pub(super) fn publish_little(plan: &mut Plan) {
-    plan.publishers.truncate(2);
-    for publisher in &mut plan.publishers {
-        publisher.frame_events = publisher.frame_events.min(6);
-        publisher.pause_ns = publisher.pause_ns.max(15 * NS_PER_MS);
-    }
-}
 
 const GENERAL: &[Profile] = &[
     Profile::DEFAULT,

@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
+use super::adjustments::{delete_soon, publish_little};
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::net::Host;
 use super::node::SimNode;
 use super::plan::{Feature, Plan};
 use super::profile::Profile;
-use super::profiles::{delete_soon, publish_little};
 use super::program::{Kind, Program};
 use super::report::Violation;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
