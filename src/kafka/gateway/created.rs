@@ -18,7 +18,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests get the last error for this time. Otherwise each one would wait for the timeouts of all before it.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const LASTING_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-const WRITTEN_STATES_MAX: usize = 10_000;
+const WRITTEN_MAX: usize = 100_000;
 
 /// The value of a row is these as an object of JSON.
 pub type TopicSettings = BTreeMap<String, String>;
@@ -45,8 +45,8 @@ pub struct CreatedTopics {
     writer: Mutex<Access>,
     /// Those that this gateway has seen in the table.
     seen: Mutex<BTreeSet<String>>,
-    /// The topics for state that clients have written since the last check of their retention.
-    pub written_states: Mutex<BTreeSet<String>>,
+    /// The topics that clients have written since the last check of their retention.
+    pub written: Mutex<BTreeSet<String>>,
     pub unstored: Mutex<BTreeMap<String, Unstored>>,
 }
 
@@ -92,7 +92,7 @@ impl CreatedTopics {
             reader: Mutex::default(),
             writer: Mutex::default(),
             seen: Mutex::default(),
-            written_states: Mutex::default(),
+            written: Mutex::default(),
             unstored: Mutex::default(),
         }
     }
@@ -108,13 +108,11 @@ impl CreatedTopics {
         Ok(all)
     }
 
-    /// A producer can write such a topic without creating it.
+    /// A producer can write a topic without creating it.
     pub fn note_written(&self, topic: &str) {
-        if is_state(topic) {
-            let mut written = self.written_states.lock();
-            if written.len() < WRITTEN_STATES_MAX && !written.contains(topic) {
-                written.insert(topic.to_owned());
-            }
+        let mut written = self.written.lock();
+        if written.len() < WRITTEN_MAX && !written.contains(topic) {
+            written.insert(topic.to_owned());
         }
     }
 

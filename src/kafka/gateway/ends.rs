@@ -17,6 +17,8 @@ use crate::entry::{ArchiveRules, Span};
 
 /// Fetches update the table at most this often.
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
+/// After this time, each gateway has noticed the deletion of a topic.
+pub const AGE_MAX: Duration = Duration::from_millis(200);
 const LOG_START_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause between two attempts to count the rest of the archive.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,10 +32,15 @@ pub struct Ends {
     readable: AllowedTopics,
     /// One thread at a time updates. The others can read meanwhile.
     updater: Mutex<Updater>,
-    /// Why the last update has failed.
-    failure: Mutex<Option<Error>>,
+    last_update: Mutex<LastUpdate>,
     /// Those of the gateway's own certificate. They know the deleted topics if the login may not read that table.
     of_gateway: Option<Arc<Self>>,
+}
+
+#[derive(Default)]
+struct LastUpdate {
+    began: Option<Duration>,
+    failure: Option<Error>,
 }
 
 #[derive(Default)]
@@ -55,7 +62,7 @@ impl Ends {
             guard,
             watermarks: RwLock::default(),
             updater: Mutex::default(),
-            failure: Mutex::default(),
+            last_update: Mutex::default(),
             of_gateway,
         }
     }
@@ -117,16 +124,31 @@ impl Ends {
 
     /// Updates the table unless that was just done, or another thread does it. After a failure, the table is only older.
     pub fn update_if_due(&self, topics: &[&str]) {
-        let Some(mut updater) = self.updater.try_lock() else { return };
-        let is_due = updater.ended.is_none_or(|ended| self.cluster.now() >= ended + UPDATE_INTERVAL);
-        if is_due || !self.knows(topics) {
-            // Callers that can't use an older table call `check_last_update`.
-            let _ = self.run(&mut updater, topics, LOG_START_INTERVAL);
+        if let Some(mut updater) = self.updater.try_lock() {
+            self.run_if_due(&mut updater, topics);
         }
     }
 
+    fn run_if_due(&self, updater: &mut Updater, topics: &[&str]) {
+        let is_due = updater.ended.is_none_or(|ended| self.cluster.now() >= ended + UPDATE_INTERVAL);
+        if is_due || !self.knows(topics) {
+            // Callers that can't use an older table call `keep_recent`.
+            let _ = self.run(updater, topics, LOG_START_INTERVAL);
+        }
+    }
+
+    /// Like `update_if_due`, but it waits for the update of another thread if the table is older than [`AGE_MAX`].
+    pub fn keep_recent(&self, topics: &[&str]) -> Result<(), Error> {
+        self.update_if_due(topics);
+        let began = self.last_update.lock().began;
+        if began.is_none_or(|began| self.cluster.now() >= began + AGE_MAX) {
+            self.run_if_due(&mut self.updater.lock(), topics);
+        }
+        self.check_last_update()
+    }
+
     pub fn check_last_update(&self) -> Result<(), Error> {
-        self.failure.lock().clone().map_or(Ok(()), Err)
+        self.last_update.lock().failure.clone().map_or(Ok(()), Err)
     }
 
     /// Whether the topic has counted events that are still stored. The table doesn't notice erasures and losses by itself.
@@ -196,7 +218,7 @@ impl Ends {
             updater.log_start_read = Some(began);
         }
         updater.ended = Some(self.cluster.now());
-        *self.failure.lock() = result.clone().err();
+        *self.last_update.lock() = LastUpdate { began: Some(began), failure: result.clone().err() };
         result
     }
 

@@ -86,9 +86,8 @@ impl<'a> Fetching<'a> {
             bytes_max: size(request.bytes_max),
         };
         loop {
-            account.ends.update_if_due(&topics);
             // With old watermarks, a client would take itself to be at the end, or get the records of a deleted topic.
-            if let Err(error) = account.ends.check_last_update() {
+            if let Err(error) = account.ends.keep_recent(&topics) {
                 let code = read_error(&error);
                 let empty = all.iter_mut().filter(|reading| reading.batches.len_bytes() == 0);
                 empty.for_each(|reading| reading.cursor = reading.cursor.and(Err(code)));

@@ -21,6 +21,7 @@ mod pauses;
 mod positions;
 mod produce;
 mod producers;
+mod recent;
 mod repeats;
 mod reset_guard;
 mod server;
@@ -224,7 +225,7 @@ impl Gateway {
             if let Err(refusal) = topics::store_again(self, &account) {
                 log::warn(format_args!("some created topics still exist only at this gateway: {refusal}"));
             }
-            let checked = topics::warn_of_unkept_topics(&account);
+            let checked = topics::warn_of_unkept_topics(self, &account);
             if let Some(error) = checked.err().filter(|error| !created::is_lasting(error)) {
                 log::warn(format_args!("cannot check that the created topics are kept: {error}"));
             }

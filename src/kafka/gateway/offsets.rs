@@ -14,7 +14,7 @@ use super::positions::{GroupName, Positions};
 use super::{Gateway, topics};
 use crate::client::{Error, PositionStore};
 use crate::kafka::wire::response::{Committed, GroupDescription};
-use crate::kafka::wire::{Caller, Code, Partition, PartitionId};
+use crate::kafka::wire::{Caller, Code, Partition, PartitionId, Refusal};
 
 /// Groups with members wait for the same thread.
 const ADVANCING_MAX: Duration = Duration::from_secs(5);
@@ -231,7 +231,7 @@ impl Groups<'_> {
 
     pub fn delete(self, id: &str) -> Result<(), Code> {
         if !self.gateway.allows_publish {
-            warn(format_args!("the group '{}' is not deleted: {}", shown(id), super::produce::read_only()));
+            warn(format_args!("the group '{}' is not deleted: {}", shown(id), Refusal::of_read_only()));
             return Err(Code::GroupAuthorizationFailed);
         }
         let name = self.find(id)?;

@@ -9,15 +9,14 @@ use std::time::Duration;
 
 use super::account::{Account, TIMEOUT};
 use super::log::{shown, warn};
-use super::producers::{Producer, ProducerKey};
+use super::producers::{Producer, ProducerKey, with_event};
 use super::repeats::KnownSequences;
 use super::{Gateway, count, topics};
 use crate::base::budget::Share;
-use crate::client::{Client, Error, Event, Permit};
+use crate::client::{Client, Error, Permit};
 use crate::kafka::wire::response::Produced;
 use crate::kafka::wire::{
-    Batch, Code, Partition, PartitionId, Produce, ProducerStamp, REQUEST_BYTES_MAX, Record, Records, Refusal,
-    Writer,
+    Batch, Code, Partition, PartitionId, Produce, ProducerStamp, REQUEST_BYTES_MAX, Records, Refusal, Writer,
 };
 
 /// This number of requests of a connection can wait for their commit.
@@ -162,7 +161,7 @@ impl<'a> Publishing<'a> {
         batch: &Partition<&str, &'b [u8]>,
     ) -> Result<Batch<'b>, Refusal> {
         if !self.gateway.allows_publish {
-            return Err(read_only());
+            return Err(Refusal::of_read_only());
         }
         if request.is_transactional {
             return Err(Code::InvalidRecord.because(Refusal::of_transactions().text));
@@ -427,15 +426,4 @@ impl Drop for Publishing<'_> {
         self.gateway.producers.pool.close_idle(|key, _| *key == ProducerKey::Connection(self.connection));
         self.gateway.unanswered.fetch_sub(self.pending.len(), Ordering::SeqCst);
     }
-}
-
-pub fn with_event<T>(topic: &str, record: &Record<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
-    let owned: Vec<_> = record.attributes().collect();
-    let attributes: Vec<_> = owned.iter().map(|(name, value)| (&**name, *value)).collect();
-    let event = Event::new(topic, record.value.unwrap_or_default()).with_attributes(&attributes);
-    send(Event { timestamp_unix_ns: record.timestamp_unix_ns, ..event })
-}
-
-pub fn read_only() -> Refusal {
-    Code::TopicAuthorizationFailed.because("this tercet kafka is read-only; start it with --allow-publish")
 }

@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use super::account::Account;
 use super::facts::SETTINGS_AGE_MAX;
 use super::log::warn;
-use super::repeats::{ClosedProducers, Recent};
+use super::recent::{ClosedProducers, Recent};
 use super::{Gateway, count};
 use crate::base::checksum::hash64;
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
-use crate::client::{Cluster, Error, Pool, Producer as ProducerRow, Publisher};
-use crate::kafka::wire::{Code, PartitionId, ProducerStamp, Refusal};
+use crate::client::{Cluster, Error, Event, Pool, Producer as ProducerRow, Publisher};
+use crate::kafka::wire::{Code, PartitionId, ProducerStamp, Record, Refusal};
 
 /// After this many, Kafka's sequences begin at 0 again.
 const SEQUENCES: u64 = 1 << 31;
@@ -214,6 +214,13 @@ impl Names<'_> {
         }
         Ok(known)
     }
+}
+
+pub fn with_event<T>(topic: &str, record: &Record<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
+    let owned: Vec<_> = record.attributes().collect();
+    let attributes: Vec<_> = owned.iter().map(|(name, value)| (&**name, *value)).collect();
+    let event = Event::new(topic, record.value.unwrap_or_default()).with_attributes(&attributes);
+    send(Event { timestamp_unix_ns: record.timestamp_unix_ns, ..event })
 }
 
 /// The name for a batch. These are Kafka's rules for a partition's state of a producer.

@@ -5,120 +5,19 @@
 //! checksums that it remembers, or else with the log. Without either, it refuses a first batch. A later one is a repetition, because
 //! no client begins again there.
 
-use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
-
-use parking_lot::Mutex;
 
 use super::account::{Account, Needs, unless_refused};
 use super::log::warn;
-use super::produce::with_event;
-use super::producers::Producer;
+use super::producers::{Producer, with_event};
+use super::recent::Difference;
 use super::{Gateway, count};
 use crate::client::{Cluster, Error, StartAt, StoredEvent};
 use crate::kafka::wire::{Record, Records};
 
-/// As in Kafka. So no client has more batches in flight.
-const RECENT_MAX: usize = 5;
-/// A gateway remembers at least this many closed producers, and at most twice as many.
-const CLOSED_MAX: usize = 10_000;
 /// The longest search for the stored records.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
-
-struct SentBatch {
-    sequences: Range<u64>,
-    checksum: u32,
-    base_timestamp_ms: i64,
-}
-
-/// A producer's last batches, without gaps.
-type History = VecDeque<SentBatch>;
-
-/// The histories by the cluster's ids of their producers. A name that is deleted and opened again has a new id.
-#[derive(Default)]
-pub struct ClosedProducers {
-    newer: HashMap<u64, History>,
-    older: HashMap<u64, History>,
-}
-
-/// The history of an open producer. It outlasts the producer, and also retention.
-#[derive(Default)]
-pub struct Recent {
-    history: History,
-    id: u64,
-    /// `None`: the producer is not idempotent, or its id is unknown.
-    closed: Option<Arc<Mutex<ClosedProducers>>>,
-}
-
-impl Recent {
-    /// `next_sequence` is the one that the cluster expects.
-    pub fn reopen(closed: &Arc<Mutex<ClosedProducers>>, id: u64, next_sequence: u64) -> Self {
-        let mut all = closed.lock();
-        let older = all.older.remove(&id);
-        let mut history = all.newer.remove(&id).or(older).unwrap_or_default();
-        // Batches in flight can be lost, and another gateway can have stored later ones.
-        history.retain(|batch| batch.sequences.end <= next_sequence);
-        if history.back().is_some_and(|last| last.sequences.end < next_sequence) {
-            history.clear();
-        }
-        Self { history, id, closed: Some(Arc::clone(closed)) }
-    }
-
-    /// Whether other batches had these sequences, or they are too old to be repeated.
-    fn rules_out(&self, sequences: &Range<u64>) -> bool {
-        let is_covered = self.history.front().is_some_and(|oldest| oldest.sequences.start <= sequences.start);
-        (is_covered || self.history.len() == RECENT_MAX)
-            && self.history.iter().all(|sent| sent.sequences != *sequences)
-    }
-
-    /// `None`: it has no batch with these sequences.
-    fn compare(&self, batch: &KnownSequences<'_>) -> Option<Difference> {
-        let sent = self.history.iter().find(|sent| sent.sequences == batch.sequences)?;
-        Some(if sent.checksum != batch.records.checksum() {
-            Difference::Records
-        } else if sent.base_timestamp_ms != batch.records.base_timestamp_ms {
-            Difference::Timestamps
-        } else {
-            Difference::None
-        })
-    }
-
-    pub fn add(&mut self, sequences: Range<u64>, records: &Records<'_>) {
-        let batches = &mut self.history;
-        assert!(
-            batches.back().is_none_or(|last| sequences.start <= last.sequences.end),
-            "no sequence is left out"
-        );
-        if batches.len() == RECENT_MAX {
-            batches.pop_front();
-        }
-        batches.push_back(SentBatch {
-            sequences,
-            checksum: records.checksum(),
-            base_timestamp_ms: records.base_timestamp_ms,
-        });
-    }
-}
-
-impl Drop for Recent {
-    fn drop(&mut self) {
-        let Some(mut all) = self.closed.as_ref().map(|closed| closed.lock()) else { return };
-        if all.newer.len() >= CLOSED_MAX {
-            all.older = std::mem::take(&mut all.newer);
-        }
-        all.newer.insert(self.id, std::mem::take(&mut self.history));
-    }
-}
-
-/// How a batch differs from the stored one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Difference {
-    None,
-    Timestamps,
-    Records,
-}
 
 /// A batch whose first sequence the cluster has already.
 pub struct KnownSequences<'a> {
@@ -138,7 +37,7 @@ impl KnownSequences<'_> {
         producer: &mut Producer,
     ) -> Result<bool, Error> {
         assert!(self.sequences.start < producer.next_sequence, "the cluster has its first sequence");
-        let remembered = producer.recent.compare(self);
+        let remembered = producer.recent.compare(&self.sequences, self.records);
         if remembered == Some(Difference::None) {
             return Ok(true);
         }

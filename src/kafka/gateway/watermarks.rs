@@ -72,8 +72,12 @@ impl HighWatermarks {
 
     /// The first offset that clients can read. From there on, the archive or the log has all events that aren't given up.
     pub fn start(&self, topic: &str) -> u64 {
-        let first_stored = self.log_start.min(self.rules.keeps_topic_from(topic).0);
-        first_stored.max(self.deletions.start(topic))
+        self.first_stored(topic).max(self.deletions.start(topic))
+    }
+
+    /// The same for Tercet's own readers, which also get the events of a deleted topic.
+    pub fn first_stored(&self, topic: &str) -> u64 {
+        self.log_start.min(self.rules.keeps_topic_from(topic).0)
     }
 
     /// A span in which the topic can have later events than the table knows.

@@ -118,6 +118,11 @@ impl Refusal {
             .because("Tercet has no transactions; remove transactional.id")
     }
 
+    pub fn of_read_only() -> Self {
+        Code::TopicAuthorizationFailed
+            .because("this tercet kafka is read-only; start it with --allow-publish")
+    }
+
     pub fn of_topic_name() -> Self {
         Code::InvalidTopic.because(
             "bad topic; use 1 to 249 letters, digits, '.', '_' and '-', and not the prefix 'tercet.later.'",

@@ -114,7 +114,7 @@ fn alter_topic(
     let new = settings::apply(&old.settings, request)?;
     let retention = Retention::read(account, topic)?;
     check_ignored(request, &old.settings, retention)?;
-    check_length(&old.settings, &new, retention)?;
+    check_length(topic, &old.settings, &new, retention)?;
     let wanted_ns = settings::find_wanted_age_ns(&new);
     match wanted_ns {
         Some(age_ns) if !is_repartition(topic) => {
@@ -180,7 +180,12 @@ fn check_ignored(
     Ok(())
 }
 
-fn check_length(old: &TopicSettings, new: &TopicSettings, retention: Retention) -> Result<(), Refusal> {
+fn check_length(
+    topic: &str,
+    old: &TopicSettings,
+    new: &TopicSettings,
+    retention: Retention,
+) -> Result<(), Refusal> {
     let old_ns = settings::find_wanted_age_ns(old);
     let needs_shorter_rule = match settings::find_wanted_age_ns(new) {
         Some(new_ns) => old_ns.is_none_or(|old_ns| new_ns < old_ns) && Some(new_ns) < retention.rule_ns,
@@ -188,6 +193,11 @@ fn check_length(old: &TopicSettings, new: &TopicSettings, retention: Retention) 
     };
     if needs_shorter_rule {
         return Err(Code::PolicyViolation.because("a client never shortens a rule; use `tercet topic keep`"));
+    }
+    if retention.rule_ns.is_some() && settings::find_wanted_age_ns(new).is_none() {
+        warn(format_args!(
+            "the rule for the topic '{topic}' stays, although its settings ask for none; see `tercet topic keep`"
+        ));
     }
     Ok(())
 }

@@ -11,7 +11,6 @@ use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::{self, TopicSettings, Unstored, unless_lasting};
 use crate::kafka::gateway::log::warn;
-use crate::kafka::gateway::produce::read_only;
 use crate::kafka::wire::{Code, NewTopic, Refusal};
 
 const UNSTORED_MAX: usize = 10_000;
@@ -36,7 +35,7 @@ fn create_one(
     only_validates: bool,
 ) -> Result<(), Refusal> {
     if !gateway.allows_publish {
-        return Err(read_only());
+        return Err(Refusal::of_read_only());
     }
     let topic = new.name;
     let settings: TopicSettings =

@@ -11,7 +11,7 @@ use crate::client::{ConsumerStatus, Error, TableStatus};
 use crate::entry::LATER_PREFIX;
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::deletions::Deletion;
-use crate::kafka::gateway::ends::UPDATE_INTERVAL;
+use crate::kafka::gateway::ends::AGE_MAX;
 use crate::kafka::gateway::log::warn;
 use crate::kafka::gateway::positions::GroupName;
 use crate::kafka::gateway::{Gateway, producers};
@@ -45,7 +45,7 @@ pub fn delete<'r>(
 
 /// Afterwards the next request at any gateway notices the deletions. Until then, producers can still write.
 fn wait_for_gateways(account: &Account, deleted: &[&str]) -> Result<(), Error> {
-    account.cluster.wait(&mut [], 2 * UPDATE_INTERVAL)?;
+    account.cluster.wait(&mut [], AGE_MAX)?;
     account.ends.update(deleted)?;
     for topic in deleted.iter().filter(|topic| account.ends.watermarks().has_counted_events(topic)) {
         warn(format_args!(

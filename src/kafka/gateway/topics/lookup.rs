@@ -41,12 +41,13 @@ impl<'a> Lookup<'a> {
         self.find_deletion(topic).map_or(0, |deletion| deletion.start)
     }
 
-    /// A new rule includes all events that the log still has.
+    /// A new rule includes all events that the log or a wider rule still has.
     pub fn warn_of_deleted_records(self, topic: &str) {
         let start = self.find_start(topic);
         let may_have_some = self.counting.is_some_and(|counting| {
             let watermarks = counting.ends.watermarks();
-            watermarks.log_start < start && watermarks.log_start <= watermarks.last_offset(topic)
+            let first_stored = watermarks.first_stored(topic);
+            first_stored < start && first_stored <= watermarks.last_offset(topic)
         });
         if may_have_some {
             warn(format_args!(

@@ -10,6 +10,7 @@ mod lookup;
 mod retention;
 mod rules;
 mod settings;
+mod unkept;
 
 use std::time::Duration;
 
@@ -19,8 +20,8 @@ pub use self::configs::{alter_configs, describe_configs};
 pub use self::create::{create, store_again};
 pub use self::delete::delete;
 use self::lookup::Lookup;
-pub use self::retention::warn_of_unkept_topics;
 pub use self::rules::disown_rule;
+pub use self::unkept::warn_of_unkept_topics;
 use super::Gateway;
 use super::account::{Account, TIMEOUT, unless_refused};
 use super::created::{is_changelog, is_state};
@@ -163,7 +164,7 @@ fn check_names(
 
 /// Whether a client has deleted the topic, and it doesn't exist again. Each batch asks this, so it seldom waits for the cluster.
 pub fn is_deleted(gateway: &Gateway, account: &Account, topic: &str) -> Result<bool, Error> {
-    if !gateway.allows_delete {
+    if !gateway.has_unknown_topics() {
         return Ok(false);
     }
     let ends = &account.of_gateway().unwrap_or(account).ends;
@@ -173,10 +174,8 @@ pub fn is_deleted(gateway: &Gateway, account: &Account, topic: &str) -> Result<b
         );
         return Ok(false);
     }
-    ends.update_if_due(&[topic]);
-    unless_refused(ends.check_last_update())?;
+    let is_counted = unless_refused(ends.keep_recent(&[topic]))?.is_some();
     let watermarks = ends.watermarks();
-    let is_counted = watermarks.log_end > 0;
     if is_counted && watermarks.last_offset(topic) >= watermarks.deletions.start(topic) {
         return Ok(false);
     }

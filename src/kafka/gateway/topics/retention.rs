@@ -1,22 +1,18 @@
 //! How long the cluster keeps a topic.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::settings;
 use crate::base::clock::NS_PER_MS;
-use crate::base::units::counted;
 use crate::client::{ArchiveState, Error};
 use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
-use crate::kafka::gateway::created::{TopicSettings, is_lasting};
-use crate::kafka::gateway::facts::{Facts, SETTINGS_AGE_MAX};
+use crate::kafka::gateway::created::TopicSettings;
+use crate::kafka::gateway::facts::Facts;
 use crate::kafka::gateway::log::warn;
 
 /// The topics of one request share a status of the nodes.
 const FACTS_AGE_MAX: Duration = Duration::from_millis(100);
-/// A warning names this many topics.
-const NAMED_MAX: usize = 20;
 
 #[derive(Clone, Copy)]
 struct LogLimits {
@@ -63,7 +59,7 @@ impl Retention {
         Ok(retention)
     }
 
-    fn new(facts: Facts, rule_ns: Option<u64>) -> Self {
+    pub fn new(facts: Facts, rule_ns: Option<u64>) -> Self {
         Self { log: LogLimits::of(facts), log_now: LogLimits::of(facts), rule_ns, is_known: true }
     }
 
@@ -128,44 +124,4 @@ pub fn read_state(account: &Account) -> Result<Option<ArchiveState>, Error> {
 
 pub fn read_rules(account: &Account) -> Result<ArchiveRules, Error> {
     Ok(read_state(account)?.unwrap_or_default().rules)
-}
-
-/// An operator can turn on retention, or stop a rule, long after a client has created its topic.
-pub fn warn_of_unkept_topics(account: &Account) -> Result<(), Error> {
-    let Some(facts) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
-        return Ok(());
-    };
-    let acting = account.of_gateway().unwrap_or(account);
-    let mut created = match acting.created.list() {
-        Err(error) if is_lasting(&error) => Default::default(),
-        created => created?,
-    };
-    created.extend(
-        account.created.unstored.lock().iter().map(|(topic, it)| (topic.clone(), it.settings.clone())),
-    );
-    let states = account.created.written_states.lock().clone();
-    let mut wanted: BTreeMap<_, _> = states.iter().map(|topic| (topic, FOREVER_NS)).collect();
-    wanted.extend(created.iter().filter_map(|(topic, it)| Some((topic, settings::find_wanted_age_ns(it)?))));
-    if wanted.is_empty() {
-        return Ok(());
-    }
-    let rules = read_rules(acting)?;
-    let mut unkept = Vec::new();
-    for (topic, age_ns) in wanted {
-        let is_kept = Retention::new(facts, rules.find_age_ns(topic)).keeps_for(age_ns);
-        // A limited certificate sees only the rules of the topics that it may read.
-        if !is_kept && !is_repartition(topic) && unless_refused(acting.ends.check_readable(topic))?.is_some()
-        {
-            unkept.push(topic.as_str());
-        }
-    }
-    if !unkept.is_empty() {
-        warn(format_args!(
-            "retention can delete records that clients want to keep, in {}: {}; use `tercet topic keep`",
-            counted(unkept.len() as u64, "topic", "topics"),
-            unkept[..unkept.len().min(NAMED_MAX)].join(", ")
-        ));
-    }
-    account.created.written_states.lock().retain(|topic| !states.contains(topic));
-    Ok(())
 }

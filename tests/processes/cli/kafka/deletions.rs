@@ -4,8 +4,8 @@ use tercet::kafka::wire::Api;
 
 use super::raw::{batch, request, stamped};
 use super::{Gateway, bodies};
-use crate::cli::archive::{client, tercet};
-use crate::cluster::{TestCluster, run_with};
+use crate::cli::archive::{client, keep_briefly, tercet};
+use crate::cluster::{TestCluster, run_with, unused_address};
 
 #[test]
 fn deleted_topic_is_empty_at_all_gateways() {
@@ -104,4 +104,21 @@ fn waiting_fetch_returns_no_deleted_record() {
     let offsets =
         reader.fetched().remove(0).map(|(records, _)| Vec::from_iter(records.iter().map(|it| it.0)));
     assert!(offsets == Err(6) || offsets == Ok(vec![3]), "{offsets:?}");
+}
+
+#[test]
+fn other_gateways_refuse_or_warn() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let deleting = Gateway::start_with_all_options(&cluster);
+    let strict = Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--strict-topics"]);
+    let plain = Gateway::start(&cluster);
+    tercet(&cluster, "topic keep t* --for 1h").expect_code(0);
+    cluster.publish("old\n");
+    cluster.wait_deleted(1);
+    assert_eq!(deleting.connect().delete("t"), Ok(()));
+    assert_eq!(strict.connect().produce("t", &batch(&["new"])), Err(3));
+    assert!(plain.connect().produce("t", &batch(&["new"])).is_ok());
+    plain.wait_log("clients have written 1 deleted topic without settings");
+    assert_eq!(deleting.connect().alter("t", 0, ["retention.ms", "-1"]), Ok(()));
+    deleting.wait_log("also keeps its deleted records");
 }

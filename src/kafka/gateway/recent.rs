@@ -1,0 +1,107 @@
+//! The last batches of each idempotent producer, as far as this gateway has sent them.
+
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::kafka::wire::Records;
+
+/// As in Kafka. So no client has more batches in flight.
+const RECENT_MAX: usize = 5;
+/// A gateway remembers at least this many closed producers, and at most twice as many.
+const CLOSED_MAX: usize = 10_000;
+
+struct SentBatch {
+    sequences: Range<u64>,
+    checksum: u32,
+    base_timestamp_ms: i64,
+}
+
+/// A producer's last batches, without gaps.
+type History = VecDeque<SentBatch>;
+
+/// The histories by the cluster's ids of their producers. A name that is deleted and opened again has a new id.
+#[derive(Default)]
+pub struct ClosedProducers {
+    newer: HashMap<u64, History>,
+    older: HashMap<u64, History>,
+}
+
+/// The history of an open producer. It outlasts the producer, and also retention.
+#[derive(Default)]
+pub struct Recent {
+    history: History,
+    id: u64,
+    /// `None`: the producer is not idempotent, or its id is unknown.
+    closed: Option<Arc<Mutex<ClosedProducers>>>,
+}
+
+impl Recent {
+    /// `next_sequence` is the one that the cluster expects.
+    pub fn reopen(closed: &Arc<Mutex<ClosedProducers>>, id: u64, next_sequence: u64) -> Self {
+        let mut all = closed.lock();
+        let older = all.older.remove(&id);
+        let mut history = all.newer.remove(&id).or(older).unwrap_or_default();
+        // Batches in flight can be lost, and another gateway can have stored later ones.
+        history.retain(|batch| batch.sequences.end <= next_sequence);
+        if history.back().is_some_and(|last| last.sequences.end < next_sequence) {
+            history.clear();
+        }
+        Self { history, id, closed: Some(Arc::clone(closed)) }
+    }
+
+    /// Whether other batches had these sequences, or they are too old to be repeated.
+    pub fn rules_out(&self, sequences: &Range<u64>) -> bool {
+        let is_covered = self.history.front().is_some_and(|oldest| oldest.sequences.start <= sequences.start);
+        (is_covered || self.history.len() == RECENT_MAX)
+            && self.history.iter().all(|sent| sent.sequences != *sequences)
+    }
+
+    /// `None`: it has no batch with these sequences.
+    pub fn compare(&self, sequences: &Range<u64>, records: &Records<'_>) -> Option<Difference> {
+        let sent = self.history.iter().find(|sent| sent.sequences == *sequences)?;
+        Some(if sent.checksum != records.checksum() {
+            Difference::Records
+        } else if sent.base_timestamp_ms != records.base_timestamp_ms {
+            Difference::Timestamps
+        } else {
+            Difference::None
+        })
+    }
+
+    pub fn add(&mut self, sequences: Range<u64>, records: &Records<'_>) {
+        let batches = &mut self.history;
+        assert!(
+            batches.back().is_none_or(|last| sequences.start <= last.sequences.end),
+            "no sequence is left out"
+        );
+        if batches.len() == RECENT_MAX {
+            batches.pop_front();
+        }
+        batches.push_back(SentBatch {
+            sequences,
+            checksum: records.checksum(),
+            base_timestamp_ms: records.base_timestamp_ms,
+        });
+    }
+}
+
+impl Drop for Recent {
+    fn drop(&mut self) {
+        let Some(mut all) = self.closed.as_ref().map(|closed| closed.lock()) else { return };
+        if all.newer.len() >= CLOSED_MAX {
+            all.older = std::mem::take(&mut all.newer);
+        }
+        all.newer.insert(self.id, std::mem::take(&mut self.history));
+    }
+}
+
+/// How a batch differs from the stored one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Difference {
+    None,
+    Timestamps,
+    Records,
+}

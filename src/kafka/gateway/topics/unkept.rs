@@ -1,0 +1,89 @@
+//! Warns of topics whose records retention can delete earlier than their clients expect.
+
+use std::collections::BTreeMap;
+
+use super::retention::{Retention, is_repartition, read_rules};
+use super::settings;
+use crate::base::units::counted;
+use crate::client::Error;
+use crate::entry::FOREVER_NS;
+use crate::kafka::gateway::Gateway;
+use crate::kafka::gateway::account::{Account, unless_refused};
+use crate::kafka::gateway::created::{TopicSettings, is_lasting, is_state};
+use crate::kafka::gateway::deletions::Deletions;
+use crate::kafka::gateway::facts::{Facts, SETTINGS_AGE_MAX};
+use crate::kafka::gateway::log::warn;
+
+/// A warning names this many topics.
+const NAMED_MAX: usize = 20;
+
+/// An operator can turn on retention, or stop a rule, long after a client has created its topic.
+pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(), Error> {
+    let Some(facts) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
+        return Ok(());
+    };
+    let acting = account.of_gateway().unwrap_or(account);
+    let mut created = match acting.created.list() {
+        Err(error) if is_lasting(&error) => Default::default(),
+        created => created?,
+    };
+    created.extend(
+        account.created.unstored.lock().iter().map(|(topic, it)| (topic.clone(), it.settings.clone())),
+    );
+    let written = account.created.written.lock().clone();
+    // Other gateways refuse these batches.
+    if !gateway.has_unknown_topics() {
+        let has_no_settings = |topic: &&String| created.get(*topic).is_none_or(TopicSettings::is_empty);
+        warn_of_revived_topics(acting, written.iter().filter(has_no_settings))?;
+    }
+    let states = written.iter().filter(|topic| is_state(topic));
+    let mut wanted: BTreeMap<_, _> = states.map(|topic| (topic, FOREVER_NS)).collect();
+    wanted.extend(created.iter().filter_map(|(topic, it)| Some((topic, settings::find_wanted_age_ns(it)?))));
+    warn_of_short_rules(acting, facts, wanted)?;
+    account.created.written.lock().retain(|topic| !written.contains(topic));
+    Ok(())
+}
+
+fn warn_of_revived_topics<'a>(
+    acting: &Account,
+    without_settings: impl Iterator<Item = &'a String>,
+) -> Result<(), Error> {
+    let mut topics = Vec::from_iter(without_settings);
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let deletions = unless_refused(Deletions::read(&acting.cluster))?.unwrap_or_default();
+    topics.retain(|topic| deletions.find(topic).is_some());
+    if let Some(topic) = topics.first() {
+        warn(format_args!(
+            "clients have written {} without settings, such as '{topic}'; give all gateways --strict-topics",
+            counted(topics.len() as u64, "deleted topic", "deleted topics")
+        ));
+    }
+    Ok(())
+}
+
+/// `wanted` has the age that clients want for each topic.
+fn warn_of_short_rules(acting: &Account, facts: Facts, wanted: BTreeMap<&String, u64>) -> Result<(), Error> {
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let rules = read_rules(acting)?;
+    let mut unkept = Vec::new();
+    for (topic, age_ns) in wanted {
+        let is_kept = Retention::new(facts, rules.find_age_ns(topic)).keeps_for(age_ns);
+        // A limited certificate sees only the rules of the topics that it may read.
+        if !is_kept && !is_repartition(topic) && unless_refused(acting.ends.check_readable(topic))?.is_some()
+        {
+            unkept.push(topic.as_str());
+        }
+    }
+    if !unkept.is_empty() {
+        warn(format_args!(
+            "retention can delete records that clients want to keep, in {}: {}; use `tercet topic keep`",
+            counted(unkept.len() as u64, "topic", "topics"),
+            unkept[..unkept.len().min(NAMED_MAX)].join(", ")
+        ));
+    }
+    Ok(())
+}
