@@ -8,8 +8,8 @@
 //! | `0x22-0x27` | checkpoint transfer |
 //! | `0x28-0x2a` | services and tables |
 //! | `0x2b-0x2e` | standby nodes and the archive |
-//! | `0x2f-0x30` | further reports |
-//! | `0x31-0x3f` | reserved for nodes |
+//! | `0x2f-0x32` | further reports |
+//! | `0x33-0x3f` | reserved for nodes |
 //! | `0x40-0x57`, `0x60-0x79` | client to node |
 //! | `0x58-0x5f`, `0x7a-0x7f` | reserved for clients |
 //! | `0x80-0xa8` | node to client |
@@ -191,7 +191,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x30 | 0x40..=0x57 | 0x60..=0x79 | 0x80..=0xa8), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x79 | 0x80..=0xa8), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");
