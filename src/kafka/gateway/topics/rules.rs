@@ -1,7 +1,8 @@
 //! The rules of the archive that the gateway adds and stops.
 //!
 //! A rule doesn't say who has made it. So a table has a row for each rule of CreateTopics, and `tercet topic keep` deletes that row.
-//! The command of release 0.4 doesn't, so the row also has the rule's age. A rule with another one is an operator's.
+//! The command of release 0.4 doesn't, and a restore can bring the row back. So the row has the rule's first index and its age. A rule
+//! that differs may be an operator's, and stays.
 
 use super::retention::read_rules;
 use crate::base::units::days_text;
@@ -18,7 +19,7 @@ const TABLE: &str = "kafka/rules";
 /// The value of the row for the rule with exactly this name.
 fn identify(rules: &ArchiveRules, topic: &str) -> Option<String> {
     let rule = rules.rules.iter().find(|rule| rule.pattern == topic && !rule.is_remnant())?;
-    Some(rule.keeping.age_ns.to_string())
+    Some(format!("{} {}", rule.keeping.since, rule.keeping.age_ns))
 }
 
 /// The offset of the topic's row, if that describes this rule.

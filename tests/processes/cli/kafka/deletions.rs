@@ -1,6 +1,7 @@
 //! DeleteTopics.
 
 use tercet::kafka::wire::Api;
+use tercet::protocol::archive::ArchiveChange;
 
 use super::raw::{batch, request, stamped};
 use super::{Gateway, bodies};
@@ -61,7 +62,11 @@ fn deletion_stops_only_its_own_rule() {
     let topics = ["earlier", "later", "lengthened", "own", "replaced", "same"];
     assert_eq!(topics.map(|topic| admin.create_with(topic, ["retention.ms", "60000"], false)), [Ok(()); 6]);
     assert_eq!(admin.alter("lengthened", 0, ["retention.ms", "-1"]), Ok(()));
-    for change in ["later --forever", "replaced --stop --yes", "replaced --for 60s", "same --for 60s"] {
+    // The command of release 0.4 stops a rule like this, and leaves its row.
+    client(&cluster)
+        .change_archive(ArchiveChange::Keep { pattern: "replaced", age_ns: 0, may_delete: true })
+        .unwrap();
+    for change in ["later --forever", "replaced --for 60s", "same --for 60s"] {
         tercet(&cluster, &format!("topic keep {change}")).expect_code(0);
     }
     assert_eq!(topics.map(|topic| admin.delete(topic)), [Ok(()); 6]);
