@@ -156,11 +156,16 @@ fn consumer_stops_only_for_its_own_deleted_events() {
     }
 
     cluster.nodes[0].stop();
-    lists(&cluster, 0).iter().for_each(|list| fs::remove_file(list).expect("a list"));
+    // With a file in place of the directory, the node can't copy the lists from its peers.
+    let dir = cluster.nodes[0].data_dir.join("group-0/topics");
+    fs::remove_dir_all(&dir).expect("the lists");
+    fs::write(&dir, "").expect("a file");
     cluster.nodes[0].start();
     consume("unlucky", &cluster.server(0))
         .expect_line("events were deleted unread, perhaps some of 'orders.*';");
     assert_eq!(consume("unlucky", &servers).expect_code(0).text(), "orders.us\n", "other nodes have lists");
+    fs::remove_file(&dir).expect("a file");
+    fs::create_dir_all(&dir).expect("a directory");
 
     publish(&cluster, &["orders.eu"]);
     wait_for("the lists of kept segments", || (lists(&cluster, 0).len() > 1).then_some(()));

@@ -61,9 +61,12 @@ fn create_and_delete_topics(cluster: &mut Cluster) -> Result<(), Violation> {
     admin.record_mut().sockets = Rc::clone(&gateway.expect("the profile has gateways").record().sockets);
     cluster.programs.push(admin);
     cluster.run_for(20 * NS_PER_S)?;
-    if cluster.programs.last().is_some_and(|admin| admin.record().checks > 1) {
-        cluster.coverage.count(rare::KAFKA_TOPIC_CREATED_AGAIN);
-    }
+    let has_repeated =
+        |cluster: &Cluster| cluster.programs.last().is_some_and(|admin| admin.record().checks > 1);
+    // The faults of the gateways can leave the client little time.
+    cluster.advance(cluster.now_ns() + 200 * NS_PER_S, has_repeated)?;
+    cluster.reach("a second deletion", has_repeated)?;
+    cluster.coverage.count(rare::KAFKA_TOPIC_CREATED_AGAIN);
     Ok(())
 }
 
