@@ -249,7 +249,20 @@ fn backup_from_a_new_node_warns_of_missing_lists() {
     .expect_code(0);
     cluster.publish("other\n");
     cluster.wait_deleted(1);
-    std::fs::remove_dir_all(cluster.nodes[0].data_dir.join("group-0/topics")).expect("the lists");
+    // While a segment exists, the node can make its list again.
+    let group = cluster.nodes[0].data_dir.join("group-0");
+    crate::cluster::wait_for("the removal of its segment", || {
+        let mut files = std::fs::read_dir(&group).expect("a directory").flatten();
+        let has_event = |bytes: Vec<u8>| bytes.windows(5).any(|part| part == b"other");
+        let is_stored = files.any(|file| {
+            file.file_name().to_string_lossy().starts_with("seg-")
+                && std::fs::read(file.path()).is_ok_and(has_event)
+        });
+        (!is_stored).then_some(())
+    });
+    cluster.nodes[0].stop();
+    std::fs::remove_dir_all(group.join("topics")).expect("the lists");
+    cluster.nodes[0].start();
     let new = cluster.add_node();
     let server = cluster.server(new);
     run(&["member", "remove", "--servers", &cluster.servers(), "--node", "1"])
