@@ -103,13 +103,27 @@ impl Adversary {
 
     /// Two nodes start with damage at the same time, so each is asked for copies during its own repair.
     fn damage_neighbour(&mut self, now_ns: u64, nodes: &mut [SimNode], place: usize) {
-        let (other, restart_at_ns) = ((place + 1) % nodes.len(), nodes[place].restart_at_ns);
-        if restart_at_ns.is_some()
-            && self.damaged_disks.is_whole(other)
-            && self.damaged_disks.can_damage(nodes, other, !self.is_durable)
+        /// An attempt does nothing if it draws a disabled fault, or changes no byte.
+        const ATTEMPTS: usize = 8;
+        let other = (place + 1) % nodes.len();
+        let restart_at_ns = nodes[place].restart_at_ns;
+        if restart_at_ns.is_none()
+            || !self.damaged_disks.is_whole(other)
+            || !self.damaged_disks.can_damage(nodes, other, !self.is_durable)
         {
+            return;
+        }
+        for _ in 0..ATTEMPTS {
             self.damage(now_ns, nodes, other);
+            if self.damaged_disks.is_whole(other) {
+                continue;
+            }
+            if nodes[other].running.is_some() {
+                self.crash_node(now_ns, &mut nodes[other], super::Crash::Killed);
+                self.count(fault::KILL);
+            }
             nodes[other].restart_at_ns = nodes[other].restart_at_ns.and(restart_at_ns);
+            return;
         }
     }
 
