@@ -144,13 +144,7 @@ fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOpt
     let members = remove(&cluster, options.node).map_err(explain)?;
     warn_if_even(&members);
     warn_of_missing_lists(&cluster, &members);
-    if let Some(node) = find_unknown_files(&cluster, &members) {
-        output::print_stderr(format_args!(
-            "warning: node {node} has archive files of unknown origin, so node {} may have had the last right copy; keep its data \
-             directory until `tercet status` shows no such files",
-            options.node
-        ));
-    }
+    warn_of_unknown_files(&cluster, &members, options.node);
     if options.json {
         output::print_json(&to_json(&members))?;
     } else {
@@ -161,13 +155,29 @@ fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOpt
 
 /// Nodes of release 0.4 neither send nor copy topic lists.
 fn warn_of_missing_lists(cluster: &Cluster, members: &Members) {
-    if let Some(name) = find_consumer_without_lists(cluster, members) {
-        output::print_stderr(format_args!(
+    match find_consumer_without_lists(cluster, members) {
+        Ok(None) => {}
+        Ok(Some(name)) => output::print_stderr(format_args!(
             "warning: the leader doesn't know the topics of old deleted events, so consumers such as '{}' can stop, and Kafka groups \
              can skip new records; for each one that has missed nothing, run `tercet consumer reset NAME --to earliest`",
             name.escape_debug()
-        ));
+        )),
+        Err(error) => output::print_stderr(format_args!(
+            "warning: cannot check whether all consumers can continue ({error}); run `tercet consumer list`"
+        )),
     }
+}
+
+fn warn_of_unknown_files(cluster: &Cluster, members: &Members, removed: u16) {
+    let reason = match find_unknown_files(cluster, members) {
+        Ok(None) => return,
+        Ok(Some(node)) => format!("node {node} has archive files of unknown origin"),
+        Err(error) => format!("cannot check the members for archive files of unknown origin ({error})"),
+    };
+    output::print_stderr(format_args!(
+        "warning: {reason}, so node {removed} may have had the last right copy; keep its data directory until `tercet status` \
+         shows no such files"
+    ));
 }
 
 fn warn_if_even(members: &Members) {

@@ -92,29 +92,30 @@ pub fn count_missing(report: &crate::client::ArchiveReport) -> Option<u64> {
 }
 
 /// A client for short questions to the connected members. The given addresses can be those of a removed one.
-fn connect_to_members(cluster: &Cluster, members: &Members) -> Option<Cluster> {
+fn connect_to_members(cluster: &Cluster, members: &Members) -> Result<Cluster, Error> {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let connected = members.members.iter().filter(|member| member.is_connected);
     let addresses = Vec::from_iter(connected.filter_map(|member| member.address.as_deref()));
     let mut all = cluster.clone().with_timeout(TIMEOUT);
-    all.servers = Cluster::new(&addresses.join(",")).ok()?.servers;
-    Some(all)
+    all.servers = Cluster::new(&addresses.join(","))?.servers;
+    Ok(all)
 }
 
 /// A consumer that is behind the log's start, and for whose position the leader has no topic list.
-pub fn find_consumer_without_lists(cluster: &Cluster, members: &Members) -> Option<String> {
+pub fn find_consumer_without_lists(cluster: &Cluster, members: &Members) -> Result<Option<String>, Error> {
     let all = connect_to_members(cluster, members)?;
-    let behind = all.consumers().ok()?.into_iter().filter(|consumer| consumer.deleted_unread > 0);
-    let oldest = behind.min_by_key(|consumer| consumer.position)?;
-    let position = Offset(oldest.position?);
-    all.list_deleted("", Span::new(position, position.next())).is_none().then_some(oldest.name)
+    let behind = all.consumers()?.into_iter().filter(|consumer| consumer.deleted_unread > 0);
+    let oldest = behind.filter_map(|consumer| Some((Offset(consumer.position?), consumer.name))).min();
+    let Some((position, name)) = oldest else { return Ok(None) };
+    Ok(all.list_deleted("", Span::new(position, position.next())).is_none().then_some(name))
 }
 
 /// A member that says that it has files of unknown origin.
-pub fn find_unknown_files(cluster: &Cluster, members: &Members) -> Option<u16> {
+pub fn find_unknown_files(cluster: &Cluster, members: &Members) -> Result<Option<u16>, Error> {
     let all = connect_to_members(cluster, members)?;
-    let mut statuses = all.status_by_name().ok()?.into_iter().filter_map(|(_, status)| status.ok());
-    statuses.find(|status| counter(status, names::ARCHIVE_UNKNOWN_FILES) > 0).map(|status| status.node_id)
+    let mut statuses = all.status_by_name()?.into_iter().filter_map(|(_, status)| status.ok());
+    let found = statuses.find(|status| counter(status, names::ARCHIVE_UNKNOWN_FILES) > 0);
+    Ok(found.map(|status| status.node_id))
 }
 
 pub(super) fn check_archive(status: &NodeStatus) -> impl Iterator<Item = Finding> + use<> {
