@@ -272,7 +272,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             Err(error) => {
                 self.is_failing = true;
                 tracing::warn!(
-                    "{error}; until this node can copy topic lists, it stops all readers that are behind the start of its log"
+                    "{error}; until this node can copy topic lists, it can stop readers that are behind the start of its log although they have missed nothing"
                 );
             }
         }
