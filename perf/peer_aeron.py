@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import Literal
 
 from common import ROOT, TERCET, Result, require
 
@@ -35,6 +36,13 @@ COMPILER_SHARE_MAX = 0.02
 STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 PORTS_PER_MEMBER = 5  # As in Node.java.
 FLOOR, AERON, SPIN, PARK = "the floor: a TCP echo", "Aeron Cluster", "Tercet, `spin`", "Tercet, `park`"
+AERON_IPC, SHARED_MEMORY = "Aeron Cluster over IPC", "Tercet, shared memory"
+# The ratios below a table: each system by which Tercet is divided, and its name in that row.
+# Shared memory has no ratio to Aeron over UDP, which would compare the transports instead of the systems.
+SOCKET_RATIOS = {AERON: "Aeron", FLOOR: "the floor"}
+SHARED_MEMORY_RATIOS = {AERON_IPC: "Aeron over IPC", SPIN: "Tercet over TCP", FLOOR: "the floor"}
+# A p50 below this value is printed with one decimal.
+DECIMAL_BELOW_US = 20
 # The title, Tercet's durability, and Aeron's file sync level.
 FLUSHES = [("without a flush", "memory", 0), ("with a flush", "disk", 1)]
 
@@ -284,11 +292,18 @@ class Comparison:
             aeron = Aeron(self, stack, members=1, sync_level=0)
             aeron.warm_up(ONE_NODE_CASES)
             aeron.pin(self.node_core, self.load_core)
+            aeron_ipc = Aeron(self, stack, members=1, sync_level=0, transport="ipc")
+            aeron_ipc.warm_up(ONE_NODE_CASES)
+            aeron_ipc.pin(self.node_core, self.load_core)
             systems: dict[str, Callable[[Case], Run]] = {
                 FLOOR: partial(self.measure, yardstick, cores=self.cores),
                 AERON: aeron.measure,
                 SPIN: partial(self.measure, bench, cores=self.cores, TERCET_THREADS_IDLE="spin"),
                 PARK: partial(self.measure, bench, cores=self.cores, TERCET_THREADS_IDLE="park"),
+                AERON_IPC: aeron_ipc.measure,
+                SHARED_MEMORY: partial(
+                    self.measure, [*bench, "--shared-memory"], cores=self.cores, TERCET_THREADS_IDLE="spin"
+                ),
             }
             return self.take_turns(
                 "one node",
@@ -333,7 +348,14 @@ class Comparison:
 class Aeron:
     """An Aeron cluster and its load. They warm up once, and are suspended between their turns."""
 
-    def __init__(self, comparison: Comparison, stack: contextlib.ExitStack, members: int, sync_level: int) -> None:
+    def __init__(
+        self,
+        comparison: Comparison,
+        stack: contextlib.ExitStack,
+        members: int,
+        sync_level: int,
+        transport: Literal["udp", "ipc"] = "udp",
+    ) -> None:
         self.comparison = comparison
         data = stack.enter_context(tempfile.TemporaryDirectory(dir=comparison.directory))
         buffers = stack.enter_context(tempfile.TemporaryDirectory(prefix="tercet-perf-", dir="/dev/shm"))
@@ -346,12 +368,13 @@ class Aeron:
             return stack.enter_context(comparison.start(name, [*java, *arguments], comparison.cores))
 
         self.nodes = [
-            start(f"Aeron's node {i}", "Node", i, members, port, f"{data}/{i}", f"{buffers}/{i}", sync_level)
+            start(f"Aeron's node {i}", "Node", i, members, port, f"{data}/{i}", f"{buffers}/{i}", sync_level, transport)
             for i in range(members)
         ]
         for node in self.nodes:
             node.read_line("started")
-        self.load = start("Aeron's load", "Load", members, port, load_port, f"{buffers}/load", EVENT_BYTES)
+        load_driver = f"{buffers}/0" if transport == "ipc" else f"{buffers}/load"
+        self.load = start("Aeron's load", "Load", members, port, load_port, load_driver, EVENT_BYTES, transport)
         self.processes = [*self.nodes, self.load]
         comparison.aeron_version = self.load.read_line("ready").split()[1]
         for node in self.nodes:
@@ -412,7 +435,9 @@ def falls_behind(runs: Sequence[Run]) -> bool:
 def format_latency(runs: Sequence[Run]) -> str:
     if falls_behind(runs):
         return "falls behind"
-    text = f"{format_spread([run.p50_us for run in runs], 0)} / {format_spread([run.p99_us for run in runs], 0)}"
+    p50 = [run.p50_us for run in runs]
+    p50_digits = 1 if median(p50) < DECIMAL_BELOW_US else 0
+    text = f"{format_spread(p50, p50_digits)} / {format_spread([run.p99_us for run in runs], 0)}"
     behind = sum(run.is_behind for run in runs)
     return f"{text}; falls behind in {behind} of {len(runs)} runs" if behind else text
 
@@ -425,14 +450,15 @@ def format_ratio(own: Sequence[Run], other: Sequence[Run]) -> str:
     return f"{format_spread(p50, 2)} / {format_spread(p99, 2)}"
 
 
-def print_table(title: str, columns: Sequence[str], runs: Runs, systems: Sequence[str], own: str) -> None:
-    """Prints a row for each system, then the ratios of `own` to Aeron and to the floor."""
+def print_table(
+    title: str, columns: Sequence[str], runs: Runs, systems: Sequence[str], own: str, others: dict[str, str]
+) -> None:
+    """Prints a row for each system, then the ratios of `own` to each of `others`."""
     rows = [[f"{title}: p50 / p99 in µs", *columns], ["---"] * (len(columns) + 1)]
     rows += [[system, *(format_latency(runs[system, column]) for column in columns)] for system in systems]
-    for other, name in (AERON, "Aeron"), (FLOOR, "the floor"):
-        if other in systems:
-            ratios = (format_ratio(runs[own, column], runs[other, column]) for column in columns)
-            rows.append([f"{own} ÷ {name}", *ratios])
+    for other, name in others.items():
+        ratios = (format_ratio(runs[own, column], runs[other, column]) for column in columns)
+        rows.append([f"{own} ÷ {name}", *ratios])
     print(*(f"| {' | '.join(row)} |" for row in rows), "", sep="\n", flush=True)
 
 
@@ -478,9 +504,12 @@ def compare_with_aeron() -> None:
         comparison.compile_java()
         if args.nodes != 3:
             columns = [case.title for case in ONE_NODE_CASES]
-            print_table("one node", columns, comparison.measure_one_node(), [FLOOR, AERON, SPIN, PARK], SPIN)
+            runs = comparison.measure_one_node()
+            print_table("one node", columns, runs, [FLOOR, AERON, SPIN, PARK], SPIN, SOCKET_RATIOS)
+            title = "one node, shared memory"
+            print_table(title, columns, runs, [AERON_IPC, SHARED_MEMORY], SHARED_MEMORY, SHARED_MEMORY_RATIOS)
         if args.nodes != 1:
             columns = [title for title, *_ in FLUSHES]
             title = f"three nodes on one core, {THREE_NODE_CASE.title}"
-            print_table(title, columns, comparison.measure_three_nodes(), [AERON, PARK], PARK)
+            print_table(title, columns, comparison.measure_three_nodes(), [AERON, PARK], PARK, {AERON: "Aeron"})
         print(comparison.describe())

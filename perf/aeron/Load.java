@@ -20,9 +20,10 @@ import org.agrona.concurrent.YieldingIdleStrategy;
 
 /**
  * An open-loop load for an Aeron cluster. Latency counts from the scheduled send time, as in `tercet bench`.
- * One thread runs the publisher, the subscriber and their media driver.
+ * One thread runs the publisher, the subscriber and their media driver. Over IPC, they use the node's driver.
  *
- * <p>Arguments: number of members, leader's ingress port, own port, driver's directory, bytes of an event.
+ * <p>Arguments: number of members, leader's ingress port, own port, driver's directory, bytes of an event,
+ * and the transport ("udp" or "ipc").
  * Prints "ready" and Aeron's version. Then each line of the standard input starts a run:
  * "RATE HAS_SUBSCRIBER WARMUP_SECONDS SECONDS". Rate 0 keeps one event in flight. The answer is a line of JSON.
  */
@@ -30,12 +31,18 @@ public final class Load {
     /** The most events in flight, as in `tercet bench`. */
     private static final int WINDOW = 16384;
     private static final int EVENTS_PER_TURN_MAX = 256;
+    /** The node's own IPC streams have ids next to the default egress stream, and must not get replies. */
+    private static final int EGRESS_STREAM_BASE = 1000;
     /** The client's conductor only does housekeeping, so it stays out of most turns. */
     private static final long CONDUCTOR_INTERVAL_NS = TimeUnit.MILLISECONDS.toNanos(10);
     /** Late events can still be sent for this long after the end of a run. */
     private static final long GRACE_NS = TimeUnit.SECONDS.toNanos(1);
     private static final long TIMEOUT_NS = TimeUnit.SECONDS.toNanos(60);
+    /** Even over IPC, a round trip takes over 0.5 microseconds: it crosses cores twice, and writes to a file. */
+    private static final int ROUND_TRIPS_PER_SECOND_MAX = 2_000_000;
 
+    private final boolean isIpc;
+    /** Null over IPC. */
     private final AgentInvoker driver;
     private final Aeron aeron;
     private final IdleStrategy idle;
@@ -57,7 +64,7 @@ public final class Load {
     public static void main(String[] args) throws Exception {
         BlockingQueue<String> input = Input.watch();
         Load load = new Load(Integer.parseInt(args[0]), Integer.parseInt(args[1]), Integer.parseInt(args[2]),
-            args[3], Integer.parseInt(args[4]));
+            args[3], Integer.parseInt(args[4]), args[5].equals("ipc"));
         System.out.println("ready " + AeronVersion.VERSION);
         while (true) {
             String[] words = input.take().split(" ");
@@ -66,9 +73,14 @@ public final class Load {
         }
     }
 
-    private Load(int members, int leaderPort, int ownPort, String driverDirectory, int eventBytes) {
-        driver = LocalDriver.launch(driverDirectory).sharedAgentInvoker();
-        driver.start();
+    private Load(int members, int leaderPort, int ownPort, String driverDirectory, int eventBytes, boolean isIpc) {
+        this.isIpc = isIpc;
+        if (isIpc) {
+            driver = null;
+        } else {
+            driver = LocalDriver.launch(driverDirectory).sharedAgentInvoker();
+            driver.start();
+        }
         aeron = Aeron.connect(new Aeron.Context()
             .aeronDirectoryName(driverDirectory)
             .useConductorAgentInvoker(true)
@@ -97,12 +109,12 @@ public final class Load {
         return AeronCluster.connect(new AeronCluster.Context()
             .aeron(aeron)
             .agentInvoker(driver)
-            .ingressChannel("aeron:udp")
-            .ingressEndpoints("0=" + LocalDriver.HOST + ":" + leaderPort)
+            .ingressChannel(isIpc ? "aeron:ipc" : "aeron:udp")
+            .ingressEndpoints(isIpc ? null : "0=" + LocalDriver.HOST + ":" + leaderPort)
             .isIngressExclusive(true)
             // Both sessions have the same channel, so the driver polls only one socket.
-            .egressChannel("aeron:udp?endpoint=" + LocalDriver.HOST + ":" + ownPort)
-            .egressStreamId(AeronCluster.Configuration.EGRESS_STREAM_ID_DEFAULT + stream)
+            .egressChannel(isIpc ? "aeron:ipc" : "aeron:udp?endpoint=" + LocalDriver.HOST + ":" + ownPort)
+            .egressStreamId(EGRESS_STREAM_BASE + stream)
             .egressListener(listener)
             .messageTimeoutNs(TIMEOUT_NS)
             .idleStrategy(new SleepingMillisIdleStrategy()));
@@ -118,10 +130,10 @@ public final class Load {
     private String run(int rate, boolean hasSubscriber, double warmupSeconds, double seconds) {
         this.hasSubscriber = hasSubscriber;
         event.putByte(EchoService.KIND_OFFSET, hasSubscriber ? EchoService.DELIVER : EchoService.PUBLISH);
-        // No round trip over a socket takes less than 2 microseconds.
-        int samplesMax = (int) (Math.max(rate, 500_000) * seconds) + 1;
+        int rateMax = rate == 0 ? ROUND_TRIPS_PER_SECOND_MAX : rate;
+        int samplesMax = (int) Math.ceil(rateMax * seconds) + 1;
         acknowledgements.reset(samplesMax);
-        deliveries.reset(samplesMax);
+        deliveries.reset(hasSubscriber ? samplesMax : 0);
         sent = 0;
         intervalNs = rate == 0 ? 0 : 1e9 / rate;
         startNs = System.nanoTime();
@@ -157,7 +169,10 @@ public final class Load {
 
     /** The JIT compiler optimizes a method that is called often better than the body of a running loop. */
     private void turn(long nowNs) {
-        int work = sendDueEvents(nowNs) + driver.invoke();
+        int work = sendDueEvents(nowNs);
+        if (!isIpc) {
+            work += driver.invoke();
+        }
         if (hasSubscriber) {
             work += poll(subscriber);
         }

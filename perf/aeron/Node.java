@@ -19,7 +19,8 @@ import org.agrona.concurrent.status.AtomicCounter;
 /**
  * One member of an Aeron cluster, with the echo service. Member 0 is the leader.
  *
- * <p>Arguments: member id, number of members, first port, data directory, driver's directory, file sync level.
+ * <p>Arguments: member id, number of members, first port, data directory, driver's directory, file sync level,
+ * and the transport of the load ("udp", or "ipc" for a single node).
  * Prints "started", and "ready" after the first event of the load. Ends when its standard input closes.
  *
  * <p>Aeron has four agents: driver, archive, consensus module and service. They wait for each other while the node
@@ -38,6 +39,7 @@ public final class Node {
         File data = new File(args[3]);
         String driverDirectory = args[4];
         int syncLevel = Integer.parseInt(args[5]);
+        boolean isIpc = args[6].equals("ipc");
         Input.watch();
 
         MediaDriver driver = LocalDriver.launch(driverDirectory);
@@ -61,7 +63,7 @@ public final class Node {
             .controlResponseChannel(ARCHIVE_CHANNEL);
 
         EchoService service = new EchoService();
-        SharedThread shared = new SharedThread(driver, archive, members == 1);
+        SharedThread shared = new SharedThread(driver, archive, members == 1, isIpc);
         ClusteredServiceContainer.launch(new ClusteredServiceContainer.Context()
             .aeronDirectoryName(driverDirectory)
             .archiveContext(archiveClient.clone())
@@ -80,8 +82,8 @@ public final class Node {
             .appointedLeaderId(0)
             .fileSyncLevel(syncLevel)
             .ingressChannel("aeron:udp")
-            // The leader waits for the slowest follower, so that no datagram is lost and sent again.
-            .logChannel(members > 1 ? "aeron:udp?fc=min" : "aeron:udp")
+            .isIpcIngressAllowed(isIpc)
+            .logChannel(chooseLogChannel(members, isIpc))
             .replicationChannel(REPLICATION_CHANNEL)
             .useAgentInvoker(true)
             .idleStrategySupplier(SleepingMillisIdleStrategy::new)
@@ -102,6 +104,14 @@ public final class Node {
         }
         shared.takeOver(consensus);
         System.out.println("ready");
+    }
+
+    private static String chooseLogChannel(int members, boolean isIpc) {
+        if (isIpc) {
+            return "aeron:ipc";
+        }
+        // The leader waits for the slowest follower, so that no datagram is lost and sent again.
+        return members > 1 ? "aeron:udp?fc=min" : "aeron:udp";
     }
 
     private static String endpoint(int firstPort, int member, int index) {
@@ -152,21 +162,28 @@ public final class Node {
      */
     private static final class SharedThread implements IdleStrategy {
         private static final int DATAGRAMS_PER_TURN_MAX = 32;
+        /** Fewer than 1 % of the events meet a call of the driver, and they fill only a part of an IPC window. */
+        private static final int IPC_EVENTS_PER_DRIVER_CALL = 256;
+        private static final int IPC_IDLE_TURNS_PER_DRIVER_CALL = 10_000;
 
         private final AgentInvoker driver;
         private final AgentInvoker archive;
         private final AtomicCounter bytesReceived;
         private final boolean isSingleNode;
+        private final boolean isIpc;
         private final IdleStrategy idleAtStart = new SleepingMillisIdleStrategy();
         private final IdleStrategy idle;
         private boolean hasReceivedLastTurn;
+        private int eventsSinceDriverCall;
+        private int idleTurns;
         /** Null while the other agents have their own threads. */
         private volatile AgentInvoker consensus;
 
-        SharedThread(MediaDriver driver, Archive archive, boolean isSingleNode) {
+        SharedThread(MediaDriver driver, Archive archive, boolean isSingleNode, boolean isIpc) {
             this.driver = driver.sharedAgentInvoker();
             this.archive = archive.invoker();
             this.isSingleNode = isSingleNode;
+            this.isIpc = isIpc;
             bytesReceived = driver.context().systemCounters().get(SystemCounterDescriptor.BYTES_RECEIVED);
             // Three nodes share a core. There, yielding was faster than parking for 5 to 200 microseconds.
             idle = isSingleNode ? BusySpinIdleStrategy.INSTANCE : YieldingIdleStrategy.INSTANCE;
@@ -182,12 +199,28 @@ public final class Node {
                 idleAtStart.idle(serviceWork);
                 return;
             }
-            int work = serviceWork + invokeDriver() + consensus.invoke();
+            int driverWork = isIpc ? invokeDriverIfDue(serviceWork) : invokeDriver();
+            int work = serviceWork + driverWork + consensus.invoke();
             if (isSingleNode && archive.invoke() > 0) {
                 // The consensus module commits the write now, so that the service sees it in its next turn.
                 work += 1 + consensus.invoke();
             }
             idle.idle(work);
+        }
+
+        /**
+         * Over IPC, no event passes through the driver, which only cleans buffers and advances their limits.
+         * Each call also polls idle sockets. So calls are rare, and use the pause after a reply.
+         */
+        private int invokeDriverIfDue(int events) {
+            eventsSinceDriverCall += events;
+            idleTurns = events == 0 ? idleTurns + 1 : 0;
+            if (eventsSinceDriverCall < IPC_EVENTS_PER_DRIVER_CALL && idleTurns < IPC_IDLE_TURNS_PER_DRIVER_CALL) {
+                return 0;
+            }
+            eventsSinceDriverCall = 0;
+            idleTurns = 0;
+            return driver.invoke();
         }
 
         /**
