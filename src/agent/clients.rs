@@ -56,9 +56,10 @@ impl<N: Net, T: Default> Clients<N, T> {
             self.slots.push(None);
             self.slots() - 1
         });
-        let (purpose, features) = (new.purpose, new.features);
+        let NewClient { purpose, features, .. } = new;
+        let uses_shared_memory = new.stream.uses_shared_memory();
         let Some((connection, user)) = self.greeter.accept(&mut self.net, Token(slot), new) else {
-            self.release(slot);
+            self.release(slot, uses_shared_memory);
             return None;
         };
         self.generation = self.generation.wrapping_add(1);
@@ -130,13 +131,16 @@ impl<N: Net, T: Default> Clients<N, T> {
     pub fn close(&mut self, mut client: Client<N::Stream, T>) -> T {
         let _ = self.net.deregister(&mut client.connection.stream);
         client.connection.stream.shutdown();
-        self.release(client.id.slot);
+        self.release(client.id.slot, client.connection.stream.uses_shared_memory());
         client.state
     }
 
-    fn release(&mut self, slot: u32) {
+    fn release(&mut self, slot: u32, uses_shared_memory: bool) {
         self.free.push(slot);
         self.gauge.leave();
+        if uses_shared_memory {
+            self.gauge.leave_shared_memory();
+        }
     }
 
     /// If the leader has changed, queues a message for each client, and returns `true`.

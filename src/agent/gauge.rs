@@ -4,23 +4,40 @@ use crate::base::sync::{Arc, AtomicUsize, Ordering};
 
 /// Open client connections. The conductor increments it; the agent that closes the connection decrements it.
 #[derive(Clone, Default)]
-pub struct ConnectionGauge(Arc<AtomicUsize>);
+pub struct ConnectionGauge {
+    open: Arc<AtomicUsize>,
+    in_shared_memory: Arc<AtomicUsize>,
+}
 
 impl ConnectionGauge {
     /// Counts a new connection if fewer than `limit` are open.
     pub fn try_enter(&self, limit: usize) -> bool {
-        self.0
+        self.open
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| (open < limit).then_some(open + 1))
             .is_ok()
     }
 
+    /// A connection that has entered uses shared memory.
+    pub fn enter_shared_memory(&self) {
+        self.in_shared_memory.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Such a connection is closed. It must also [leave](Self::leave).
+    pub fn leave_shared_memory(&self) {
+        self.in_shared_memory.fetch_sub(1, Ordering::Relaxed);
+    }
+
     /// Counts a closed connection.
     pub fn leave(&self) {
-        let before = self.0.fetch_sub(1, Ordering::AcqRel);
+        let before = self.open.fetch_sub(1, Ordering::AcqRel);
         debug_assert!(before > 0, "a connection leaves once");
     }
 
     pub fn open(&self) -> usize {
-        self.0.load(Ordering::Acquire)
+        self.open.load(Ordering::Acquire)
+    }
+
+    pub fn in_shared_memory(&self) -> usize {
+        self.in_shared_memory.load(Ordering::Relaxed)
     }
 }

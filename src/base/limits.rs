@@ -3,6 +3,8 @@
 //! `event < batch < frame < segment / 4`: every valid event fits into a batch, a batch into a frame, and four frames
 //! into a segment.
 
+/// The size of a ring in shared memory. Freeing a larger one would stop the node for milliseconds.
+pub const SHARED_RING_BYTES: std::ops::RangeInclusive<u64> = 4 << 10..=4 << 20;
 /// Largest body of one event.
 pub const EVENT_BODY_BYTES_MAX: usize = 1 << 20;
 /// Longest topic name.

@@ -27,6 +27,19 @@ pub struct Readiness {
     pub closed: bool,
 }
 
+/// A node's offer to move a connection into shared memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Invitation {
+    /// The port of the client, as the node sees it.
+    pub client_port: u16,
+    /// The random part of the name of a Unix socket.
+    pub name: u128,
+    /// The client sends this to that socket.
+    pub client_secret: u128,
+    /// The node answers with this.
+    pub node_secret: u128,
+}
+
 /// A non-blocking byte stream, connected or still connecting.
 pub trait NetStream: io::Read + io::Write {
     /// The result of `connect`, after the first event: `Ok(true)` if connected, `Ok(false)` if still in progress. With TLS, this
@@ -64,6 +77,43 @@ pub trait NetStream: io::Read + io::Write {
     /// Discards what the other end has sent. True: it has closed the stream, or there is no need to wait for that.
     fn is_closed_after_refusal(&mut self) -> bool {
         true
+    }
+
+    /// Whether the other end has an address of this machine. Only then can the stream move into shared memory.
+    fn is_local(&self) -> bool {
+        false
+    }
+
+    /// For a node: prepares two rings of this size for a registered stream. The caller sends the invitation.
+    ///
+    /// # Errors
+    /// The system refuses the memory or the socket.
+    fn invite(&mut self, _ring_bytes: usize) -> io::Result<Invitation> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// For a client: answers the invitation that it has received on this stream.
+    ///
+    /// # Errors
+    /// The node's socket can't be reached from here.
+    fn accept_invitation(&mut self, _: Invitation) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Continues an open invitation after an event. True: the stream has moved. Until then, neither end reads or writes it.
+    ///
+    /// # Errors
+    /// The invitation has failed, or the other end has declined it by writing. The stream stays on TCP.
+    fn poll_invitation(&mut self) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Ends an open invitation. The stream stays on TCP.
+    fn cancel_invitation(&mut self) {}
+
+    /// Whether the stream has moved.
+    fn uses_shared_memory(&self) -> bool {
+        false
     }
 
     /// Closes both directions and ignores errors.

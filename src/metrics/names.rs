@@ -23,6 +23,8 @@ pub const VOTERS_UNMET: &str = "batcher_voters_unmet";
 
 // Gauges of the batcher.
 pub const CLIENTS: &str = "clients";
+/// The client connections that use shared memory.
+pub const CLIENTS_SHARED_MEMORY: &str = "clients_shared_memory";
 pub const CONSUMER_ATTEMPTS: &str = "consumer_attempts";
 pub const CONSUMER_BEHIND_MS: &str = "consumer_behind_ms";
 pub const CONSUMERS_DELETED_UNREAD: &str = "consumers_deleted_unread";

@@ -1,21 +1,24 @@
 //! The operating system's network.
 
+use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
+use mio::unix::SourceFd;
 use mio::{Interest, Registry};
 use rustix::io::Errno;
 use socket2::{SockRef, TcpKeepalive};
 
 use super::close_order::raise_stream;
+use super::shared_memory::{ChannelSet, Exchange, Registration};
+use super::socket::Socket;
 use super::tls::{Credentials, Session};
-use super::unsignalled::Unsignalled;
-use crate::base::net::{Net, NetStream, Readiness, Token};
+use crate::base::net::{Invitation, Net, NetStream, Readiness, Token};
 use crate::base::tls::Certificate;
 
 /// An idle connection is probed after this time. A machine that answers none of the probes is gone.
@@ -33,9 +36,9 @@ const _: () = assert!(usize::BITS == 64, "a poll token holds an agent's slot and
 /// Sockets are registered with the poll of the agent's thread. Their poll token is `agent_slot << 32 | token`, so the
 /// runner can pass events to the right agent. To move a stream to another agent, deregister it here and register it
 /// there.
-#[derive(Debug)]
 pub struct MioNet {
-    registry: Registry,
+    registry: Arc<Registry>,
+    channels: Arc<ChannelSet>,
     agent_slot: u32,
     credentials: Option<SharedCredentials>,
 }
@@ -65,8 +68,12 @@ impl SharedCredentials {
 
 impl MioNet {
     /// Network access for the agent in slot `agent_slot` of a runner. `registry` belongs to the runner's poll.
-    pub const fn new(registry: Registry, agent_slot: u32) -> Self {
-        Self { registry, agent_slot, credentials: None }
+    pub fn new(registry: Registry, agent_slot: u32) -> Self {
+        Self { registry: Arc::new(registry), channels: Arc::default(), agent_slot, credentials: None }
+    }
+
+    pub(super) fn with_channels(self, channels: Arc<ChannelSet>) -> Self {
+        Self { channels, ..self }
     }
 
     /// Makes it possible to connect with TLS. Accepted streams use it if the other end does.
@@ -112,7 +119,7 @@ impl Net for MioNet {
         };
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        Ok(MioStream { stream, address, tls })
+        Ok(MioStream::new(stream, address, tls))
     }
 
     fn accept(&mut self, listener: &mut TcpListener) -> io::Result<(MioStream, SocketAddr)> {
@@ -124,7 +131,7 @@ impl Net for MioNet {
                         Some(credentials) => Some(Box::new(credentials.get().accept()?)),
                         None => None,
                     };
-                    return Ok((MioStream { stream, address, tls }, address));
+                    return Ok((MioStream::new(stream, address, tls), address));
                 }
                 Ok(_) => {}
                 Err(error) if is_of_one_connection(&error) => {}
@@ -134,12 +141,23 @@ impl Net for MioNet {
     }
 
     fn register(&mut self, stream: &mut MioStream, token: Token) -> io::Result<()> {
-        let token = self.token(token);
-        self.registry.register(&mut stream.stream, token, Interest::READABLE | Interest::WRITABLE)
+        let mut poll =
+            Registration::new(Arc::clone(&self.registry), Arc::clone(&self.channels), self.token(token));
+        match &stream.stream {
+            Socket::Tcp(socket) => poll.add_socket(socket, Interest::READABLE | Interest::WRITABLE)?,
+            Socket::SharedMemory(channel) => {
+                poll.add_socket(channel.doorbell(), Interest::READABLE)?;
+                poll.add_channel(channel);
+            }
+        }
+        stream.registration = Some(poll);
+        Ok(())
     }
 
     fn deregister(&mut self, stream: &mut MioStream) -> io::Result<()> {
-        self.registry.deregister(&mut stream.stream)
+        stream.cancel_invitation();
+        stream.registration = None;
+        self.registry.deregister(&mut SourceFd(&stream.stream.as_fd().as_raw_fd()))
     }
 
     fn register_listener(&mut self, listener: &mut TcpListener, token: Token) -> io::Result<()> {
@@ -168,20 +186,70 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| ERRORS.contains(&errno))
 }
 
-/// A non-blocking TCP stream with `TCP_NODELAY`, and possibly with TLS.
-#[derive(Debug)]
+/// A non-blocking stream, possibly with TLS. It begins as a TCP connection with `TCP_NODELAY`, and can move into shared memory.
 pub struct MioStream {
-    stream: TcpStream,
+    stream: Socket,
     address: SocketAddr,
     tls: Option<Box<Session>>,
+    registration: Option<Registration>,
+    /// Set while an invitation to shared memory is open.
+    exchange: Option<Box<Exchange>>,
+}
+
+impl fmt::Debug for MioStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MioStream({})", self.peer_label())
+    }
+}
+
+impl MioStream {
+    const fn new(stream: TcpStream, address: SocketAddr, tls: Option<Box<Session>>) -> Self {
+        Self { stream: Socket::Tcp(stream), address, tls, registration: None, exchange: None }
+    }
+
+    fn registration(&self) -> io::Result<&Registration> {
+        self.registration.as_ref().ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    /// Callers close a broken stream in silence. But damage in shared memory is a bug of a program, and no accident of the network.
+    fn warn_of_nonsense(&self, error: &io::Error) {
+        if self.uses_shared_memory() && error.kind() == io::ErrorKind::InvalidData {
+            tracing::warn!("closed the connection of {}: {error}", self.peer_label());
+        }
+    }
+
+    fn continue_exchange(&mut self) -> io::Result<bool> {
+        let (Some(exchange), Some(poll)) = (&mut self.exchange, &mut self.registration) else {
+            return Err(io::ErrorKind::NotConnected.into());
+        };
+        // This look comes first, because a client closes the TCP connection right after its last step.
+        let tcp = self.stream.tcp()?;
+        let is_tcp_quiet = tcp.peek(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let is_done = exchange.advance(poll)?;
+        let Some(exchange) = self.exchange.take_if(|_| is_done) else {
+            return if is_tcp_quiet {
+                Ok(false)
+            } else {
+                Err(io::Error::other("the other end has declined"))
+            };
+        };
+        let channel = Arc::new(exchange.into_channel());
+        // The doorbell may have closed already, and the channel must learn that.
+        poll.renew_socket(channel.doorbell(), Interest::READABLE)?;
+        poll.remove_socket(tcp)?;
+        poll.add_channel(&channel);
+        self.stream = Socket::SharedMemory(channel);
+        Ok(true)
+    }
 }
 
 impl NetStream for MioStream {
     fn poll_connected(&mut self) -> io::Result<bool> {
-        if let Some(error) = self.stream.take_error()? {
+        let tcp = self.stream.tcp()?;
+        if let Some(error) = tcp.take_error()? {
             return Err(error);
         }
-        match self.stream.peer_addr() {
+        match tcp.peer_addr() {
             Ok(_) => self.tls.as_mut().map_or(Ok(true), |tls| tls.continue_handshake(&mut self.stream)),
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(false),
             Err(error) => Err(error),
@@ -189,13 +257,18 @@ impl NetStream for MioStream {
     }
 
     fn peer_label(&self) -> String {
-        match self.certificate() {
-            Some(Certificate { names, fingerprint, .. }) => {
-                let name = names.first().map_or("no name", String::as_str);
-                format!("{} ({name}, {fingerprint})", self.address)
-            }
-            None => self.address.to_string(),
+        let mut details = Vec::new();
+        if let Some(Certificate { names, fingerprint, .. }) = self.certificate() {
+            let name = names.first().map_or("no name", String::as_str);
+            details.push(format!("{name}, {fingerprint}"));
         }
+        if let Socket::SharedMemory(channel) = &self.stream {
+            details.push(channel.describe_peer());
+        }
+        if details.is_empty() {
+            return self.address.to_string();
+        }
+        format!("{} ({})", self.address, details.join(", "))
     }
 
     fn certificate(&self) -> Option<&Certificate> {
@@ -203,7 +276,7 @@ impl NetStream for MioStream {
     }
 
     fn descriptor(&self) -> usize {
-        self.stream.as_raw_fd() as usize
+        self.stream.as_fd().as_raw_fd() as usize
     }
 
     #[cfg(target_os = "linux")]
@@ -226,7 +299,7 @@ impl NetStream for MioStream {
 
     fn close_first(&mut self) {
         if let Some(raised) = raise_stream(&self.stream) {
-            self.stream = raised.into();
+            self.stream = Socket::Tcp(raised.into());
         }
     }
 
@@ -242,21 +315,60 @@ impl NetStream for MioStream {
         false
     }
 
+    fn is_local(&self) -> bool {
+        let other = self.address.ip().to_canonical();
+        let own = self.stream.tcp().and_then(TcpStream::local_addr);
+        other.is_loopback() || own.is_ok_and(|own| own.ip().to_canonical() == other)
+    }
+
+    fn invite(&mut self, ring_bytes: usize) -> io::Result<Invitation> {
+        let exchange = Exchange::offer(ring_bytes, self.address.port(), self.registration()?)?;
+        Ok(self.exchange.insert(Box::new(exchange)).invitation())
+    }
+
+    fn accept_invitation(&mut self, invitation: Invitation) -> io::Result<()> {
+        // Whoever has put a proxy between the two ends wants the bytes to pass it.
+        if self.stream.tcp()?.local_addr()?.port() != invitation.client_port {
+            return Err(io::Error::other("the connection passes a proxy"));
+        }
+        self.exchange = Some(Box::new(Exchange::accept(invitation, self.registration()?)?));
+        Ok(())
+    }
+
+    fn poll_invitation(&mut self) -> io::Result<bool> {
+        self.continue_exchange().inspect_err(|_| self.cancel_invitation())
+    }
+
+    fn cancel_invitation(&mut self) {
+        if let (Some(exchange), Some(poll)) = (self.exchange.take(), &self.registration) {
+            // The socket closes even if this fails.
+            let _ = poll.remove_socket(exchange.socket());
+        }
+    }
+
+    fn uses_shared_memory(&self) -> bool {
+        matches!(self.stream, Socket::SharedMemory(_))
+    }
+
     fn shutdown(&mut self) {
+        self.cancel_invitation();
         // The connection may already be closed. Dropping the stream closes the descriptor.
-        let _ = self.stream.shutdown(Shutdown::Both);
+        let _ = SockRef::from(&self.stream).shutdown(Shutdown::Both);
     }
 }
 
 impl Read for MioStream {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if let Some(tls) = &mut self.tls {
-            if tls.is_used(&self.stream)? {
-                return tls.read(&mut self.stream, out);
-            }
+        if let Some(tls) = &mut self.tls
+            && !tls.is_used(&self.stream)?
+        {
             self.tls = None;
         }
-        self.stream.read(out)
+        let read = match &mut self.tls {
+            Some(tls) => tls.read(&mut self.stream, out),
+            None => self.stream.read(out),
+        };
+        read.inspect_err(|error| self.warn_of_nonsense(error))
     }
 }
 
@@ -266,10 +378,11 @@ impl Write for MioStream {
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match &mut self.tls {
+        let written = match &mut self.tls {
             Some(tls) => tls.write(&mut self.stream, slices),
-            None => Unsignalled(&self.stream).write_vectored(slices),
-        }
+            None => self.stream.write_vectored(slices),
+        };
+        written.inspect_err(|error| self.warn_of_nonsense(error))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -305,7 +418,7 @@ mod tests {
     fn kept_alive_connection_is_probed() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let mut stream = MioStream { stream: TcpStream::connect(address).unwrap(), address, tls: None };
+        let mut stream = MioStream::new(TcpStream::connect(address).unwrap(), address, None);
         stream.keep_alive();
         let socket = SockRef::from(&stream.stream);
         assert!(socket.keepalive().unwrap());

@@ -2,12 +2,13 @@
 //!
 //! - [`MioNet`] implements [`crate::base::net::Net`] for the operating system. The simulator has its own
 //!   implementation.
+//! - [`Poller`] waits for streams, also for those that have moved into [`shared_memory`].
 //! - [`bind_listener`] opens a listening port.
 //! - [`InBuffer`] holds received bytes; [`OutQueue`] holds bytes to send.
 //! - [`Credentials`] make streams use TLS.
 //! - [`Resolver`] finds the IP addresses of host names, on a thread of its own.
 //!
-//! Nothing here blocks its caller. The runner of a thread owns the poll and passes readiness events in.
+//! Only the poller blocks its caller. The runner of a thread owns it, and passes its events to the agents.
 
 mod close_order;
 #[cfg(feature = "tls")]
@@ -16,13 +17,15 @@ mod in_buffer;
 mod listener;
 mod mio_net;
 mod out_queue;
+mod poller;
 mod resolver;
+pub mod shared_memory;
+mod socket;
 #[cfg(feature = "tls")]
 mod tls;
 #[cfg(not(feature = "tls"))]
 #[path = "no_tls.rs"]
 mod tls;
-mod unsignalled;
 
 use std::path::PathBuf;
 
@@ -34,6 +37,7 @@ pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil, SharedBytes};
 pub use listener::{BindError, bind_listener};
 pub use mio_net::{MioNet, MioStream, SharedCredentials};
 pub use out_queue::{FlushOutcome, OutQueue};
+pub use poller::Poller;
 pub use resolver::{ADDRESS_CHECK_NS, LookUp, Resolver, look_up};
 pub use tls::{Credentials, CredentialsError};
 

@@ -3,9 +3,8 @@
 use std::io::{self, ErrorKind, IoSlice};
 use std::time::SystemTime;
 
-use mio::net::TcpStream;
-
 use super::CredentialFiles;
+use super::socket::Socket;
 use crate::base::tls::{Certificate, Validity};
 
 /// This build can't use certificates.
@@ -69,19 +68,19 @@ impl Session {
         None
     }
 
-    pub(super) const fn is_used(&self, _: &TcpStream) -> io::Result<bool> {
+    pub(super) const fn is_used(&self, _: &Socket) -> io::Result<bool> {
         Ok(false)
     }
 
-    pub(super) fn continue_handshake(&self, _: &mut TcpStream) -> io::Result<bool> {
+    pub(super) fn continue_handshake(&self, _: &mut Socket) -> io::Result<bool> {
         Err(ErrorKind::Unsupported.into())
     }
 
-    pub(super) fn read(&self, _: &mut TcpStream, _: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn read(&self, _: &mut Socket, _: &mut [u8]) -> io::Result<usize> {
         Err(ErrorKind::Unsupported.into())
     }
 
-    pub(super) fn write(&self, _: &mut TcpStream, _: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub(super) fn write(&self, _: &mut Socket, _: &[IoSlice<'_>]) -> io::Result<usize> {
         Err(ErrorKind::Unsupported.into())
     }
 }

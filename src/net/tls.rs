@@ -1,10 +1,9 @@
-//! TLS 1.3 on TCP streams, without resumption.
+//! TLS 1.3, without resumption.
 
 use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
 use std::sync::Arc;
 
-use mio::net::TcpStream;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{
     AlertDescription, CertificateError, ClientConnection, Connection, Error, OtherError, ServerConnection,
@@ -13,7 +12,7 @@ use webpki::KeyUsage;
 
 use super::credentials::{Authorities, describe, explain_certificate_error};
 pub use super::credentials::{Credentials, CredentialsError};
-use super::unsignalled::Unsignalled;
+use super::socket::Socket;
 use crate::base::tls::{Certificate, TlsError};
 
 /// Most bytes that are read before the other end's certificate is accepted.
@@ -71,12 +70,12 @@ impl Session {
     }
 
     /// Whether the other end uses TLS. Its first bytes show it, and stay in the socket.
-    pub(super) fn is_used(&mut self, socket: &TcpStream) -> io::Result<bool> {
+    pub(super) fn is_used(&mut self, socket: &Socket) -> io::Result<bool> {
         if self.is_certain {
             return Ok(true);
         }
         let mut start = [0; 3];
-        let count = socket.peek(&mut start)?;
+        let count = socket.tcp()?.peek(&mut start)?;
         // A record with a handshake, and its version 3.x. A hello of a node or client starts with its length, whose third
         // byte is zero.
         self.is_certain = match start[..count] {
@@ -88,7 +87,7 @@ impl Session {
     }
 
     /// Does what is possible now. True: the other end's certificate is accepted.
-    pub(super) fn continue_handshake(&mut self, socket: &mut TcpStream) -> io::Result<bool> {
+    pub(super) fn continue_handshake(&mut self, socket: &mut Socket) -> io::Result<bool> {
         let outcome = self.shake_hands(socket);
         match outcome {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
@@ -96,7 +95,7 @@ impl Session {
         }
     }
 
-    fn shake_hands(&mut self, socket: &mut TcpStream) -> io::Result<()> {
+    fn shake_hands(&mut self, socket: &mut Socket) -> io::Result<()> {
         loop {
             self.send_records(socket)?;
             if !self.connection.is_handshaking() {
@@ -130,7 +129,7 @@ impl Session {
 
     /// Reads until `out` is full or the socket is empty. The end of the stream needs no `close_notify`, because frames have
     /// lengths.
-    pub(super) fn read(&mut self, socket: &mut TcpStream, out: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn read(&mut self, socket: &mut Socket, out: &mut [u8]) -> io::Result<usize> {
         let is_open = !self.connection.is_handshaking() || self.continue_handshake(socket).or_else(is_end)?;
         if !is_open {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -154,7 +153,7 @@ impl Session {
     }
 
     /// Receives records and returns the number of plain bytes in `out`, and whether the socket is empty.
-    fn receive(&mut self, socket: &mut TcpStream, out: &mut [u8]) -> io::Result<(usize, bool)> {
+    fn receive(&mut self, socket: &mut Socket, out: &mut [u8]) -> io::Result<(usize, bool)> {
         if out.len() < DIRECT_READ_BYTES {
             self.feed(socket)?;
             self.decrypt(socket)?;
@@ -197,12 +196,12 @@ impl Session {
         self.connection.reader().read(out).unwrap_or(0)
     }
 
-    fn decrypt(&mut self, socket: &mut TcpStream) -> io::Result<()> {
+    fn decrypt(&mut self, socket: &mut Socket) -> io::Result<()> {
         match self.connection.process_new_packets() {
             Ok(_) => Ok(()),
             Err(error) => {
                 // The alert tells the other end why.
-                let _ = self.connection.write_tls(&mut Unsignalled(socket));
+                let _ = self.connection.write_tls(socket);
                 Err(self.explain(error).into())
             }
         }
@@ -210,7 +209,7 @@ impl Session {
 
     /// Returns a number of bytes only after the socket has accepted their encrypted form. After `WouldBlock`, the next write
     /// must start with the same bytes.
-    pub(super) fn write(&mut self, socket: &mut TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    pub(super) fn write(&mut self, socket: &mut Socket, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if self.connection.is_handshaking() {
             return Err(io::ErrorKind::NotConnected.into());
         }
@@ -221,9 +220,9 @@ impl Session {
         Ok(std::mem::take(&mut self.unreported_bytes))
     }
 
-    fn send_records(&mut self, socket: &mut TcpStream) -> io::Result<()> {
+    fn send_records(&mut self, socket: &mut Socket) -> io::Result<()> {
         while self.connection.wants_write() {
-            if self.connection.write_tls(&mut Unsignalled(socket))? == 0 {
+            if self.connection.write_tls(socket)? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
         }

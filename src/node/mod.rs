@@ -194,6 +194,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
                 client: raise_listener(bind_listener(
                     settings.listen.client.unwrap_or_else(|| me.client.to_listen()),
                 )?),
+                shared_memory_bytes: settings.listen.shared_memory_bytes,
             })
         };
         let listeners =

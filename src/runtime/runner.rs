@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use mio::{Events, Poll, Waker};
+use mio::Waker;
 
 use super::clock::OsClock;
 use super::idle::{IdleState, Step};
@@ -16,7 +16,7 @@ use crate::agent::wake::{Sleeper, WakeHandle, sleep};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::net::Readiness;
 use crate::base::settings::IdleStrategy;
-use crate::net::MioNet;
+use crate::net::{MioNet, Poller};
 
 /// The longest sleep, in case a wake-up is lost.
 const SLEEP_MAX_NS: u64 = 500 * NS_PER_MS;
@@ -29,6 +29,7 @@ const ALL_AGENTS_EVERY_NS: u64 = NS_PER_MS;
 /// The maximum number of passes in a turn. Under load, the agents could otherwise notify each other for ever, without a poll.
 const PASSES_MAX: usize = 3;
 const EVENTS_MAX: usize = 256;
+/// No agent has the slot of this token.
 const WAKER: mio::Token = mio::Token(usize::MAX);
 
 struct AgentSlot {
@@ -52,11 +53,10 @@ enum Pass {
 pub(super) struct Runner {
     /// The agents, in the order in which they run.
     agents: Vec<AgentSlot>,
-    poll: Poll,
+    poll: Poller,
     wake: WakeHandle,
     idle: IdleState,
     has_sockets: bool,
-    events: Events,
     control: Control,
     /// When the last pass began.
     now_ns: u64,
@@ -72,7 +72,7 @@ type EndCheck<'a> = &'a mut dyn FnMut(bool) -> bool;
 impl Runner {
     /// `has_own_core`: no other thread of the node needs the core of this one.
     pub(super) fn new(idle: IdleStrategy, has_own_core: bool, control: Control) -> io::Result<Self> {
-        let poll = Poll::new()?;
+        let poll = Poller::new(EVENTS_MAX)?;
         let waker = Waker::new(poll.registry(), WAKER)?;
         Ok(Self {
             agents: Vec::new(),
@@ -81,7 +81,6 @@ impl Runner {
             wake: WakeHandle::new(move || drop(waker.wake())),
             idle: IdleState::new(idle, has_own_core),
             has_sockets: false,
-            events: Events::with_capacity(EVENTS_MAX),
             control,
             now_ns: 0,
             all_due_ns: 0,
@@ -96,7 +95,7 @@ impl Runner {
     /// Creates a network for the agent that is added next.
     pub(super) fn create_network(&mut self) -> io::Result<MioNet> {
         self.has_sockets = true;
-        Ok(MioNet::new(self.poll.registry().try_clone()?, self.agents.len() as u32))
+        self.poll.create_network(self.agents.len() as u32)
     }
 
     /// `wake` must come from [`WakeHandle::for_one_consumer`] of this runner.
@@ -160,23 +159,32 @@ impl Runner {
 
     /// Reads socket events without waiting.
     fn poll_sockets(&mut self) -> io::Result<()> {
-        if self.has_sockets { self.poll(Some(Duration::ZERO)) } else { Ok(()) }
+        if !self.has_sockets {
+            return Ok(());
+        }
+        ignore_signal(self.poll.look(&mut pass_to(&mut self.agents)))
     }
 
-    fn poll(&mut self, timeout: Option<Duration>) -> io::Result<()> {
-        match self.poll.poll(&mut self.events, timeout) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
-            Err(error) => return Err(error),
+    fn wait(&mut self, timeout: Duration) -> io::Result<()> {
+        let waited = self.poll.wait(timeout, &mut pass_to(&mut self.agents));
+        self.poll.cancel_bells();
+        ignore_signal(waited)
+    }
+}
+
+/// Stores each event of the poll for its agent.
+fn pass_to(agents: &mut [AgentSlot]) -> impl FnMut(u32, Readiness) {
+    |place, readiness| {
+        if let Some(slot) = agents.get_mut(place as usize) {
+            slot.readiness.push(readiness);
         }
-        for event in &self.events {
-            if event.token() == WAKER {
-                continue;
-            }
-            let (place, readiness) = MioNet::readiness(event);
-            self.agents[place as usize].readiness.push(readiness);
-        }
-        Ok(())
+    }
+}
+
+fn ignore_signal(polled: io::Result<()>) -> io::Result<()> {
+    match polled {
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
+        polled => polled,
     }
 }
 
@@ -245,7 +253,7 @@ impl Sleeper for Run<'_> {
         self.runner.idle.note_turn(false, now_ns);
         let sleep_ns = self.runner.sleep_ns(now_ns);
         self.runner.all_due_ns = now_ns + sleep_ns;
-        self.runner.poll(Some(Duration::from_nanos(sleep_ns)))
+        self.runner.wait(Duration::from_nanos(sleep_ns))
     }
 }
 

@@ -44,6 +44,8 @@ use crate::net::MioStream;
 pub struct Listeners {
     pub peer: mio::net::TcpListener,
     pub client: mio::net::TcpListener,
+    /// The size of the rings that local clients can get.
+    pub shared_memory_bytes: Option<usize>,
 }
 
 /// The settings and the state from which the agents of a node are created.
@@ -414,7 +416,8 @@ fn place_common_agents<D: Disk + 'static>(
     let add_peer = threads.add_peers(group, wakes, rings.new_peers, counters.clone());
     let control = threads.control.clone();
     let conductor = Conductor::new(net, conductor, ports, pins, rings.conductor, control, counters)?;
-    plan.add_agent(AgentRole::Conductor, conductor.with_new_peers(add_peer));
+    let conductor = conductor.with_new_peers(add_peer).with_shared_memory(listeners.shared_memory_bytes);
+    plan.add_agent(AgentRole::Conductor, conductor);
     Ok((rings.log_writer, rings.reader))
 }
 

@@ -49,6 +49,7 @@ counter_set!(GaugeCounters {
     ids_max = names::IDS_MAX,
     ids_remembered_ms = names::IDS_REMEMBERED_MS,
     clients = names::CLIENTS,
+    clients_shared_memory = names::CLIENTS_SHARED_MEMORY,
     // As leader: the longest time behind and the most attempts of a consumer.
     consumer_behind_ms = names::CONSUMER_BEHIND_MS,
     consumer_attempts = names::CONSUMER_ATTEMPTS,
@@ -204,6 +205,7 @@ impl<C: Clock> Batcher<C> {
         counters.producers_max.set(active_max.into());
         counters.producers_names_max.set(names_max.into());
         counters.clients.set(self.cx.rings.clients.open() as u64);
+        counters.clients_shared_memory.set(self.cx.rings.clients.in_shared_memory() as u64);
         counters.updates.increment();
         self.update_id_gauges();
         self.update_standby_gauges();

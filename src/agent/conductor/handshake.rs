@@ -16,8 +16,8 @@ use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::base::tls::{Certificate, TlsError};
 use crate::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
 use crate::protocol::frame::{
-    Agreed, FEATURE_COPIES, HELLO_FRAME_BYTES_MAX, ProtocolError, REQUEST_STARTS, RefuseCode,
-    split_frame_within,
+    Agreed, FEATURE_COPIES, HELLO_FRAME_BYTES_MAX, ProtocolError, REQUEST_SHARED_MEMORY, REQUEST_STARTS,
+    RefuseCode, split_frame_within,
 };
 use crate::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame};
 
@@ -51,6 +51,8 @@ pub(super) enum Stage {
         identity: PeerIdentity,
     },
     AwaitClientHello,
+    /// The client has an invitation to shared memory.
+    AwaitTransport,
     /// Refused. Closing it before the other end does could destroy the reason.
     AwaitClose(Port),
 }
@@ -99,6 +101,8 @@ pub(super) struct Handshake<S> {
     pub(super) deadline_ns: u64,
     /// The other end has sent something.
     pub(super) has_sent: bool,
+    /// A client gets at most one invitation to shared memory.
+    pub(super) may_invite: bool,
     is_forwarded: bool,
     pub(super) slot: usize,
 }
@@ -114,6 +118,7 @@ impl<S: NetStream> Handshake<S> {
             stage,
             deadline_ns,
             has_sent: false,
+            may_invite: true,
             is_forwarded: false,
             slot: 0,
         }
@@ -134,12 +139,12 @@ impl<S: NetStream> Handshake<S> {
 
 enum Hello {
     /// Contains the cluster's id for the reply.
-    Client { purpose: Purpose, accepted: (ClusterId, Agreed), wants_starts: bool },
+    Client { purpose: Purpose, accepted: (ClusterId, Agreed), wants_starts: bool, wants_shared_memory: bool },
     /// From a peer. The batcher may still have to decide about its incarnation.
     Peer(Stage),
 }
 
-enum Outcome {
+pub(super) enum Outcome {
     /// Bytes or a decision are missing.
     Waiting,
     /// There was progress: step again.
@@ -207,6 +212,7 @@ impl<N: Net> Conductor<N> {
             Stage::AwaitReply { .. } | Stage::AwaitPeerHello | Stage::AwaitClientHello => {
                 self.read_hello(handshake)
             }
+            Stage::AwaitTransport => self.continue_invitation(handshake),
             Stage::AwaitClose(_) => {
                 let Some(connection) = &mut handshake.connection else { return Outcome::Over };
                 let is_closed =
@@ -295,7 +301,7 @@ impl<N: Net> Conductor<N> {
 
     fn check_frame(
         &mut self,
-        handshake: &Handshake<N::Stream>,
+        handshake: &mut Handshake<N::Stream>,
         connection: &mut Connection<N::Stream>,
     ) -> Result<Hello, Outcome> {
         let malformed = |text: String| Outcome::Refuse((RefuseCode::Malformed, text));
@@ -320,6 +326,7 @@ impl<N: Net> Conductor<N> {
                         purpose: hello.purpose,
                         accepted,
                         wants_starts: hello.offer.features & REQUEST_STARTS != 0,
+                        wants_shared_memory: hello.offer.features & REQUEST_SHARED_MEMORY != 0,
                     })
                     .map_err(Outcome::Refuse),
                 Ok(_) => Err(malformed("expected a hello as the first frame".to_owned())),
@@ -341,6 +348,11 @@ impl<N: Net> Conductor<N> {
                 (_, Err(error)) => Err(malformed(error.to_string())),
             }
         };
+        // Bytes after the hello decline the invitation in advance.
+        let may_invite = handshake.may_invite && connection.inbox.len() == consumed;
+        if may_invite && matches!(hello, Ok(Hello::Client { wants_shared_memory: true, .. })) {
+            return Err(self.send_invitation(handshake, connection));
+        }
         connection.inbox.consume(consumed);
         hello
     }
@@ -644,6 +656,10 @@ impl<N: Net> Conductor<N> {
         }
         let Some((stream, leftover)) = self.take_socket(handshake) else { return Outcome::Over };
         self.settings.access.log_use(&stream);
+        if stream.uses_shared_memory() {
+            self.rings.gauge.enter_shared_memory();
+            self.counters.shared_memory.increment();
+        }
         let Agreed { protocol, features } = agreed;
         let new = NewClient { stream, purpose, protocol, features, cluster_id, leftover };
         let ring = match purpose {
@@ -653,6 +669,9 @@ impl<N: Net> Conductor<N> {
         if let Err(mut back) = ring.push(new) {
             back.stream.shutdown();
             self.rings.gauge.leave();
+            if back.stream.uses_shared_memory() {
+                self.rings.gauge.leave_shared_memory();
+            }
         }
         handshake.is_forwarded = true;
         Outcome::Over

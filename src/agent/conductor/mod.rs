@@ -17,6 +17,7 @@ mod checks;
 mod copies;
 mod dial;
 mod handshake;
+mod invite;
 mod peers;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -93,6 +94,8 @@ counter_set!(ConductorCounters {
     // Connections that did not start with a hello.
     malformed = "conductor_malformed",
     dials = "conductor_dials",
+    // All accepted clients that have moved into shared memory.
+    shared_memory = "conductor_shared_memory",
 });
 
 const PEER_LISTENER: Token = Token(0);
@@ -117,6 +120,8 @@ pub struct Conductor<N: Net> {
     /// Addresses that peers have told, of members that this node's log does not name yet.
     learned: BTreeMap<NodeId, MemberAddresses>,
     add_peer: AddPeer<N::Stream>,
+    /// The size of the rings for local clients. `None`: all clients stay on TCP.
+    shared_memory_bytes: Option<usize>,
     pins: Pins,
     /// The id for publishers and subscribers. `None` until the batcher sends it: then they are refused.
     id_for_clients: Option<ClusterId>,
@@ -218,6 +223,7 @@ impl<N: Net> Conductor<N> {
             dials: Vec::new(),
             learned: BTreeMap::new(),
             add_peer: Box::new(|_| Err(std::io::ErrorKind::Unsupported.into())),
+            shared_memory_bytes: None,
             pins,
             id_for_clients: None,
             prng: Prng::new(settings.seed),

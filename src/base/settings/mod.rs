@@ -21,7 +21,7 @@ use super::clock::{NS_PER_MS, NS_PER_S};
 use super::ids::NodeId;
 use super::limits::{
     BATCH_EVENTS_MAX, CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, ENTRY_BYTES_MAX, NODE_ID_MAX,
-    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SHARED_RING_BYTES,
 };
 
 const HOUR_NS: u64 = 3_600 * NS_PER_S;
@@ -57,6 +57,8 @@ settings! {
         "client" client: Option<SocketAddr> = None, Optional(ListenAddress), example "0.0.0.0:9001",
             "(at all addresses of the machine, if they are host names)";
         "peer" peer: Option<SocketAddr> = None, Optional(ListenAddress), example "0.0.0.0:9101", "";
+        "shared_memory" shared_memory_bytes: Option<usize> = None, Optional(Size(SHARED_RING_BYTES)), example "256KiB",
+            "for each direction of a client that spins on this machine: 4KiB to 4MiB; default: off";
     }
 
     #[derive(Copy)]

@@ -486,6 +486,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::PublishError(_)
         | ServerMessage::Subscribed { .. }
         | ServerMessage::Starts { .. }
+        | ServerMessage::Invitation(_)
         | ServerMessage::Stored { .. }
         | ServerMessage::Entries(_)
         | ServerMessage::Events(_)

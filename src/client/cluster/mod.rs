@@ -258,6 +258,8 @@ impl Cluster {
     ///
     /// A long call spins again after each message or timer of the client, which can be ten times a second. Timeouts, wakers and the
     /// [check](Self::with_check) end a call as usual. A signal alone doesn't end a call while it spins.
+    ///
+    /// With any time above zero, clients use shared memory for a node on their machine that has the setting `listen.shared_memory`.
     #[must_use]
     pub fn with_spin(mut self, spin: Duration) -> Self {
         self.spin = spin;

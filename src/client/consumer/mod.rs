@@ -196,6 +196,13 @@ impl Consumer {
         self.engine.lock()?.flush()
     }
 
+    /// Whether the connection for its events uses [shared memory](crate::Cluster::with_spin). False: it uses TCP, or there is
+    /// none. A lost connection is noticed only by a call that sends or receives.
+    #[must_use]
+    pub fn uses_shared_memory(&self) -> bool {
+        self.readers.front().uses_shared_memory()
+    }
+
     /// Ends [`run`](Self::run), [`begin`](Self::begin) or [`next`](Self::next) from another thread.
     #[must_use]
     pub fn waker(&self) -> Waker {

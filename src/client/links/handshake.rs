@@ -7,7 +7,9 @@ use crate::base::ids::ClusterId;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::protocol::client::{ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Leader};
-use crate::protocol::frame::{ProtocolError, ProtocolOffer, REQUEST_STARTS, RefuseCode, kind, negotiate};
+use crate::protocol::frame::{
+    ProtocolError, ProtocolOffer, REQUEST_SHARED_MEMORY, REQUEST_STARTS, RefuseCode, kind, negotiate,
+};
 
 /// Pause before the next attempt at an address whose node is already connected by another one.
 const ALIAS_PAUSE_NS: u64 = 30 * NS_PER_S;
@@ -33,11 +35,13 @@ impl Links {
             }
             Err(error) => return self.on_stream_error(slot, &error).map(|()| false),
         }
+        let mut offer = ProtocolOffer::OURS;
+        offer.features |= REQUEST_STARTS;
+        if self.policy.wants_shared_memory && stream.is_local() {
+            offer.features |= REQUEST_SHARED_MEMORY;
+        }
         let hello = ClientMessage::Hello(ClientHello {
-            offer: ProtocolOffer {
-                features: ProtocolOffer::OURS.features | REQUEST_STARTS,
-                ..ProtocolOffer::OURS
-            },
+            offer,
             purpose: self.policy.purpose,
             cluster_id: expected.unwrap_or(ClusterId(0)),
             name: &self.policy.name,
@@ -57,6 +61,10 @@ impl Links {
         reply: &ClientHelloReply<'_>,
         handler: &mut impl Handler,
     ) -> Result<Option<String>, Error> {
+        if let Some(stream) = &mut self.links[link.slot].stream {
+            // A node that gives up its invitation at once sends the reply right behind it.
+            stream.cancel_invitation();
+        }
         let server = self.address_of(link);
         let accept = match reply {
             ClientHelloReply::Accept(accept) => accept,

@@ -23,6 +23,10 @@ pub(super) enum Stage {
     Handshaking {
         deadline_ns: u64,
     },
+    /// The node has offered shared memory. The handshake continues afterwards.
+    Invited {
+        deadline_ns: u64,
+    },
     /// The node has accepted the connection.
     Ready {
         since_ns: u64,
@@ -206,7 +210,7 @@ impl Link {
         match self.stage {
             Stage::Waiting { due_ns } => due_ns,
             Stage::Connecting { deadline_ns } => deadline_ns.min(self.address_check_ns),
-            Stage::Handshaking { deadline_ns } => deadline_ns,
+            Stage::Handshaking { deadline_ns } | Stage::Invited { deadline_ns } => deadline_ns,
             Stage::Ready { .. } => match self.silence(now_ns) {
                 Silence::Until(at_ns) => at_ns,
                 Silence::Ping | Silence::TooLong => now_ns,

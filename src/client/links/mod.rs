@@ -14,6 +14,7 @@ mod copies;
 mod direct;
 mod explain;
 mod handshake;
+mod invitation;
 mod leader;
 pub(super) mod leadership;
 mod link;
@@ -123,6 +124,7 @@ struct Policy {
     connect_timeout_ns: u64,
     inbox_bytes: usize,
     follow_members: bool,
+    wants_shared_memory: bool,
     /// Connect to each address, even if several belong to one node, or to different clusters.
     all_addresses: bool,
     /// A permanent refusal is an error of the call. Otherwise the node counts as unreachable.
@@ -208,6 +210,7 @@ impl Links {
                 connect_timeout_ns: ns(cluster.connect_timeout),
                 inbox_bytes,
                 follow_members,
+                wants_shared_memory: !cluster.spin.is_zero() && purpose != Purpose::Control,
                 all_addresses: false,
                 strict: true,
                 given: 0,
@@ -320,8 +323,7 @@ impl Links {
 
     /// Whether a connection attempt has not ended yet.
     pub(super) fn is_connecting(&self) -> bool {
-        let is_open =
-            |link: &Link| matches!(link.stage, Stage::Connecting { .. } | Stage::Handshaking { .. });
+        let is_open = |link: &Link| !matches!(link.stage, Stage::Waiting { .. } | Stage::Ready { .. });
         self.links.iter().any(is_open)
     }
 
@@ -439,6 +441,14 @@ impl Links {
         for slot in 0..self.links.len() {
             self.write(slot);
         }
+        if self.policy.wants_shared_memory {
+            self.poll.prepare_wait(&mut self.wakeups);
+            self.note_wakeups();
+            // The descriptor no longer shows this new space.
+            if self.links.iter().any(|link| link.writable && !link.out.is_empty()) {
+                return Duration::ZERO;
+            }
+        }
         if self.links.iter().any(has_work) { Duration::ZERO } else { self.until_deadline(now_ns) }
     }
 
@@ -483,33 +493,6 @@ impl Links {
         let deadlines = wanted.map(|(_, link)| link.deadline_ns(now_ns));
         let deadline_ns = deadlines.chain(self.search.map(|search| search.due_ns)).min().unwrap_or(u64::MAX);
         Duration::from_nanos(deadline_ns.saturating_sub(now_ns))
-    }
-
-    fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
-        self.poll.wait(timeout, &mut self.wakeups).map_err(Error::system("wait for the network"))?;
-        for wakeup in self.wakeups.drain(..) {
-            match wakeup {
-                Wakeup::Socket(readiness) => {
-                    if let Some(link) = self.links.get_mut(readiness.token.0 as usize) {
-                        link.readable |= readiness.readable;
-                        link.writable |= readiness.writable;
-                        link.is_closing |= readiness.closed;
-                    }
-                }
-                Wakeup::Waker => {
-                    self.waker.note_seen();
-                    self.woken = true;
-                }
-                Wakeup::OtherPoll => self.is_other_ready = true,
-                // The caller may have to react to it.
-                Wakeup::Signal => (self.signalled, self.check_due_ns) = (true, 0),
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) fn set_timer(&mut self, after: Duration) -> io::Result<()> {
-        self.poll.set_timer(after)
     }
 
     fn connect_due(&mut self, now_ns: u64) {
@@ -558,6 +541,9 @@ impl Links {
 
     fn process(&mut self, slot: usize, handler: &mut impl Handler) -> Result<(), Error> {
         if matches!(self.links[slot].stage, Stage::Connecting { .. }) && !self.send_hello(slot)? {
+            return Ok(());
+        }
+        if matches!(self.links[slot].stage, Stage::Invited { .. }) && !self.continue_invitation(slot) {
             return Ok(());
         }
         if self.links[slot].kept {
@@ -660,6 +646,10 @@ impl Links {
                     self.links[slot].starts = Starts { cluster_id, members };
                     Flow::Next
                 }
+                ServerMessage::Invitation(invitation) if !ready && self.policy.wants_shared_memory => {
+                    self.on_invitation(slot, invitation);
+                    Flow::Next
+                }
                 _ if !ready => return Ok(Some("its first message is not a hello reply".to_owned())),
                 ServerMessage::Pong { .. } => {
                     handler.on_notice(link, &message);
@@ -698,6 +688,9 @@ impl Links {
                     if deadline_ns <= now_ns =>
                 {
                     self.fail(slot, "no answer to the connection attempt".to_owned());
+                }
+                Stage::Invited { deadline_ns } if deadline_ns <= now_ns => {
+                    self.decline_invitation(slot, &io::ErrorKind::TimedOut.into());
                 }
                 Stage::Connecting { .. } if link.has_moved(now_ns) => {
                     self.fail(slot, "its name has another address now".to_owned());

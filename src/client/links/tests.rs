@@ -6,6 +6,8 @@ use std::time::Duration;
 use super::link::{Stage, Watch};
 use super::{Flow, Handler, LinkRef, Links, PAUSE_FIRST_NS, PAUSE_MAX_NS};
 use crate::base::ids::{ClusterId, NodeId, Term};
+use crate::base::net::{Readiness, Token};
+use crate::client::system::Wakeup;
 use crate::client::{Cluster, Error};
 use crate::protocol::client::{Leader, Purpose, ServerMessage};
 
@@ -160,4 +162,16 @@ fn restarted_leader_is_dialled_at_once() {
         links.note_leader(LinkRef { slot: 0, generation: 0 }, &leader);
         assert_eq!(links.links[1].stage == Stage::Waiting { due_ns: 0 }, is_dialled, "term {term}");
     }
+}
+
+#[test]
+fn new_space_for_unsent_bytes_prevents_a_sleep() {
+    let mut links = unreachable_links(1);
+    links.policy.wants_shared_memory = true;
+    links.links[0].stage = Stage::Handshaking { deadline_ns: u64::MAX };
+    links.links[0].out.push_bytes(b"the rest of an event");
+    assert!(!links.prepare_wait().is_zero());
+    let new_space = Readiness { token: Token(0), readable: false, writable: true, closed: false };
+    links.wakeups.push(Wakeup::Socket(new_space));
+    assert!(links.prepare_wait().is_zero());
 }

@@ -1,11 +1,13 @@
-//! Ends a wait from another thread.
+//! A wait, and what ends it: the network, a timer, a signal, or another thread.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::Links;
 use crate::client::error::Error;
+use crate::client::system::Wakeup;
 use crate::client::system::process::Process;
 
 /// Interrupts a [`Publisher`](crate::Publisher) or [`Subscriber`](crate::Subscriber) that waits, from any thread. Cheap to
@@ -45,6 +47,37 @@ impl Waker {
 }
 
 impl Links {
+    pub(super) fn wait(&mut self, timeout: Duration) -> Result<(), Error> {
+        self.poll.wait(timeout, &mut self.wakeups).map_err(Error::system("wait for the network"))?;
+        self.note_wakeups();
+        Ok(())
+    }
+
+    pub(super) fn note_wakeups(&mut self) {
+        for wakeup in self.wakeups.drain(..) {
+            match wakeup {
+                Wakeup::Socket(readiness) => {
+                    if let Some(link) = self.links.get_mut(readiness.token.0 as usize) {
+                        link.readable |= readiness.readable;
+                        link.writable |= readiness.writable;
+                        link.is_closing |= readiness.closed;
+                    }
+                }
+                Wakeup::Waker => {
+                    self.waker.note_seen();
+                    self.woken = true;
+                }
+                Wakeup::OtherPoll => self.is_other_ready = true,
+                // The caller may have to react to it.
+                Wakeup::Signal => (self.signalled, self.check_due_ns) = (true, 0),
+            }
+        }
+    }
+
+    pub(in super::super) fn set_timer(&mut self, after: Duration) -> io::Result<()> {
+        self.poll.set_timer(after)
+    }
+
     /// From now on, a wait also ends when the other links have something new.
     pub(in super::super) fn watch_other(&self, other: &Self) -> Result<(), Error> {
         self.poll.add(other.poll.descriptor()).map_err(Error::system("open a poll"))

@@ -104,6 +104,11 @@ impl Handle {
         self.lock().map_or(1, |engine| engine.outbox().next_sequence().0)
     }
 
+    pub(super) fn uses_shared_memory(&self) -> bool {
+        let Ok(engine) = self.lock() else { return false };
+        engine.queue.open_link().is_some_and(|link| engine.queue.links.uses_shared_memory(link))
+    }
+
     pub(super) fn describe(&self, kind: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.lock() {
             Ok(engine) => {

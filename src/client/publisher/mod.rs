@@ -433,6 +433,13 @@ impl Publisher {
         self.handle.has_thread()
     }
 
+    /// Whether the connection to the leader uses [shared memory](crate::Cluster::with_spin). False: it uses TCP, or there is
+    /// none. A lost connection is noticed only by a call that sends or receives.
+    #[must_use]
+    pub fn uses_shared_memory(&self) -> bool {
+        self.handle.uses_shared_memory()
+    }
+
     /// Interrupts [`poll`](Self::poll) from another thread.
     #[must_use]
     pub fn waker(&self) -> Waker {

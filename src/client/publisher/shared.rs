@@ -155,6 +155,13 @@ impl SharedPublisher {
         self.0.next_sequence()
     }
 
+    /// Whether the connection to the leader uses [shared memory](crate::Cluster::with_spin). False: it uses TCP, or there is
+    /// none. A lost connection is noticed only by a call that sends or receives.
+    #[must_use]
+    pub fn uses_shared_memory(&self) -> bool {
+        self.0.uses_shared_memory()
+    }
+
     fn take(&self, event: &Event<'_>, timing: Timing<'_>) -> Result<(Guard<'_>, Sequence), Error> {
         let mut engine = self.0.lock()?;
         loop {

@@ -376,6 +376,13 @@ impl Subscriber {
         (last != Offset::ZERO).then_some(last.0)
     }
 
+    /// Whether the connection to its node uses [shared memory](crate::Cluster::with_spin). False: it uses TCP, or there is
+    /// none. A lost connection is noticed only by a call that sends or receives.
+    #[must_use]
+    pub fn uses_shared_memory(&self) -> bool {
+        self.feed.link.is_some_and(|link| self.links.uses_shared_memory(link))
+    }
+
     /// Interrupts [`next`](Self::next) from another thread.
     #[must_use]
     pub fn waker(&self) -> Waker {

@@ -75,6 +75,9 @@ pub trait Poll: Send + Sync {
     /// Waits for at most `timeout`, and adds what has happened to `wakeups`.
     fn wait(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()>;
 
+    /// Adds the changes in shared memory to `wakeups`. The next change wakes those who wait for the descriptor.
+    fn prepare_wait(&mut self, _: &mut Vec<Wakeup>) {}
+
     /// From now on, each wait spins for this long before it sleeps. A simulated system doesn't need that.
     fn set_spin(&mut self, _: Duration) {}
 

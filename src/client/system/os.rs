@@ -7,15 +7,15 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use mio::Interest;
 use mio::unix::SourceFd;
-use mio::{Events, Interest};
 
 use super::timer::{TIMER_BELOW, Timer};
 use super::{Poll, Stream, System, Wakeup, ns, spin_until, unix_ns};
 use crate::base::clock::Clock;
-use crate::base::net::{Net, Token};
+use crate::base::net::{Net, Readiness, Token};
 use crate::base::tls::ANY_NODE;
-use crate::net::{CredentialFiles, Credentials, MioNet, SharedCredentials};
+use crate::net::{CredentialFiles, Credentials, MioNet, Poller, SharedCredentials};
 
 const SOCKET_SLOT: u32 = 0;
 const WAKER_SLOT: u32 = 1;
@@ -62,18 +62,18 @@ impl System for Os {
     }
 
     fn open_poll(&self, certificate: Option<CredentialFiles>) -> io::Result<Box<dyn Poll>> {
-        let poll = mio::Poll::new()?;
-        let registry = poll.registry().try_clone()?;
-        let waker = Arc::new(mio::Waker::new(&registry, MioNet::poll_token(WAKER_SLOT, Token(0)))?);
-        let (events, net) = (Events::with_capacity(64), MioNet::new(registry, SOCKET_SLOT));
-        let (timer, spin) = (None, Duration::ZERO);
-        Ok(Box::new(OsPoll { poll, events, waker, timer, spin, net, certificate, credentials: None }))
+        let poll = Poller::new(64)?;
+        let waker = Arc::new(mio::Waker::new(poll.registry(), MioNet::poll_token(WAKER_SLOT, Token(0)))?);
+        let net = poll.create_network(SOCKET_SLOT)?;
+        let spin = Duration::ZERO;
+        Ok(Box::new(OsPoll { poll, waker, timer: None, spin, net, certificate, credentials: None }))
     }
 }
 
+/// Between calls, a thread or an event loop can wait for the descriptor. So each connection in shared memory then has a request for
+/// a bell, or the bell has made the descriptor readable.
 struct OsPoll {
-    poll: mio::Poll,
-    events: Events,
+    poll: Poller,
     waker: Arc<mio::Waker>,
     /// Created for the first short wait.
     timer: Option<Timer>,
@@ -99,6 +99,35 @@ impl OsPoll {
         }
         Ok(())
     }
+
+    fn spin_and_sleep(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()> {
+        if !timeout.is_zero() {
+            self.poll.cancel_bells();
+        }
+        let mut looked = Ok(());
+        let left = spin_until(self.spin, timeout, || {
+            let mut has_event = false;
+            looked = self.poll.look(&mut |slot, readiness| {
+                has_event = true;
+                wakeups.extend(to_wakeup(slot, readiness));
+            });
+            has_event || looked.is_err()
+        });
+        let Some(left) = left else { return looked };
+        if !left.is_zero() && left < TIMER_BELOW {
+            self.set_timer(left)?;
+        }
+        self.poll.wait(left, &mut |slot, readiness| wakeups.extend(to_wakeup(slot, readiness)))
+    }
+}
+
+const fn to_wakeup(slot: u32, readiness: Readiness) -> Option<Wakeup> {
+    match slot {
+        WAKER_SLOT => Some(Wakeup::Waker),
+        TIMER_SLOT => None,
+        OTHER_SLOT => Some(Wakeup::OtherPoll),
+        _ => Some(Wakeup::Socket(readiness)),
+    }
 }
 
 impl Poll for OsPoll {
@@ -116,28 +145,17 @@ impl Poll for OsPoll {
     }
 
     fn wait(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()> {
-        let mut polled = Ok(());
-        let left = spin_until(self.spin, timeout, || {
-            polled = self.poll.poll(&mut self.events, Some(Duration::ZERO));
-            polled.is_err() || !self.events.is_empty()
-        });
-        if let Some(left) = left {
-            if !left.is_zero() && left < TIMER_BELOW {
-                self.set_timer(left)?;
-            }
-            polled = self.poll.poll(&mut self.events, Some(left));
-        }
-        match polled {
+        let waited = self.spin_and_sleep(timeout, wakeups);
+        self.prepare_wait(wakeups);
+        match waited {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => wakeups.push(Wakeup::Signal),
-            polled => polled?,
+            waited => waited?,
         }
-        wakeups.extend(self.events.iter().filter_map(|event| match MioNet::readiness(event) {
-            (WAKER_SLOT, _) => Some(Wakeup::Waker),
-            (TIMER_SLOT, _) => None,
-            (OTHER_SLOT, _) => Some(Wakeup::OtherPoll),
-            (_, readiness) => Some(Wakeup::Socket(readiness)),
-        }));
         Ok(())
+    }
+
+    fn prepare_wait(&mut self, wakeups: &mut Vec<Wakeup>) {
+        self.poll.request_bells(&mut |slot, readiness| wakeups.extend(to_wakeup(slot, readiness)));
     }
 
     fn set_spin(&mut self, spin: Duration) {

@@ -281,6 +281,11 @@ pub static FAMILIES: &[Family] = &[
         Source::Standbys(standby_counters::CAN_BE_RESTORED, 1.0),
     ),
     gauge("clients", "Open client connections", Source::Counter("clients", 1.0)),
+    gauge(
+        "clients_shared_memory",
+        "Open client connections that use shared memory",
+        Source::Counter("clients_shared_memory", 1.0),
+    ),
     gauge("clients_max", "Limit of client connections", Source::Counter("clients_max", 1.0)),
     gauge("producers", "Producers that the cluster remembers", Source::Counter("producers", 1.0)),
     in_unit(
@@ -604,8 +609,8 @@ mod tests {
             );
         }
         // 30 for every node, three for its certificate and its clients file, five for consumers, four for the service, three for the
-        // tables, one for ids, five for standby nodes, two for timers, four for the archive.
-        assert!(FAMILIES.len() <= 57, "{} metrics are too many to find the right one", FAMILIES.len());
+        // tables, one for ids, five for standby nodes, two for timers, four for the archive, one for shared memory.
+        assert!(FAMILIES.len() <= 58, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 

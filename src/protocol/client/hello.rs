@@ -3,6 +3,7 @@
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{ClusterId, Incarnation, NodeId, StartId, Term};
 use crate::base::limits::NODES_MAX;
+use crate::base::net::Invitation;
 use crate::entry::Durability;
 
 use super::super::frame::{
@@ -137,3 +138,4 @@ pub struct MemberStart {
 }
 
 wire_struct!(MemberStart { node_id, incarnation, start, tag });
+wire_struct!(Invitation { client_port, name, client_secret, node_secret });

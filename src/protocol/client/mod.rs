@@ -59,6 +59,7 @@ use crate::base::ids::{ClusterId, EntryId, GroupId, LogIndex, NodeId, Offset};
 use crate::base::limits::{
     FILTERS_MAX, KEY_BYTES_MAX, NODES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
 };
+use crate::base::net::Invitation;
 use crate::entry::{Durability, Passing, Stored};
 
 use super::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
@@ -404,6 +405,8 @@ wire_messages! {
             cluster_id: ClusterId,
             members: Vec<MemberStart> as list(NODES_MAX),
         },
+        /// Offers shared memory. It can precede all other replies to a hello with `REQUEST_SHARED_MEMORY`.
+        INVITATION => Invitation(invitation: Invitation),
         /// The reply to a ping.
         PONG => Pong { request_id: u64 },
         /// The reply to a status query.

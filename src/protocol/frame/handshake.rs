@@ -72,6 +72,8 @@ pub const FEATURE_SLACK_AGE: u64 = 1 << 27;
 pub const REQUEST_STARTS: u64 = 1 << 28;
 /// Peers may send the node `fetch_topic_list` and `topic_list`.
 pub const FEATURE_LIST_COPIES: u64 = 1 << 29;
+/// Only in a client's hello: it wants an `invitation` to shared memory before the reply. So this bit is never agreed on.
+pub const REQUEST_SHARED_MEMORY: u64 = 1 << 30;
 /// Between nodes, the bits from this one on are a random tag of the sender's process. The layout of a hello can't change, but older
 /// nodes ignore unknown bits. Their tag is zero.
 pub const PROCESS_TAG_SHIFT: u32 = 48;

@@ -12,8 +12,8 @@
 //! | `0x33-0x3f` | reserved for nodes |
 //! | `0x40-0x57`, `0x60-0x79` | client to node |
 //! | `0x58-0x5f`, `0x7a-0x7f` | reserved for clients |
-//! | `0x80-0xa8` | node to client |
-//! | `0xa9-0xbf` | reserved for replies |
+//! | `0x80-0xa9` | node to client |
+//! | `0xaa-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 
 macro_rules! kinds {
@@ -29,7 +29,7 @@ macro_rules! kinds {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
                 0x58..=0x7f => "reserved for clients",
-                0xa9..=0xbf => "reserved for answers",
+                0xaa..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
         }
@@ -182,6 +182,7 @@ kinds! {
     ARCHIVE_REPLY = 0xa6, "archive_reply";
     STORED = 0xa7, "stored";
     STARTS = 0xa8, "starts";
+    INVITATION = 0xa9, "invitation";
 }
 
 #[cfg(test)]
@@ -191,7 +192,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x79 | 0x80..=0xa8), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x79 | 0x80..=0xa9), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -56,6 +56,7 @@ encodings! {
     u16: |f, name| f.u16(name), |out, value| out.put_u16(value);
     u32: |f, name| f.u32(name), |out, value| out.put_u32(value);
     u64: |f, name| f.u64(name), |out, value| out.put_u64(value);
+    u128: |f, name| f.u128(name), |out, value| out.put_u128(value);
     Term: |f, name| f.term(name), |out, value| out.put_u64(value.0);
     LogIndex: |f, name| f.index(name), |out, value| out.put_u64(value.0);
     Offset: |f, name| f.offset(name), |out, value| out.put_u64(value.0);

@@ -28,8 +28,8 @@ pub use handshake::{
     FEATURE_SLACK_AGE, FEATURE_STAGES, FEATURE_STATE_WRITERS, FEATURE_STORED, FEATURE_SUBSCRIBERS,
     FEATURE_TERMS, FEATURE_TOPICS, FEATURE_UNSUBSCRIBE, FEATURE_USE_PRODUCER, FEATURE_WORKERS,
     FEATURES_KNOWN, HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, PROCESS_TAG_SHIFT, PROTOCOL_MAX,
-    PROTOCOL_MIN, ProtocolOffer, REQUEST_STARTS, RefuseCode, TEXT_BYTES_MAX, cluster_version_features,
-    negotiate,
+    PROTOCOL_MIN, ProtocolOffer, REQUEST_SHARED_MEMORY, REQUEST_STARTS, RefuseCode, TEXT_BYTES_MAX,
+    cluster_version_features, negotiate,
 };
 pub(crate) use layout::{
     Field, Variants, put_field, put_list, read_field, read_list, wire_choice, wire_messages, wire_struct,

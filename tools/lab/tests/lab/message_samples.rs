@@ -4,6 +4,7 @@ use tercet::base::ids::{
     ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, StartId,
     Term,
 };
+use tercet::base::net::Invitation;
 use tercet::base::service::ServiceCondition;
 use tercet::entry::{
     CopiedList, Durability, Entry, EventParts, LogBase, POSITION_ATTRIBUTE, Passing, Place, SealContext,
@@ -539,6 +540,8 @@ fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
         tag: 77,
     };
     all.push(("", ServerMessage::Starts { cluster_id: ClusterId(9), members: vec![own] }));
+    let invitation = Invitation { client_port: 40_000, name: 1, client_secret: 2, node_secret: 3 };
+    all.push(("", ServerMessage::Invitation(invitation)));
     all.push(("", ServerMessage::Stored { subscription: 1, stored: Box::new(stored) }));
     let code = SubscriptionErrorCode::BelowLogStart { first_offset: Offset(500) };
     let text = "offset 1 is gone; the log begins at 500";

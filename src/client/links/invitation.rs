@@ -1,0 +1,65 @@
+//! Moves a connection into shared memory, between the hello and its reply. After any failure, the same connection stays on TCP.
+
+use std::io;
+
+use super::link::Stage;
+use super::{GROUP, LinkRef, Links};
+use crate::base::net::Invitation;
+use crate::protocol::client::ClientMessage;
+
+impl Links {
+    pub(in super::super) fn uses_shared_memory(&self, link: LinkRef) -> bool {
+        let stream = self.get(link).and_then(|found| found.stream.as_ref());
+        stream.is_some_and(|stream| stream.uses_shared_memory())
+    }
+
+    pub(super) fn on_invitation(&mut self, slot: usize, invitation: Invitation) {
+        let Some(stream) = &mut self.links[slot].stream else { return };
+        match stream.accept_invitation(invitation) {
+            Ok(()) => self.links[slot].stage = Stage::Invited { deadline_ns: self.step_deadline_ns() },
+            Err(error) => self.decline_invitation(slot, &error),
+        }
+    }
+
+    /// False: the transport is not decided yet.
+    pub(super) fn continue_invitation(&mut self, slot: usize) -> bool {
+        let link = &mut self.links[slot];
+        let has_event = std::mem::take(&mut link.readable);
+        let Some(stream) = link.stream.as_mut().filter(|_| has_event) else { return false };
+        match stream.poll_invitation() {
+            Ok(false) => return false,
+            Ok(true) => self.resume_handshake(slot),
+            Err(error) => self.decline_invitation(slot, &error),
+        }
+        true
+    }
+
+    pub(super) fn decline_invitation(&mut self, slot: usize, reason: &io::Error) {
+        let link = &mut self.links[slot];
+        tracing::debug!(
+            "the connection to {} gets no shared memory, and stays on TCP: {reason}",
+            link.address
+        );
+        if let Some(stream) = &mut link.stream {
+            stream.cancel_invitation();
+        }
+        // Any frame declines. A ping does no harm if the node has given up already.
+        link.out.push_with(|out| ClientMessage::Ping { request_id: 0 }.encode(GROUP, out));
+        self.resume_handshake(slot);
+        self.write(slot);
+    }
+
+    fn resume_handshake(&mut self, slot: usize) {
+        let deadline_ns = self.step_deadline_ns();
+        let link = &mut self.links[slot];
+        link.stage = Stage::Handshaking { deadline_ns };
+        // An event can have come from the Unix socket. The next read finds the true state of the stream.
+        link.is_closing = false;
+        link.readable = true;
+    }
+
+    /// Each step gets the whole timeout, because the caller can come back late.
+    fn step_deadline_ns(&self) -> u64 {
+        self.now_ns().saturating_add(self.policy.connect_timeout_ns)
+    }
+}

@@ -1,0 +1,99 @@
+//! Waits for the streams of one thread or client, whether they use sockets or shared memory.
+
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mio::{Events, Poll, Registry};
+
+use super::mio_net::MioNet;
+use super::shared_memory::ChannelSet;
+use crate::base::net::Readiness;
+
+/// Its functions pass each event to `report`, with the slot of the event's agent.
+pub struct Poller {
+    poll: Poll,
+    events: Events,
+    channels: Arc<ChannelSet>,
+    has_skipped_sockets: bool,
+}
+
+impl Poller {
+    /// One call reports at most `events_max` sockets.
+    pub fn new(events_max: usize) -> io::Result<Self> {
+        let events = Events::with_capacity(events_max);
+        Ok(Self { poll: Poll::new()?, events, channels: Arc::default(), has_skipped_sockets: false })
+    }
+
+    /// For wakers and timers.
+    pub fn registry(&self) -> &Registry {
+        self.poll.registry()
+    }
+
+    /// Network access for the agent in this slot.
+    pub fn create_network(&self, agent_slot: u32) -> io::Result<MioNet> {
+        Ok(MioNet::new(self.registry().try_clone()?, agent_slot).with_channels(Arc::clone(&self.channels)))
+    }
+
+    /// One look of a thread that spins.
+    pub fn look(&mut self, report: &mut impl FnMut(u32, Readiness)) -> io::Result<()> {
+        // Bytes in shared memory shouldn't wait for a system call. But the sockets get at least every second look.
+        self.has_skipped_sockets = !self.has_skipped_sockets && self.look_at_channels(report);
+        if self.has_skipped_sockets { Ok(()) } else { self.poll(Duration::ZERO, report) }
+    }
+
+    /// Sleeps until there is an event, for at most `timeout`.
+    pub fn wait(&mut self, timeout: Duration, report: &mut impl FnMut(u32, Readiness)) -> io::Result<()> {
+        let has_changes = self.request_bells(report);
+        self.poll(if has_changes { Duration::ZERO } else { timeout }, report)
+    }
+
+    /// The next change in shared memory makes the descriptor readable. True: earlier changes were reported.
+    pub fn request_bells(&self, report: &mut impl FnMut(u32, Readiness)) -> bool {
+        if self.channels.is_empty() {
+            return false;
+        }
+        self.channels.request_bells();
+        self.look_at_channels(report)
+    }
+
+    /// The caller stays awake, so other processes needn't wake it.
+    pub fn cancel_bells(&self) {
+        if !self.channels.is_empty() {
+            self.channels.cancel_bells();
+        }
+    }
+
+    fn poll(&mut self, timeout: Duration, report: &mut impl FnMut(u32, Readiness)) -> io::Result<()> {
+        self.poll.poll(&mut self.events, Some(timeout))?;
+        for event in &self.events {
+            let (agent_slot, mut readiness) = MioNet::readiness(event);
+            if readiness.closed && self.channels.note_closed(event.token()) {
+                // A writer that waits for space must get its error.
+                readiness.writable = true;
+            }
+            report(agent_slot, readiness);
+        }
+        self.look_at_channels(report);
+        Ok(())
+    }
+
+    fn look_at_channels(&self, report: &mut impl FnMut(u32, Readiness)) -> bool {
+        if self.channels.is_empty() {
+            return false;
+        }
+        self.channels.take_changes(|token, changes| {
+            let (agent_slot, token) = MioNet::split_token(token);
+            let readable = changes.has_new_bytes;
+            let writable = changes.has_new_space;
+            report(agent_slot, Readiness { token, readable, writable, closed: false });
+        })
+    }
+}
+
+impl AsRawFd for Poller {
+    fn as_raw_fd(&self) -> RawFd {
+        self.poll.as_raw_fd()
+    }
+}
