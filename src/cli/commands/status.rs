@@ -58,6 +58,7 @@ pub fn run(options: &StatusOptions) -> Outcome {
         }
         let lines = [
             Vec::from_iter(describe_versions(&rows)),
+            Vec::from_iter(describe_shared_memory(&rows)),
             describe_standbys(&rows),
             describe_services(&rows),
             consumers.to_lines(),
@@ -167,6 +168,18 @@ fn describe_versions(rows: &[Row]) -> Option<String> {
     let first = nodes().next()?;
     let differ = nodes().any(|status| status.version != first.version);
     differ.then(|| format!("versions: {}", list_nodes(nodes(), |status| Some(&status.version))))
+}
+
+/// For example `connections in shared memory: 2 on node 1, 1 on node 3`. `None` if there are none.
+fn describe_shared_memory(rows: &[Row]) -> Option<String> {
+    let mut counts = Vec::new();
+    for status in rows.iter().filter_map(|(_, row)| row.as_ref().ok()) {
+        let count = counter(status, names::CLIENTS_SHARED_MEMORY);
+        if count > 0 {
+            counts.push(format!("{count} on node {}", status.node_id));
+        }
+    }
+    (!counts.is_empty()).then(|| format!("connections in shared memory: {}", counts.join(", ")))
 }
 
 const COLUMNS: [&str; 12] = [

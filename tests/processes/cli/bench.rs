@@ -136,6 +136,7 @@ fn spinning_bench_records_its_options() {
     assert_eq!([&result["events"], &result["end_to_end"]["events"], &result["errors"]], [300, 300, 0]);
     let options = json!({
         "spin": true,
+        "shared_memory": false,
         "window": null,
         "features": null,
         "nodes": 1,
@@ -147,7 +148,7 @@ fn spinning_bench_records_its_options() {
     assert!(fs::read_to_string(dir.path().join("report.html")).unwrap().contains(&flags));
 
     let mut old = result;
-    for field in ["spin", "window", "node_cores", "node_threads"] {
+    for field in ["spin", "shared_memory", "window", "node_cores", "node_threads"] {
         old.as_object_mut().unwrap().remove(field).unwrap();
     }
     fs::write(dir.path().join("old.json"), old.to_string()).unwrap();

@@ -69,6 +69,10 @@ pub struct BenchOptions {
     /// TERCET_THREADS_IDLE is set. Each spinning thread needs its own core
     #[arg(long)]
     pub spin: bool,
+    /// With --spin: use shared memory instead of TCP. The started nodes offer rings of 256KiB, unless TERCET_LISTEN_SHARED_MEMORY
+    /// is set
+    #[arg(long, requires = "spin")]
+    pub shared_memory: bool,
     /// Maximum number of events in flight on each connection. Default: 16384
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16_384))]
     pub window: Option<u16>,

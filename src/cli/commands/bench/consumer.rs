@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::mix::Mix;
+use super::args::BenchOptions;
+use super::target::check_transport;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
 use crate::{Cluster, Consumer, Error, StartAt};
@@ -17,26 +18,29 @@ pub struct LoadConsumer {
     cluster: Cluster,
     name: String,
     consumer: Consumer,
+    wants_shared_memory: bool,
 }
 
 impl LoadConsumer {
-    pub fn open(cluster: &Cluster, mix: Mix, unique: u128) -> Result<Self, Failure> {
+    pub fn open(cluster: &Cluster, options: &BenchOptions, unique: u128) -> Result<Self, Failure> {
         let name = format!("bench-{unique:x}");
-        let consumer = cluster.consumer_of(&name, StartAt::Latest, &mix.list_topics())?;
-        Ok(Self { cluster: cluster.clone(), name, consumer })
+        let consumer = cluster.consumer_of(&name, StartAt::Latest, &options.mix.list_topics())?;
+        Ok(Self { cluster: cluster.clone(), name, consumer, wants_shared_memory: options.shared_memory })
     }
 
     /// Reads until the load has ended, and then deletes the consumer.
     pub fn run(mut self, has_load_ended: &AtomicBool) -> Result<(), Failure> {
         let read = self.read(has_load_ended);
-        let Self { cluster, name, consumer } = self;
+        let Self { cluster, name, consumer, wants_shared_memory } = self;
+        let uses_shared_memory = consumer.uses_shared_memory();
         drop(consumer);
         let deleted = cluster.delete_consumer(&name).map_err(|error| {
             let advice = format!("it delays retention until you run `tercet consumer delete {name}`");
             Failure::new(FAILED, format!("cannot delete the consumer: {error}; {advice}"))
         });
         deleted?;
-        Ok(read?)
+        read?;
+        check_transport(wants_shared_memory, "the consumer", uses_shared_memory)
     }
 
     fn read(&mut self, has_load_ended: &AtomicBool) -> Result<(), Error> {

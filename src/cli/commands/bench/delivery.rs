@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::args::BenchOptions;
 use super::generator::Plan;
-use super::target::{Node, Target};
+use super::target::{Node, Target, check_transport};
 use super::timeline::Timeline;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
@@ -24,6 +24,7 @@ pub struct Delivery {
 pub struct Reader {
     subscriber: Subscriber,
     delivery: Delivery,
+    wants_shared_memory: bool,
 }
 
 impl Reader {
@@ -41,10 +42,11 @@ impl Reader {
             None => target.cluster.clone(),
         };
         let subscriber = cluster.subscribe_to(StartAt::Latest, &options.mix.list_prompt_topics())?;
+        check_transport(options.shared_memory, "the subscriber", subscriber.uses_shared_memory())?;
         interrupt.add_waker(subscriber.waker());
         let delivery =
             Delivery { node_id: node.map_or(0, |node| node.id), latency: Timeline::new(options.duration) };
-        Ok(Self { subscriber, delivery })
+        Ok(Self { subscriber, delivery, wants_shared_memory: options.shared_memory })
     }
 
     /// Reads until `last_offset`, which is set when all events are acknowledged.
@@ -54,13 +56,14 @@ impl Reader {
         spin: bool,
         last_offset: &AtomicU64,
         interrupt: &Interrupt,
-    ) -> Result<Delivery, Error> {
+    ) -> Result<Delivery, Failure> {
         while self.subscriber.position().offset <= last_offset.load(Ordering::Relaxed)
             && plan.start.elapsed() < plan.end() + plan.drain
             && !interrupt.is_set()
         {
             self.read(&plan, if spin { Duration::ZERO } else { WAIT })?;
         }
+        check_transport(self.wants_shared_memory, "the subscriber", self.subscriber.uses_shared_memory())?;
         Ok(self.delivery)
     }
 

@@ -77,6 +77,8 @@ pub struct Measured {
     pub acknowledged: u64,
     pub last_offset: u64,
     pub gaps: AckGaps,
+    /// At the end of the load.
+    pub uses_shared_memory: bool,
     pub failure: Option<Error>,
 }
 
@@ -107,6 +109,7 @@ impl<'a> Generator<'a> {
             acknowledged: 0,
             last_offset: 0,
             gaps: AckGaps::default(),
+            uses_shared_memory: false,
             failure: None,
         };
         let (bursts, send_times) = (VecDeque::new(), SendTimes::new(plan.send_interval));
@@ -149,6 +152,7 @@ impl<'a> Generator<'a> {
             self.measured.scheduled = self.measured.sent;
         }
         self.measured.unacknowledged = self.publisher.in_flight() as u64;
+        self.measured.uses_shared_memory = self.publisher.uses_shared_memory();
         self.publisher.abandon();
         self.measured
     }

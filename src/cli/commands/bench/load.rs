@@ -11,7 +11,7 @@ use super::delivery::{Delivery, Reader};
 use super::generator::{Generator, Measured, Plan};
 use super::mix::EventSource;
 use super::run::{Costs, LeaderKill, NodeCost, Run};
-use super::target::{NO_PROGRESS_TIMEOUT, Node, Target};
+use super::target::{NO_PROGRESS_TIMEOUT, Node, Target, check_transport};
 use crate::base::checksum::fold64;
 use crate::cli::health::ANSWER_TIMEOUT;
 use crate::cli::health::stages::Stages;
@@ -41,11 +41,8 @@ pub fn measure(
         options.end_to_end.then(|| Reader::open(target, &nodes, leader, options, interrupt)).transpose()?;
     let publishers = open_all(&target.cluster, options, interrupt)?;
     let now_ns = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-    let consumer = options
-        .mix
-        .consumer
-        .then(|| LoadConsumer::open(&target.cluster, options.mix, now_ns()))
-        .transpose()?;
+    let consumer =
+        options.mix.consumer.then(|| LoadConsumer::open(&target.cluster, options, now_ns())).transpose()?;
     let has_load_ended = AtomicBool::new(false);
     let plan = Plan {
         start: Instant::now() + START_DELAY,
@@ -158,6 +155,7 @@ fn open_all(
     for _ in 0..options.connections {
         interrupt.check()?;
         let mut publisher = cluster.anonymous_publisher()?;
+        check_transport(options.shared_memory, "a publisher", publisher.uses_shared_memory())?;
         if let Some(events) = options.window {
             publisher = publisher.with_window(usize::from(events));
         }

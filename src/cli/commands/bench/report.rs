@@ -145,9 +145,10 @@ impl Report {
             Some(_) => ("open loop", format!("offered {:.0}/s, ", run.offered())),
             None => ("closed window", String::new()),
         };
+        let transport = if self.setup.shared_memory { " in shared memory" } else { "" };
         writeln!(
             out,
-            "{} events of {} B in {:.1} s, connections: {}, {kind}{interval}, acknowledged = {}",
+            "{} events of {} B in {:.1} s, connections: {}{transport}, {kind}{interval}, acknowledged = {}",
             run.latency.total.count(),
             run.size,
             run.duration.as_secs_f64(),

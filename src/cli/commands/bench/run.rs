@@ -107,6 +107,8 @@ pub struct Run {
     pub acknowledged: u64,
     pub unacknowledged: u64,
     pub failures: u64,
+    /// Connections that should use shared memory, but ended on TCP.
+    pub fallbacks: u64,
     pub costs: Costs,
     pub end_to_end: Option<Delivery>,
     pub kill: Option<LeaderKill>,
@@ -138,6 +140,7 @@ impl Run {
             acknowledged: sum(|one| one.acknowledged),
             unacknowledged: sum(|one| one.unacknowledged),
             failures: sum(|one| u64::from(one.failure.is_some())),
+            fallbacks: if options.shared_memory { sum(|one| u64::from(!one.uses_shared_memory)) } else { 0 },
             costs,
             end_to_end: None,
             kill: None,
@@ -200,6 +203,9 @@ impl Run {
         let latency = self.latency.total.summary();
         if self.failures > 0 {
             return Err(format!("{} of {} connections failed", self.failures, self.connections));
+        }
+        if self.fallbacks > 0 {
+            return Err(format!("{} of {} connections left shared memory", self.fallbacks, self.connections));
         }
         if latency.count == 0 {
             return Err("no event was acknowledged".to_owned());
@@ -315,6 +321,7 @@ pub mod tests {
             acknowledged: 10_000,
             unacknowledged: 0,
             failures: 0,
+            fallbacks: 0,
             costs: Costs {
                 nodes: Vec::new(),
                 own_cpu_s: 0.1,
@@ -339,6 +346,7 @@ pub mod tests {
             (Run { sent: 9_800, ..run() }, "rate was missed"),
             (Run { unacknowledged: 101, ..run() }, "rate was missed"),
             (Run { late_p99_ns: 2_600_000, ..run() }, "this machine was too busy"),
+            (Run { fallbacks: 1, ..run() }, "left shared memory"),
             (Run { failures: 1, ..run() }, "connections failed"),
             (Run { latency: Timeline::new(DURATION), ..run() }, "no event was acknowledged"),
         ];

@@ -15,6 +15,7 @@ pub const NODES_DEFAULT: u16 = 3;
 #[derive(Default)]
 pub struct Setup {
     pub spin: bool,
+    pub shared_memory: bool,
     window: Option<u16>,
     mix: Mix,
     /// `None` with `--servers`.
@@ -33,7 +34,13 @@ impl Setup {
     /// Also moves this thread off the cores of the nodes, so call it before other threads start.
     pub fn choose(options: &BenchOptions) -> Result<Self, Failure> {
         let cluster = options.servers.is_none().then(|| OwnCluster::choose(options)).transpose()?;
-        Ok(Self { spin: options.spin, window: options.window, mix: options.mix, cluster })
+        Ok(Self {
+            spin: options.spin,
+            shared_memory: options.shared_memory,
+            window: options.window,
+            mix: options.mix,
+            cluster,
+        })
     }
 
     /// Adds the options to a result.
@@ -51,6 +58,7 @@ impl Setup {
             json!({ "mode": mode, "idle": idle, "pinned_cores": threads.cores })
         });
         result.insert("spin".to_owned(), self.spin.into());
+        result.insert("shared_memory".to_owned(), self.shared_memory.into());
         result.insert("window".to_owned(), self.window.into());
         result.insert("features".to_owned(), self.mix.to_json());
         result.insert("node_cores".to_owned(), Some(cores).filter(|cores| !cores.is_empty()).into());
@@ -66,6 +74,9 @@ impl OwnCluster {
         if options.spin {
             // The user's own variable comes later in the list, so it wins.
             sources.environment.insert(0, ("TERCET_THREADS_IDLE".to_owned(), "spin".to_owned()));
+        }
+        if options.shared_memory {
+            sources.environment.insert(0, ("TERCET_LISTEN_SHARED_MEMORY".to_owned(), "256KiB".to_owned()));
         }
         let mut threads = read_thread_settings(&sources)?;
         let count = usize::from(options.nodes.unwrap_or(NODES_DEFAULT));
@@ -105,6 +116,7 @@ const fn count_pinned(threads: &ThreadSettings, peers: usize, cores: usize) -> u
 pub fn read_options(result: &Value) -> Value {
     json!({
         "spin": result["spin"].as_bool().unwrap_or(false),
+        "shared_memory": result["shared_memory"].as_bool().unwrap_or(false),
         "window": result["window"],
         "features": result["features"],
         "nodes": result["environment"]["nodes"],
@@ -122,6 +134,7 @@ pub fn describe_options(result: &Value) -> String {
     let threads = name(&options["node_threads"]["mode"]).zip(name(&options["node_threads"]["idle"]));
     let words = [
         (options["spin"] == true).then(|| "--spin".to_owned()),
+        (options["shared_memory"] == true).then(|| "--shared-memory".to_owned()),
         options["window"].as_u64().map(|events| format!("--window {events}")),
         options["nodes"].as_u64().map(|nodes| format!("--nodes {nodes}")),
         name(&options["durability"]).map(|durability| format!("--durability {durability}")),

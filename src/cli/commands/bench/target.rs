@@ -32,9 +32,25 @@ pub struct Node {
     pub pid: Option<u32>,
 }
 
+/// A result with `--shared-memory` must not show the figures of TCP.
+pub fn check_transport(
+    wants_shared_memory: bool,
+    client: &str,
+    uses_shared_memory: bool,
+) -> Result<(), Failure> {
+    if wants_shared_memory && !uses_shared_memory {
+        return Err(Failure::usage(format!(
+            "--shared-memory: {client} got only TCP; its node must run on this machine with listen.shared_memory, and has 64 \
+             places for such connections"
+        )));
+    }
+    Ok(())
+}
+
 pub struct Target {
     pub cluster: Cluster,
     tls: TlsOptions,
+    spin: Duration,
     /// The started nodes. They are killed before their directory is deleted.
     own: Option<NodeProcesses>,
     dir: Option<TempDir>,
@@ -56,7 +72,9 @@ impl Target {
         // Its own nodes have no certificates.
         let tls = if own.is_some() { TlsOptions::default() } else { options.tls.clone() };
         let cluster = connect::cluster(&servers, &tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)?;
-        Ok(Self { cluster, tls, own, dir })
+        // Any spin time asks for shared memory. The load only polls, so the time itself doesn't matter.
+        let spin = if options.shared_memory { Duration::from_nanos(1) } else { Duration::ZERO };
+        Ok(Self { cluster: cluster.with_spin(spin), tls, spin, own, dir })
     }
 
     /// Adds the rule for the kept events to the started nodes. In another cluster, only its operator decides what is kept.
@@ -75,7 +93,9 @@ impl Target {
 
     /// A cluster whose clients use only this node.
     pub fn cluster_at(&self, node: &Node) -> Result<Cluster, Failure> {
-        connect::cluster(&node.server.to_string(), &self.tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)
+        let cluster =
+            connect::cluster(&node.server.to_string(), &self.tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)?;
+        Ok(cluster.with_spin(self.spin))
     }
 
     /// The nodes that answer, and one of their answers.

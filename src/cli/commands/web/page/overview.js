@@ -82,6 +82,9 @@ const describeLag = ({ connected, progress }) => {
   return mark(connected && progress.restorable ? "" : "late", time, make("br", {}), `${count(progress.events_behind)} events`);
 };
 
+const describeClients = ({ clients = 0, clients_shared_memory: shared }) =>
+  shared ? `${count(clients)} (${count(shared)} in shared memory)` : count(clients);
+
 const showNodes = ({ nodes, problems, standbys }, leader) => {
   const columns = [
     ["Node"], ["Server", "server rare"], ["Role"], ["Behind", "n"], ["Flush", "n"], ["Log", "n rare"], ["Disk free"],
@@ -100,7 +103,7 @@ const showNodes = ({ nodes, problems, standbys }, leader) => {
       counters.flush_mean_us ? latency(counters.flush_mean_us) : "–",
       bytes(counters.log_writer_log_bytes ?? 0),
       mark(isFull ? "late" : "", make("progress", { value: free / size, "aria-hidden": true }), bytes(free)),
-      count(counters.clients ?? 0), duration(node.uptime_ms),
+      describeClients(counters), duration(node.uptime_ms),
     ];
   };
   // The list of servers often has only those of the first site.
