@@ -205,8 +205,11 @@ int tercet_publisher_next_sequence(tercet_publisher *publisher, uint64_t *sequen
 /* Events with a lower sequence than the cluster expects are acknowledged as duplicates, and not written. */
 int tercet_publisher_set_next_sequence(tercet_publisher *publisher, uint64_t sequence);
 /* 1: each event leaves during the call that sends it, which lowers the highest rate. 0, the default: while an earlier
- * event has no acknowledgement, an event waits a few milliseconds for others. A shared publisher keeps this option. */
+ * event has no acknowledgement, an event waits a few milliseconds for others. A shared publisher keeps this option.
+ * Bytes that don't fit into the socket or the shared memory always wait. */
 int tercet_publisher_set_no_delay(tercet_publisher *publisher, int no_delay);
+/* 1: the connection to the leader uses shared memory. 0: it uses TCP, or there is none. */
+int tercet_publisher_uses_shared_memory(tercet_publisher *publisher);
 /* For an event loop. From now on, the publisher works only during calls, and has no thread. */
 int tercet_publisher_fd(tercet_publisher *publisher);
 /* 1: poll now. 0: first wait until the descriptor is readable. Call it before each wait. */
@@ -227,6 +230,8 @@ int tercet_shared_publisher_put(tercet_shared_publisher *publisher, tercet_bytes
 int tercet_shared_publisher_delete(tercet_shared_publisher *publisher, tercet_bytes table, tercet_bytes key,
                                    uint64_t *sequence);
 int tercet_shared_publisher_flush(tercet_shared_publisher *publisher);
+/* 1: the connection to the leader uses shared memory. 0: it uses TCP, or there is none. */
+int tercet_shared_publisher_uses_shared_memory(tercet_shared_publisher *publisher);
 void tercet_shared_publisher_free(tercet_shared_publisher *publisher);
 
 /* Subscriber: reads events in order. `start` is "earliest", "latest", an offset, or a position of
@@ -251,6 +256,8 @@ int tercet_subscriber_next_ns(tercet_subscriber *subscriber, int64_t timeout_ns,
 int tercet_subscriber_offset(tercet_subscriber *subscriber, uint64_t *offset);
 /* The place of the next event, as a text that also names the cluster. Store it to continue there later. */
 int tercet_subscriber_position(tercet_subscriber *subscriber, const char **position);
+/* 1: the connection to its node uses shared memory. 0: it uses TCP, or there is none. */
+int tercet_subscriber_uses_shared_memory(tercet_subscriber *subscriber);
 int tercet_subscriber_fd(tercet_subscriber *subscriber);
 /* 1: call `next` now, with a timeout of 0. 0: first wait until the descriptor is readable. Call it before each
  * wait. */
@@ -319,6 +326,8 @@ int tercet_consumer_next(tercet_consumer *consumer, int64_t timeout_ms, const te
 int tercet_consumer_next_ns(tercet_consumer *consumer, int64_t timeout_ns, const tercet_stored_event **event);
 /* Marks the last event as done, and returns when the position is stored. */
 int tercet_consumer_flush(tercet_consumer *consumer);
+/* 1: the connection for its events uses shared memory. 0: it uses TCP, or there is none. */
+int tercet_consumer_uses_shared_memory(tercet_consumer *consumer);
 
 int tercet_consumer_fd(tercet_consumer *consumer);
 /* 1: call `begin` or `next` now, with a timeout of 0. 0: first wait until the descriptor is readable. Call it

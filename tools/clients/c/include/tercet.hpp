@@ -80,6 +80,10 @@ public:
   }
   /// Returns when all events are durable that were sent before.
   void flush() const { detail::check(tercet_shared_publisher_flush(handle_.get())); }
+  /// Whether the connection to the leader uses shared memory. False: it uses TCP, or there is none.
+  bool uses_shared_memory() const {
+    return detail::check(tercet_shared_publisher_uses_shared_memory(handle_.get())) > 0;
+  }
 
 private:
   std::shared_ptr<tercet_shared_publisher> handle_;
@@ -200,7 +204,12 @@ public:
   }
   /// True: each event leaves during the call that sends it, which lowers the highest rate. By default, while an
   /// earlier event has no acknowledgement, an event waits a few milliseconds for others. `into_shared` keeps this.
+  /// Bytes that don't fit into the socket or the shared memory always wait.
   void set_no_delay(bool no_delay) { detail::check(tercet_publisher_set_no_delay(handle_.get(), no_delay)); }
+  /// Whether the connection to the leader uses shared memory. False: it uses TCP, or there is none.
+  bool uses_shared_memory() const {
+    return detail::check(tercet_publisher_uses_shared_memory(handle_.get())) > 0;
+  }
 
   /// For an event loop. From now on, the publisher works only during calls, and has no thread.
   int fd() { return detail::check(tercet_publisher_fd(handle_.get())); }
@@ -264,6 +273,10 @@ public:
   /// True: call `next` now, with a timeout of 0. False: first wait until the descriptor is readable. Call it
   /// before each wait.
   bool arm() { return detail::check(tercet_subscriber_arm(handle_.get())) > 0; }
+  /// Whether the connection to its node uses shared memory. False: it uses TCP, or there is none.
+  bool uses_shared_memory() const {
+    return detail::check(tercet_subscriber_uses_shared_memory(handle_.get())) > 0;
+  }
   /// Ends the current or the next `next` that waits. For any thread, and for signal handlers.
   void wake() const noexcept { tercet_subscriber_wake(handle_.get()); }
 
@@ -467,6 +480,10 @@ public:
   }
   /// Marks the last event as done, and returns when the position is stored.
   void flush() { detail::check(tercet_consumer_flush(handle_.get())); }
+  /// Whether the connection for its events uses shared memory. False: it uses TCP, or there is none.
+  bool uses_shared_memory() const {
+    return detail::check(tercet_consumer_uses_shared_memory(handle_.get())) > 0;
+  }
 
   int fd() { return detail::check(tercet_consumer_fd(handle_.get())); }
   /// True: call `run_once` or `next` now, with a timeout of 0. False: first wait until the descriptor is

@@ -423,6 +423,11 @@ extern "C" fn tercet_consumer_end_run(consumer: Option<&Consumer>) -> c_int {
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_consumer_uses_shared_memory(consumer: Option<&Consumer>) -> c_int {
+    guard(|| Ok(Handle::lock(consumer)?.consumer()?.uses_shared_memory().into()))
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_consumer_fd(consumer: Option<&Consumer>) -> c_int {
     guard(|| Ok(Handle::lock(consumer)?.consumer()?.as_raw_fd()))
 }

@@ -271,6 +271,11 @@ extern "C" fn tercet_publisher_set_next_sequence(publisher: Option<&Publisher>, 
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_publisher_uses_shared_memory(publisher: Option<&Publisher>) -> c_int {
+    guard(|| Ok(Handle::lock(publisher)?.uses_shared_memory().into()))
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_publisher_set_no_delay(publisher: Option<&Publisher>, no_delay: c_int) -> c_int {
     guard(|| {
         Handle::lock(publisher)?.set_no_delay(no_delay != 0);
@@ -438,6 +443,11 @@ extern "C" fn tercet_shared_publisher_put_expiring(
         );
         Ok(0)
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_shared_publisher_uses_shared_memory(publisher: Option<&SharedPublisher>) -> c_int {
+    guard(|| Ok(publisher.ok_or_else(none)?.0.uses_shared_memory().into()))
 }
 
 #[unsafe(no_mangle)]

@@ -172,6 +172,11 @@ extern "C" fn tercet_subscriber_position(
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn tercet_subscriber_uses_shared_memory(subscriber: Option<&Subscriber>) -> c_int {
+    guard(|| Ok(Handle::lock(subscriber)?.subscriber.uses_shared_memory().into()))
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn tercet_subscriber_fd(subscriber: Option<&Subscriber>) -> c_int {
     guard(|| Ok(Handle::lock(subscriber)?.subscriber.as_raw_fd()))
 }

@@ -107,6 +107,7 @@ impl Cluster {
     /// from there on. Without a name, the publisher gets a random one.
     ///
     /// With `no_delay`, each event leaves during the call that sends it. That lowers the highest rate.
+    /// Bytes that don't fit into the socket or the shared memory always wait.
     #[pyo3(signature = (name=None, *, first_sequence=None, no_delay=false))]
     fn publisher(
         &self,

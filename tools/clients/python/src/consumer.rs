@@ -209,6 +209,12 @@ impl Consumer {
         self.release_if_interrupted(py, found)
     }
 
+    /// Whether the connection for its events uses shared memory. False: it uses TCP, or there is none.
+    #[getter]
+    fn uses_shared_memory(&self, py: Python<'_>) -> PyResult<bool> {
+        self.call(py, |consumer| Ok(consumer.uses_shared_memory()))
+    }
+
     /// Marks the last event as done, and waits until the position and all outputs are stored.
     fn flush(&self, py: Python<'_>) -> PyResult<()> {
         self.check_idle()?;

@@ -191,6 +191,13 @@ impl Publisher {
         self.take().map_or(Ok(()), |publisher| call(py, || publisher.close()))
     }
 
+    /// Whether the connection to the leader uses shared memory. False: it uses TCP, or there is none.
+    #[getter]
+    fn uses_shared_memory(&self, py: Python<'_>) -> PyResult<bool> {
+        let publisher = self.get()?;
+        Ok(py.detach(|| publisher.uses_shared_memory()))
+    }
+
     /// The sequence of the next event. Those before it are written when the publisher is opened.
     #[getter]
     fn next_sequence(&self, py: Python<'_>) -> PyResult<u64> {

@@ -85,6 +85,12 @@ impl Subscriber {
         slf.py().import("tercet._arrow")?.call_method1("read", (slf,))
     }
 
+    /// Whether the connection to its node uses shared memory. False: it uses TCP, or there is none.
+    #[getter]
+    fn uses_shared_memory(&self) -> PyResult<bool> {
+        self.0.with(|reader| Ok(reader.subscriber.uses_shared_memory()))
+    }
+
     /// Where the next event is. Store this text, and pass it as `start` to continue there later.
     #[getter]
     fn position(&self) -> PyResult<String> {

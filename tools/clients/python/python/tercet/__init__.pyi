@@ -179,6 +179,7 @@ class Cluster:
         from there on. Without a name, the publisher gets a random one.
 
         With `no_delay`, each event leaves during the call that sends it. That lowers the highest rate.
+        Bytes that don't fit into the socket or the shared memory always wait.
         """
     def subscribe(
         self,
@@ -365,6 +366,9 @@ class Publisher:
         instead, call `flush` before.
         """
     @property
+    def uses_shared_memory(self) -> bool:
+        """Whether the connection to the leader uses shared memory. False: it uses TCP, or there is none."""
+    @property
     def next_sequence(self) -> int:
         """The sequence of the next event. Those before it are written when the publisher is opened."""
     def __enter__(self) -> Self: ...
@@ -391,6 +395,9 @@ class Subscriber(Iterator[Event], AsyncIterator[Event]):
         It has the columns `offset`, `topic`, `body`, `producer`, `sequence`, `priority`, `timestamp`,
         `written` and `attributes`. After an error, subscribe again.
         """
+    @property
+    def uses_shared_memory(self) -> bool:
+        """Whether the connection to its node uses shared memory. False: it uses TCP, or there is none."""
     @property
     def position(self) -> str:
         """Where the next event is. Store this text, and pass it as `start` to continue there later."""
@@ -510,6 +517,9 @@ class Consumer(Iterator[Event], AsyncIterator[Event]):
         """The attempt has failed, and its outputs are dropped. The event comes again later. After
         `tercet.Reject`, it is a dead letter.
         """
+    @property
+    def uses_shared_memory(self) -> bool:
+        """Whether the connection for its events uses shared memory. False: it uses TCP, or there is none."""
     def flush(self) -> None:
         """Marks the last event as done, and waits until the position and all outputs are stored."""
     def give_back(self) -> None:
