@@ -99,6 +99,9 @@ pub struct Args {
     /// Give nodes and clients certificates
     #[arg(long)]
     tls: bool,
+    /// Let writers and readers use shared memory, with rings of 4 KiB. Faults of the network then affect only nodes
+    #[arg(long)]
+    shared_memory: bool,
     /// Give every node this injected bug, to test the checker; needs the program that `tercet-lab bugs` builds
     #[arg(long, value_parser = find_bug)]
     bug: Option<&'static str>,
@@ -157,6 +160,10 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
             return Err(error);
         }
     };
+    let mut counters = record.statuses.iter().flat_map(|status| &status.counters);
+    if args.shared_memory && !counters.any(|(name, count)| name == "conductor_shared_memory" && *count > 0) {
+        return Err(LabError::Failed("no client has used shared memory".to_owned()));
+    }
     let checked = checker::check(&mut cluster, &record, args.size as usize, &interrupt)?;
     show(args, seed, elapsed, &injector, &record, &checked);
     if checked.violations.is_empty() {
@@ -182,6 +189,7 @@ fn plan(args: &Args, lab: PathBuf) -> Plan {
         has_faulty_disks: true,
         bug: args.bug,
         has_tls: args.tls,
+        has_shared_memory: args.shared_memory,
         ..Plan::new(lab)
     }
 }

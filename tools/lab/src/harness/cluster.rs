@@ -68,6 +68,8 @@ pub struct Plan {
     pub has_http: bool,
     /// Whether nodes and clients have certificates.
     pub has_tls: bool,
+    /// Whether clients use the smallest rings of shared memory. They then pass no proxy.
+    pub has_shared_memory: bool,
 }
 
 /// `.ci/deep` runs some tests again with `TEST_IDLE_STRATEGY=spin` and `backoff`.
@@ -104,6 +106,7 @@ impl Plan {
             has_host_names: false,
             has_http: false,
             has_tls: false,
+            has_shared_memory: false,
         }
     }
 }
@@ -143,6 +146,8 @@ pub struct Cluster {
     disks: Vec<LossyDisk>,
     /// The certificate of the clients, if the plan has any.
     pub certificate: Option<PathBuf>,
+    /// The spin time of the clients.
+    spin: Duration,
     dir: TempDir,
 }
 
@@ -180,7 +185,7 @@ impl Cluster {
             if let Some(bytes) = plan.lossy_disk_bytes {
                 disks.push(LossyDisk::create(&data_dir(dir.path(), own.0), bytes)?);
             }
-            let seen = addresses_for(own.0, direct, network.as_ref(), plan.has_host_names);
+            let seen = addresses_for(own.0, direct, network.as_ref(), plan);
             let (node, settings) = prepare(plan, dir.path(), &seen, *own, network.as_ref())?;
             tercet::node::format(&settings).map_err(NodeError::from)?;
             nodes.push(Node { prefix: prefix(own.0), ..node });
@@ -190,7 +195,9 @@ impl Cluster {
             let (config, output) = (first.config.to_string_lossy(), dir.path().to_string_lossy());
             first.run(&["certs", "--config", &config, "--output", &output])?;
         }
-        let mut cluster = Self { nodes, network, interrupt: interrupt.clone(), disks, certificate, dir };
+        let spin = if plan.has_shared_memory { Duration::from_micros(5) } else { Duration::ZERO };
+        let mut cluster =
+            Self { nodes, network, interrupt: interrupt.clone(), disks, certificate, spin, dir };
         cluster.launch_all()?;
         cluster.leader(TIMEOUT)?;
         Ok(cluster)
@@ -216,7 +223,7 @@ impl Cluster {
         direct.retain(|(node, _, _)| *node == id || self.ids().contains(node));
         let missing = || LabError::Failed(format!("there is no namespace for node {id}"));
         let own = *direct.iter().find(|(node, _, _)| *node == id).ok_or_else(missing)?;
-        let seen = addresses_for(id, &direct, None, plan.has_host_names);
+        let seen = addresses_for(id, &direct, None, plan);
         let (mut node, settings) = prepare(plan, self.dir.path(), &seen, own, None)?;
         node.run(&["format", "--join", "--config", &node.config.to_string_lossy()])?;
         node.prefix = hosts.prefix(id);
@@ -252,7 +259,7 @@ impl Cluster {
     /// # Errors
     /// The client's certificate cannot be read.
     pub fn client_at(&self, servers: &[SocketAddr]) -> LabResult<tercet::Cluster> {
-        let client = tercet::Cluster::at(servers)?;
+        let client = tercet::Cluster::at(servers)?.with_spin(self.spin);
         Ok(match &self.certificate {
             Some(file) => client.with_tls_cert(file)?,
             None => client,
@@ -519,18 +526,22 @@ fn addresses_for(
     own: u16,
     direct: &[(u16, SocketAddr, SocketAddr)],
     network: Option<&Network>,
-    has_host_names: bool,
+    plan: &Plan,
 ) -> Vec<NodeAddresses> {
     let seen = |(id, client, peer): &(u16, SocketAddr, SocketAddr)| {
         let through = network.filter(|_| *id != own);
         let seen = NodeAddresses {
             id: NodeId(*id),
-            client: through.and_then(|network| network.client_address(*id)).unwrap_or(*client).into(),
+            client: client_proxy(plan, through, *id).unwrap_or(*client).into(),
             peer: through.and_then(|network| network.peer_address(own, *id)).unwrap_or(*peer).into(),
         };
-        if has_host_names { with_host_name(&seen) } else { seen }
+        if plan.has_host_names { with_host_name(&seen) } else { seen }
     };
     direct.iter().map(seen).collect()
+}
+
+fn client_proxy(plan: &Plan, network: Option<&Network>, id: u16) -> Option<SocketAddr> {
+    network.filter(|_| !plan.has_shared_memory)?.client_address(id)
 }
 
 /// The same ports at the node's host name.
@@ -572,6 +583,7 @@ fn prepare(
     if plan.has_http {
         settings.http.listen = free_addresses(1)?.first().copied();
     }
+    settings.listen.shared_memory_bytes = plan.has_shared_memory.then_some(4 << 10);
     settings.security.tls_cert = plan.has_tls.then(|| certificate(dir, id));
     let config = dir.join(format!("node-{id}.toml"));
     fs::write(&config, settings.render())?;
@@ -579,7 +591,7 @@ fn prepare(
         id,
         direct,
         peer,
-        client: network.and_then(|network| network.client_address(id)).unwrap_or(direct),
+        client: client_proxy(plan, network, id).unwrap_or(direct),
         http: settings.http.listen,
         data_dir,
         log: dir.join(format!("node-{id}.log")),

@@ -27,6 +27,7 @@ mod docs;
 #[allow(dead_code)]
 mod fixture;
 mod kafka;
+mod positions;
 mod seeds;
 mod settings;
 mod stored;
@@ -66,6 +67,7 @@ targets! {
     peer_message: wire::peer_message, 30_000, 8192;
     client_message: wire::client_message, 60_000, 8192;
     server_message: wire::server_message, 40_000, 16384;
+    ring_positions: positions::run, 40_000, 512;
     entry: stored::entry, 30_000, 8192;
     entry_body: stored::entry_body, 60_000, 8192;
     event: stored::event, 80_000, 4096;

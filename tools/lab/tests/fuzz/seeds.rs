@@ -65,6 +65,7 @@ fn seeds() -> BTreeMap<(&'static str, String), Vec<u8>> {
         }
     }
     add("entry", "log", log);
+    add("ring_positions", "round-trip", crate::positions::seed());
     stored_seeds(&mut add);
     add("archive_piece", "events", archive::piece_seed());
     add("archive_file", "events", archive::file_seed(&archive::piece_seed()));

@@ -19,6 +19,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod bells;
 mod checker;
 mod litmus;
 mod logs;
@@ -41,6 +42,7 @@ mod clock;
 mod control;
 #[path = "../../../../src/log/disk_progress.rs"]
 mod disk_progress;
+#[allow(dead_code)]
 #[path = "../../../../src/agent/gauge.rs"]
 mod gauge;
 #[path = "../../../../src/log/hold.rs"]
@@ -48,6 +50,8 @@ mod hold;
 #[allow(dead_code)]
 #[path = "../../../../src/base/ids.rs"]
 mod ids;
+#[path = "../../../../src/net/shared_memory/positions.rs"]
+mod positions;
 #[allow(dead_code)]
 #[path = "../../../../src/log/published.rs"]
 mod published;

@@ -4,7 +4,7 @@
 
 use crate::checker::{Model, explore};
 use crate::sync_model::{Line, Mutation};
-use crate::{logs, small, takeovers, wakes};
+use crate::{bells, logs, small, takeovers, wakes};
 
 struct Checked {
     file: &'static str,
@@ -74,6 +74,13 @@ const TAKEOVER: Checked = Checked {
     file: "src/runtime/takeover.rs",
     text: include_str!("../../../../src/runtime/takeover.rs"),
     models: &[&[takeovers::HANGING]],
+    unneeded: &[],
+};
+
+const POSITIONS: Checked = Checked {
+    file: "src/net/shared_memory/positions.rs",
+    text: include_str!("../../../../src/net/shared_memory/positions.rs"),
+    models: &[bells::ALL],
     unneeded: &[],
 };
 
@@ -171,6 +178,12 @@ fn every_order_of_the_ring_is_needed() {
 }
 
 #[test]
+fn every_order_of_shared_memory_is_needed() {
+    POSITIONS.every_order_is_needed();
+    POSITIONS.must_fail(Mutation::Removed, "wants_space.0.store(1");
+}
+
+#[test]
 fn every_order_of_the_gauge_is_listed() {
     GAUGE.every_order_is_needed();
 }
@@ -212,12 +225,14 @@ fn reordered_pairs_fail() {
 #[test]
 fn split_count_fails() {
     GAUGE.must_fail(Mutation::Split, ".fetch_update(");
-    GAUGE.must_fail(Mutation::Split, ".fetch_sub(");
+    GAUGE.must_fail(Mutation::Split, "open.fetch_sub(");
 }
 
 #[test]
 fn misplaced_steps_fail() {
-    for model in [wakes::LOOKS_FIRST, wakes::NOTIFIES_FIRST, logs::NEWS_ONCE, logs::COUNTED] {
+    for model in
+        [bells::DISCARDS_LATE, wakes::LOOKS_FIRST, wakes::NOTIFIES_FIRST, logs::NEWS_ONCE, logs::COUNTED]
+    {
         let outcome = explore(model, None);
         let failure = outcome.failure.unwrap_or_else(|| panic!("model '{}' does not fail", model.name));
         println!("'{}' fails in execution {}: {failure:.80}", model.name, outcome.executions);

@@ -28,6 +28,10 @@ impl EventFd {
         self.1.notify_one();
     }
 
+    pub fn clear(&self) {
+        *self.0.lock().unwrap() = false;
+    }
+
     pub fn wait(&self) {
         let mut is_signalled = self.0.lock().unwrap();
         while !*is_signalled {
