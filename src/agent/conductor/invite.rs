@@ -62,6 +62,20 @@ impl<N: Net> Conductor<N> {
         Outcome::Moved
     }
 
+    /// A client that has lost its permission must not keep a place.
+    pub(super) fn close_forbidden_invitations(&mut self) {
+        for slot in 0..self.handshakes.len() {
+            let is_forbidden = |handshake: &mut Handshake<N::Stream>| {
+                let certificate = handshake.connection.as_ref().and_then(|it| it.stream.certificate());
+                matches!(handshake.stage, Stage::AwaitTransport)
+                    && self.settings.access.check_client(certificate).is_err()
+            };
+            if let Some(handshake) = self.handshakes[slot].take_if(is_forbidden) {
+                self.close(handshake);
+            }
+        }
+    }
+
     fn create_invitation(&self, stream: &mut N::Stream, ring_bytes: usize) -> Result<Invitation, String> {
         let handshakes = self.handshakes.iter().flatten();
         let invited = handshakes.filter(|handshake| matches!(handshake.stage, Stage::AwaitTransport)).count();

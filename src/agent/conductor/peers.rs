@@ -116,6 +116,7 @@ impl<N: Net> Conductor<N> {
             is_done &= !inbound || rings.to_receiver.push(None).is_ok();
             is_done &= !outbound || rings.to_sender.push(None).is_ok();
         }
+        self.close_forbidden_invitations();
         if is_done {
             self.access_changes = changes;
         }
