@@ -46,6 +46,11 @@ impl Links {
         }
     }
 
+    /// `None`: the connection is closed.
+    pub(in super::super) fn knows_leader(&self, link: LinkRef) -> Option<bool> {
+        self.get(link).map(|found| found.leaderless_since_ns.is_none())
+    }
+
     /// For how long the node of this connection has known no leader.
     pub(in super::super) fn leaderless_ns(&self, link: LinkRef) -> u64 {
         let since_ns = self.get(link).and_then(|found| found.leaderless_since_ns);

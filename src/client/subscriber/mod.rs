@@ -3,6 +3,7 @@
 mod end;
 mod feed;
 pub(super) mod filter;
+mod leaderless;
 #[cfg(feature = "cli")]
 mod lookup;
 pub(super) mod parse;
@@ -16,10 +17,12 @@ use std::time::Duration;
 use self::feed::Feed;
 pub(super) use self::feed::KeptEvent;
 pub use self::feed::StoredEvent;
+use self::leaderless::{Leaderless, WARN_AFTER_S};
 pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
 use super::end::End;
 use super::error::Error;
+use super::error::warn::warn;
 use super::links::{LinkRef, Links, Waker};
 use super::system::ns;
 use super::wait::{Client, sealed::Wait};
@@ -96,6 +99,7 @@ pub struct Subscriber {
     /// It has no connection, and opens none.
     is_paused: bool,
     outputs: OutputWatch,
+    leaderless: Leaderless,
 }
 
 impl Subscriber {
@@ -124,6 +128,7 @@ impl Subscriber {
             end: End::NEVER,
             is_paused: false,
             outputs: OutputWatch::default(),
+            leaderless: Leaderless::default(),
         })
     }
 
@@ -403,13 +408,30 @@ impl Subscriber {
         }
         self.choose_server();
         turned?;
-        if self.feed.link.is_some() && self.feed.is_subscribed {
+        if let Some(link) = self.feed.link.filter(|_| self.feed.is_subscribed) {
             self.connected_ns = self.links.active_ns();
+            self.warn_if_leaderless(link);
         } else if self.until_no_connection().is_zero() {
             self.connected_ns = self.links.active_ns();
             return Err(self.links.explain_no_connection(self.cluster.timeout));
         }
         self.feed.take_error(self.cluster.servers.len(), &self.links).map_or(Ok(()), Err)
+    }
+
+    fn warn_if_leaderless(&mut self, link: LinkRef) {
+        // The report of a new leader can wait behind unread entries.
+        let Some(knows_leader) =
+            self.links.knows_leader(link).filter(|known| *known || !self.feed.has_entries())
+        else {
+            return;
+        };
+        if self.leaderless.note(knows_leader, self.links.now_ns()) {
+            warn(format_args!(
+                "a reader may get no new events, because its nodes have known no leader for {WARN_AFTER_S} s (now at {}); check \
+                 `tercet status`, and list all members as servers",
+                self.links.address_of(link)
+            ));
+        }
     }
 
     fn until_no_connection(&self) -> Duration {

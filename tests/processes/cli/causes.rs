@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use rustix::fs::{FlockOperation, flock};
 
-use crate::cluster::{TestCluster, run, run_with, tercet, unused_address};
+use crate::cluster::{TERCET, TestCluster, run, run_with, spawn_program, tercet, unused_address, wait_for};
 
 #[test]
 fn server_lists_of_other_programs_are_explained() {
@@ -160,4 +160,17 @@ fn files_are_checked_with_a_shared_lock() {
     assert!(run(&export).expect_code(0).text().contains("\"one\""));
     flock(&lock, FlockOperation::LockExclusive).unwrap();
     run(&export).expect_code(2).expect_line("in use by a running node");
+}
+
+#[test]
+fn reader_of_a_removed_node_warns() {
+    let cluster = TestCluster::start(3);
+    cluster.publish("first\n");
+    let output = cluster.path("output");
+    let script = format!("exec \"$@\" subscribe --servers {} >{} 2>&1", cluster.server(2), output.display());
+    let _reader = spawn_program(std::process::Command::new("sh").args(["-c", &script, "sh"]).args(TERCET));
+    let wait_text = |text| wait_for(text, || fs::read_to_string(&output).ok()?.find(text));
+    wait_text("first");
+    run(&["member", "remove", "--node", "3", "--servers", &cluster.servers()]).expect_code(0);
+    wait_text("its nodes have known no leader for 10 s");
 }
