@@ -3,6 +3,7 @@
 //! It reports that the program is alive, sends outputs and positions, and gives up the partitions that others are to get. It never
 //! touches the readers, whose event the program borrows. Calls do all this themselves, and hold the lock while they wait.
 
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
@@ -13,8 +14,11 @@ use crate::base::threads::spawn_without_signals;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::system::process::Process;
+use crate::client::system::wait_for_any;
 
 const INTERVAL: Duration = Duration::from_millis(100);
+/// The longest wait for space in a ring. A call of the program can take the sign of that space.
+const REFILL_INTERVAL: Duration = Duration::from_millis(2);
 
 struct Shared {
     engine: Mutex<Engine>,
@@ -25,6 +29,29 @@ impl Shared {
     fn lock(&self) -> MutexGuard<'_, Engine> {
         // Only the program's own functions panic under the lock, and they change nothing.
         self.engine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The program's signs of life wait behind its outputs. With one ring in each interval, they would come too late.
+    fn send_outputs(&self) -> Result<(), Error> {
+        if !self.lock().has_full_ring() {
+            return Ok(());
+        }
+        let refilled = self.refill_until_sent();
+        self.lock().wake_event_loop().and(refilled)
+    }
+
+    fn refill_until_sent(&self) -> Result<(), Error> {
+        while self.is_thread_wanted.load(Ordering::Relaxed) {
+            let mut engine = self.lock();
+            if !engine.has_full_ring() {
+                break;
+            }
+            let descriptor = engine.refill_ring()?;
+            drop(engine);
+            wait_for_any(&[descriptor.as_fd()], Duration::ZERO, REFILL_INTERVAL)
+                .map_err(Error::system("wait for the network"))?;
+        }
+        Ok(())
     }
 }
 
@@ -94,5 +121,9 @@ fn run(shared: &Weak<Shared>) {
             return;
         };
         shared.lock().turn_in_background();
+        if let Err(error) = shared.send_outputs() {
+            // If the error has ended the consumer, the next call returns it.
+            tracing::debug!("a consumer's outputs wait: {error}");
+        }
     }
 }

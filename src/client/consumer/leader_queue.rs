@@ -198,6 +198,11 @@ impl LeaderQueue {
         Ok(if self.queue.links.is_woken() { Duration::ZERO } else { limit })
     }
 
+    /// Ends a wait for the descriptor. Unlike a waker, this ends no call.
+    pub(super) fn make_readable(&mut self) -> Result<(), Error> {
+        self.queue.links.set_timer(Duration::from_nanos(1)).map_err(Error::system("set a timer"))
+    }
+
     pub(super) fn finish_wait(&mut self) {
         self.queue.links.finish_wait();
     }

@@ -11,7 +11,8 @@ impl Client for Consumer {}
 
 impl Wait for Consumer {
     fn prepare_wait(&mut self) -> Duration {
-        if !self.keeps_thread {
+        let has_rings = self.engine.lock().is_ok_and(|engine| engine.has_rings());
+        if !self.keeps_thread && !has_rings {
             self.engine.end_thread();
         }
         let limit = self.engine.lock().and_then(|mut engine| engine.arm(&mut self.readers));

@@ -2,15 +2,24 @@
 
 use std::io;
 
-use super::link::Stage;
+use super::link::{Link, Stage};
 use super::{GROUP, LinkRef, Links};
 use crate::base::net::Invitation;
 use crate::protocol::client::ClientMessage;
 
 impl Links {
     pub(in super::super) fn uses_shared_memory(&self, link: LinkRef) -> bool {
-        let stream = self.get(link).and_then(|found| found.stream.as_ref());
-        stream.is_some_and(|stream| stream.uses_shared_memory())
+        self.get(link).is_some_and(Link::uses_shared_memory)
+    }
+
+    pub(in super::super) fn has_rings(&self) -> bool {
+        self.policy.wants_shared_memory && self.links.iter().any(Link::uses_shared_memory)
+    }
+
+    /// Whether bytes wait for space in shared memory. A socket would have taken megabytes, and sent them without further calls.
+    pub(in super::super) fn has_full_ring(&self) -> bool {
+        self.policy.wants_shared_memory
+            && self.links.iter().any(|link| !link.out.is_empty() && link.uses_shared_memory())
     }
 
     pub(super) fn on_invitation(&mut self, slot: usize, invitation: Invitation) {

@@ -187,6 +187,10 @@ impl Link {
         matches!(self.stage, Stage::Ready { .. })
     }
 
+    pub(super) fn uses_shared_memory(&self) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.uses_shared_memory())
+    }
+
     pub(super) const fn read_until(&self) -> ReadUntil {
         if self.is_ready() && !self.is_closing { ReadUntil::ShortRead } else { ReadUntil::WouldBlock }
     }

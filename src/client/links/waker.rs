@@ -61,6 +61,10 @@ impl Links {
                         link.readable |= readiness.readable;
                         link.writable |= readiness.writable;
                         link.is_closing |= readiness.closed;
+                        // A ping or a TLS record can need many rings. Each move of a ring shows that the node runs.
+                        if self.policy.wants_shared_memory && link.uses_shared_memory() {
+                            link.note_received(self.started.elapsed_ns());
+                        }
                     }
                 }
                 Wakeup::Waker => {

@@ -418,7 +418,7 @@ impl Publisher {
     }
 
     /// True: each event leaves during the call that sends it, like with `TCP_NODELAY`. That needs a system call and a packet for each
-    /// event, so the highest rate is several times lower. Events still wait while the leader can't take them.
+    /// event, so the highest rate is several times lower. Events still wait while the leader can't take them, or the connection's buffer is full.
     ///
     /// By default, an event waits for others for up to a few milliseconds if an earlier one has no acknowledgement yet.
     /// [`into_shared`](Self::into_shared) keeps this option.

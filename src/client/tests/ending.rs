@@ -8,7 +8,7 @@ use super::fake::FakeCluster;
 use super::publisher::{TIMEOUT, publish_range};
 use crate::client::error::warn::warn;
 use crate::client::subscriber::filter::Filter;
-use crate::client::{Error, SharedPublisher};
+use crate::client::{Error, Event, SharedPublisher};
 
 const ENDING: &str = "TERCET_TEST_ENDING";
 
@@ -51,6 +51,23 @@ fn program() {
             publisher.flush().unwrap();
             std::process::exit(0);
         }
+        "consumer" | "reset" => {
+            drop(publisher.close());
+            let cluster = super::consumer::start(1);
+            let mut consumer = super::consumer::open(&cluster).unwrap();
+            let (_, mut outputs) = consumer.begin(TIMEOUT).unwrap().unwrap();
+            outputs.send(Event::new("mails", "hello")).unwrap();
+            if ending == "reset" {
+                cluster.state().consumer.is_reset = true;
+                cluster.state().consumer.epoch += 1;
+            } else {
+                cluster.state().consumer.answer_limit = 0;
+            }
+            // The refusal can arrive during this call.
+            if let Err(error) = consumer.commit(outputs) {
+                warn(error);
+            }
+        }
         "filters" => {
             drop(publisher.close());
             for filter in ["a,b", "orders.*", "orders.>", "a,b"] {
@@ -92,4 +109,12 @@ fn subscriber_of_the_program_gets_the_warnings() {
 fn foreign_filter_is_reported_once() {
     let lines = run("filters");
     assert!(lines.len() == 2 && lines[0].contains("'a,b'") && lines[1].contains("'orders.>'"), "{lines:?}");
+}
+
+#[test]
+fn consumer_warns_of_an_unacknowledged_position() {
+    let lines = run("consumer");
+    assert!(lines.iter().any(|line| line.contains("'mailer' has ended before its position")), "{lines:?}");
+    let lines = run("reset");
+    assert!(lines.iter().any(|line| line.contains("reset")), "{lines:?}");
 }

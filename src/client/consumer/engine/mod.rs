@@ -4,6 +4,7 @@ mod attempt;
 mod find;
 mod opening;
 
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -205,6 +206,28 @@ impl Engine {
         }
     }
 
+    /// Whether outputs wait for space in shared memory.
+    pub fn has_full_ring(&self) -> bool {
+        self.leader.links().has_full_ring()
+    }
+
+    /// Whether its outputs can go through shared memory.
+    pub fn has_rings(&self) -> bool {
+        self.leader.links().has_rings()
+    }
+
+    /// For the thread: fills the ring again. Returns the descriptor that shows new space.
+    pub fn refill_ring(&mut self) -> Result<OwnedFd, Error> {
+        self.leader.turn(Duration::ZERO)?;
+        self.turn_in_background();
+        self.leader.links().as_fd().try_clone_to_owned().map_err(Error::system("open a poll"))
+    }
+
+    /// The thread may have taken what the program's event loop waits for.
+    pub fn wake_event_loop(&mut self) -> Result<(), Error> {
+        if self.mode == Mode::Armed { self.leader.make_readable() } else { Ok(()) }
+    }
+
     /// Whether the program has had its event for so long that it needs a thread.
     pub fn has_slow_event(&self) -> bool {
         self.has_given() && self.leader.now_ns() >= self.leader.last_turn_ns() + SLOW_EVENT_NS
@@ -258,12 +281,9 @@ impl Engine {
             || (worker.is_shared() && worker.refusal().is_some())
     }
 
-    fn take_answers(&mut self) -> Result<(), Error> {
-        if let Some(text) = self.worker().refusal().filter(|_| self.worker().is_shared()).map(str::to_owned) {
-            return Err(self.leader.end(Error::NeedsUpgrade { text }));
-        }
+    fn close_lost_partitions(&mut self) {
         let lost = self.leader.requests_mut().take_lost();
-        if lost & self.partitions.all_in(State::Open) != 0 {
+        if lost & (self.partitions.all_in(State::Open) | self.partitions.all_in(State::Leaving)) != 0 {
             warn(format_args!(
                 "another program has continued consumer '{}' while this one was frozen or cut off; both may have handled its last \
                  events",
@@ -271,6 +291,13 @@ impl Engine {
             ));
         }
         self.partitions.change(lost, State::Open, State::Closed);
+    }
+
+    fn take_answers(&mut self) -> Result<(), Error> {
+        if let Some(text) = self.worker().refusal().filter(|_| self.worker().is_shared()).map(str::to_owned) {
+            return Err(self.leader.end(Error::NeedsUpgrade { text }));
+        }
+        self.close_lost_partitions();
         let changes = self.worker().changes();
         if std::mem::replace(&mut self.changes, changes) != changes {
             self.confirm_positions();
@@ -423,6 +450,25 @@ impl Engine {
         if self.leader.check().is_ok() && self.follow().is_ok() {
             self.store_all(extra);
             self.leader.finish();
+            self.close_lost_partitions();
+        }
+    }
+
+    /// Its requests are dropped now.
+    fn warn_of_unstored_work(&self) {
+        let name = self.worker().name();
+        let load = self.leader.requests().load();
+        match self.leader.check() {
+            Ok(()) if load.done() > 0 => warn(format_args!(
+                "consumer '{name}' has ended before its position and its outputs were acknowledged, so its last events can come \
+                 again; call `flush` before"
+            )),
+            Err(error) if load.bytes() > 0 => {
+                warn(format_args!(
+                    "consumer '{name}' has ended, and its last outputs were not acknowledged: {error}"
+                ));
+            }
+            _ => {}
         }
     }
 
@@ -433,6 +479,7 @@ impl Engine {
                 self.store_all(0);
                 self.leader.wait_until_stored()
             });
+            self.close_lost_partitions();
             match stored {
                 // After a waker, the program wants to end.
                 Err(error) if !self.leader.has_seen_waker() => self.tolerate(error)?,
@@ -446,6 +493,7 @@ impl Engine {
         let is_early = |it| self.partitions.inherited(it, Offset::ZERO, self.leader.now_ns()).is_some();
         let is_late = !partitions_in(self.partitions.running()).any(is_early);
         self.store_last(u32::from(is_panic && is_late));
+        self.warn_of_unstored_work();
     }
 
     /// Leaves the partitions to other programs, as if this one had ended.
@@ -453,6 +501,7 @@ impl Engine {
         self.give_back()?;
         self.put_back();
         self.store_last(0);
+        self.warn_of_unstored_work();
         self.leader.leave();
         self.partitions = Partitions::new(self.leader.requests().advances().len());
         (self.changes, self.mode) = (self.worker().changes(), Mode::Released);
