@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 
+use super::created::has_no_tables;
 use super::log::{shown, warn};
 use crate::client::{Cluster, Error, Row};
 
@@ -43,7 +44,7 @@ impl Deletion {
 impl Deletions {
     pub fn read(cluster: &Cluster) -> Result<Self, Error> {
         let rows = match cluster.table(TABLE)?.list("") {
-            Err(Error::NeedsUpgrade { .. }) => Vec::new(),
+            Err(error) if has_no_tables(&error) => Vec::new(),
             rows => rows?,
         };
         let mut all = HashMap::new();

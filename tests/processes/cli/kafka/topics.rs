@@ -324,3 +324,19 @@ fn unmet_settings_get_warnings() {
     gateway.wait_log("'wide' has one partition");
     gateway.wait_log("one replica on each node, although a client wants 3");
 }
+
+#[test]
+fn readers_need_no_tables_while_an_old_node_is_down() {
+    let mut cluster = TestCluster::start_with(3, |settings| {
+        if settings.node_id.0 == 3 {
+            settings.cluster_version_max = 6;
+        }
+    });
+    cluster.nodes[2].kill();
+    cluster.publish("first\n");
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    assert_eq!(wait_for("the high watermark", || client.list_offset("t", -1).ok()), 2);
+    assert_eq!(client.read("t", 1, 1), [(1, "first".to_owned())]);
+    assert_eq!(client.list_topics(), ["t"]);
+}

@@ -57,8 +57,10 @@ impl Cluster {
         if let Some(publisher) = self.publishers.iter().find(|publisher| !publisher.is_done()) {
             return Some(publisher.describe());
         }
-        if let Some(unfinished) = self.programs.iter().find_map(Program::find_unfinished) {
-            return Some(unfinished);
+        // A gateway only waits for its clients, so all programs are named.
+        let unfinished = Vec::from_iter(self.programs.iter().filter_map(Program::find_unfinished));
+        if !unfinished.is_empty() {
+            return Some(unfinished.join("; "));
         }
         if !self.adversary.damaged_disks.is_clear() {
             return Some(self.adversary.damaged_disks.describe());
