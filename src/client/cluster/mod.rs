@@ -84,6 +84,8 @@ pub struct Cluster {
     pub(crate) timeout: Duration,
     /// Publishers and consumers only warn at the timeout.
     pub(super) retries_forever: bool,
+    /// A refusal by half of the servers is final if the others seem to be down. Otherwise all servers must refuse.
+    pub(crate) accepts_majority_refusal: bool,
     /// How long a wait for the network spins before it sleeps.
     pub(crate) spin: Duration,
     /// Limit for connecting to a node, and again for its handshake.
@@ -152,6 +154,7 @@ impl Cluster {
             certificate_name: None,
             timeout: Duration::from_secs(30),
             retries_forever: false,
+            accepts_majority_refusal: false,
             spin: Duration::ZERO,
             connect_timeout: Duration::from_secs(2),
             leader_silence_limit: Duration::from_millis(100),

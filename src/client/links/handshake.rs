@@ -1,6 +1,6 @@
 //! The handshake: hello and reply.
 
-use super::link::Stage;
+use super::link::{Link, Stage};
 use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::ClusterId;
@@ -179,9 +179,8 @@ impl Links {
             // The clients file of one node can be older than those of the others.
             Error::Refused { .. } => {
                 self.links[slot].refusal = Some(error.clone());
-                let of_all: Option<Vec<Error>> = self.servers().map(|link| link.refusal.clone()).collect();
-                match of_all.and_then(|refusals| refusals.into_iter().next()) {
-                    Some(first) if is_final => Err(first),
+                match self.servers().find_map(|link| link.refusal.clone()) {
+                    Some(first) if is_final && self.have_enough_refused() => Err(first),
                     _ => Ok(Some(error.to_string())),
                 }
             }
@@ -196,6 +195,17 @@ impl Links {
             }
             error => Ok(Some(error.to_string())),
         }
+    }
+
+    fn have_enough_refused(&self) -> bool {
+        /// These take 75 to 150 ms. A node that has not answered by then counts as frozen.
+        const RETRIES_MIN: u32 = 4;
+        let (refusing, others): (Vec<&Link>, Vec<&Link>) =
+            self.servers().partition(|link| link.refusal.is_some());
+        let has_waited = refusing.iter().any(|link| link.failures >= RETRIES_MIN);
+        let are_others_down = others.iter().all(|link| !link.is_ready() && (link.failures > 0 || has_waited));
+        let is_majority = refusing.len() >= others.len() && are_others_down;
+        others.is_empty() || (self.policy.accepts_majority_refusal && is_majority)
     }
 
     /// Only once, until a connection was useful again.

@@ -129,6 +129,7 @@ struct Policy {
     all_addresses: bool,
     /// A permanent refusal is an error of the call. Otherwise the node counts as unreachable.
     strict: bool,
+    accepts_majority_refusal: bool,
     /// Number of servers that the user has given. The others were learned from the cluster.
     given: usize,
     /// Connect to no other address.
@@ -213,6 +214,7 @@ impl Links {
                 wants_shared_memory: !cluster.spin.is_zero() && purpose != Purpose::Control,
                 all_addresses: false,
                 strict: true,
+                accepts_majority_refusal: cluster.accepts_majority_refusal,
                 given: 0,
                 only: None,
             },

@@ -50,7 +50,10 @@ pub enum Needs {
 impl Account {
     pub fn new(cluster: Cluster, guard: Arc<ResetGuard>, of_gateway: Option<Arc<Self>>) -> Self {
         static LAST_ID: AtomicU64 = AtomicU64::new(0);
-        let (name, cluster) = (cluster.certificate_name.clone(), cluster.with_timeout(TIMEOUT));
+        let name = cluster.certificate_name.clone();
+        let mut cluster = cluster.with_timeout(TIMEOUT);
+        // Many requests first try an account that may read nothing, and then use the other one.
+        cluster.accepts_majority_refusal = true;
         Self {
             id: LAST_ID.fetch_add(1, Ordering::Relaxed),
             prefix: name.as_ref().map_or_else(|| "kafka/".to_owned(), |name| format!("{name}/kafka/")),
@@ -71,6 +74,11 @@ impl Account {
 
     pub fn of_gateway(&self) -> Option<&Self> {
         self.of_gateway.as_deref()
+    }
+
+    /// The gateway's account, and then this one. Each can have permissions that the other lacks.
+    pub fn gateway_and_own(&self) -> impl Iterator<Item = &Self> {
+        self.of_gateway().into_iter().chain([self])
     }
 
     /// Sends a request that only an administrator may send.
@@ -106,6 +114,18 @@ impl Account {
             },
             (result, _) => result,
         }
+    }
+
+    /// Neither account may read this topic, so an answer about it is unverified. That matters only if the login may publish it.
+    pub fn warn_of_unreadable(&self, topic: &str, consequence: &str) -> Result<(), Error> {
+        let may_publish =
+            unless_refused(self.is_allowed(topic, Needs::Publish))?.is_some_and(|it| it != Some(false));
+        if may_publish {
+            warn(format_args!(
+                "this gateway may not read the topic '{topic}', so {consequence}; give it a --tls-cert that may read all topics"
+            ));
+        }
+        Ok(())
     }
 
     pub fn cluster_for_publishers(&self) -> Cluster {

@@ -41,6 +41,7 @@ pub struct Ends {
 struct LastUpdate {
     began: Option<Duration>,
     failure: Option<Error>,
+    are_deletions_refused: bool,
 }
 
 #[derive(Default)]
@@ -147,6 +148,18 @@ impl Ends {
         self.check_last_update()
     }
 
+    /// Whether this account itself may read the table of deleted topics. If so, its watermarks are recent afterwards.
+    pub fn follow_deletions(&self, topic: &str) -> Result<bool, Error> {
+        // Each batch asks this, and each refused update opens new connections.
+        if matches!(self.check_last_update(), Err(Error::Refused { .. })) {
+            return Ok(false);
+        }
+        match self.keep_recent(&[topic]) {
+            Err(Error::Refused { .. }) => Ok(false),
+            updated => updated.map(|()| !self.last_update.lock().are_deletions_refused),
+        }
+    }
+
     pub fn check_last_update(&self) -> Result<(), Error> {
         self.last_update.lock().failure.clone().map_or(Ok(()), Err)
     }
@@ -218,7 +231,11 @@ impl Ends {
             updater.log_start_read = Some(began);
         }
         updater.ended = Some(self.cluster.now());
-        *self.last_update.lock() = LastUpdate { began: Some(began), failure: result.clone().err() };
+        *self.last_update.lock() = LastUpdate {
+            began: Some(began),
+            failure: result.clone().err(),
+            are_deletions_refused: updater.are_deletions_refused,
+        };
         result
     }
 
@@ -255,13 +272,12 @@ impl Ends {
     /// All deletions before this offset.
     fn share_deletions(&self, log_end: u64) -> Result<Arc<Deletions>, Error> {
         let mut updater = self.updater.lock();
+        let is_recent = updater.ended.is_some_and(|ended| self.cluster.now() < ended + LOG_START_INTERVAL);
+        // An operator can grant the missing permission while the log stands still.
+        let may_have_new_permission = updater.are_deletions_refused && !is_recent;
         match self.check_last_update() {
-            Ok(()) if self.watermarks().log_end >= log_end => {}
-            Err(error)
-                if updater.ended.is_some_and(|ended| self.cluster.now() < ended + LOG_START_INTERVAL) =>
-            {
-                return Err(error);
-            }
+            Ok(()) if self.watermarks().log_end >= log_end && !may_have_new_permission => {}
+            Err(error) if is_recent => return Err(error),
             _ => self.run(&mut updater, &[], LOG_START_INTERVAL)?,
         }
         Ok(Arc::clone(&self.watermarks().deletions))

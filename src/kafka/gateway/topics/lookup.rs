@@ -45,6 +45,10 @@ impl<'a> Lookup<'a> {
     pub fn warn_of_deleted_records(self, topic: &str) {
         let start = self.find_start(topic);
         let may_have_some = self.counting.is_some_and(|counting| {
+            // Its watermarks leave out the topics that it may not read.
+            if start > 0 && counting.ends.check_readable(topic).is_err() {
+                return true;
+            }
             let watermarks = counting.ends.watermarks();
             let first_stored = watermarks.first_stored(topic);
             first_stored < start && first_stored <= watermarks.last_offset(topic)
@@ -71,6 +75,10 @@ impl<'a> Lookup<'a> {
                 warn(format_args!("lists can show topics whose events are all erased: {error}"));
             }
             all.extend(ends.watermarks().list_topics()?);
+        } else {
+            warn(
+                "a login may read no events, so its list of topics has only those that clients have created",
+            );
         }
         Ok(all)
     }
@@ -106,13 +114,20 @@ impl<'a> Lookup<'a> {
         if has_events || self.find_created(topic)?.is_some() {
             return Ok(Some(true));
         }
-        unless_refused(self.account.with_rights(topic, Needs::Publish, |acting| {
+        let exists = unless_refused(self.account.with_rights(topic, Needs::Publish, |acting| {
             acting.ends.check_readable(topic)?;
             if self.counting.is_none_or(|counting| counting.id != acting.id) {
                 acting.ends.update(&[topic])?;
             }
             Ok(acting.ends.has_counted_events(topic)? || acting.ends.watermarks().has_events(topic)?)
-        }))
+        }))?;
+        if exists.is_none() {
+            self.account.warn_of_unreadable(
+                topic,
+                "a login can create it twice, or write to it after its deletion",
+            )?;
+        }
+        Ok(exists)
     }
 
     /// Fails for a name that a request can't use unless it creates the topic. With `must_exist`, that applies without any option.

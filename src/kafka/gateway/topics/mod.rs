@@ -23,7 +23,7 @@ use self::lookup::Lookup;
 pub use self::rules::disown_rule;
 pub use self::unkept::warn_of_unkept_topics;
 use super::Gateway;
-use super::account::{Account, TIMEOUT, unless_refused};
+use super::account::{Account, TIMEOUT};
 use super::created::{is_changelog, is_state};
 use super::log::{shown, warn};
 use crate::client::Error;
@@ -167,19 +167,20 @@ pub fn is_deleted(gateway: &Gateway, account: &Account, topic: &str) -> Result<b
     if !gateway.has_unknown_topics() {
         return Ok(false);
     }
-    let ends = &account.of_gateway().unwrap_or(account).ends;
-    if matches!(ends.check_last_update(), Err(Error::Refused { .. })) {
-        warn(
-            "clients can still write to deleted topics; give this gateway a --tls-cert that may read all topics",
-        );
-        return Ok(false);
+    for acting in account.gateway_and_own() {
+        if !acting.ends.follow_deletions(topic)? {
+            continue;
+        }
+        let watermarks = acting.ends.watermarks();
+        if watermarks.last_offset(topic) >= watermarks.deletions.start(topic) {
+            return Ok(false);
+        }
+        drop(watermarks);
+        let lookup = Lookup::new(account, &[topic])?;
+        return Ok(lookup.find_deletion(topic).is_some() && lookup.exists(topic)? == Some(false));
     }
-    let is_counted = unless_refused(ends.keep_recent(&[topic]))?.is_some();
-    let watermarks = ends.watermarks();
-    if is_counted && watermarks.last_offset(topic) >= watermarks.deletions.start(topic) {
-        return Ok(false);
-    }
-    drop(watermarks);
-    let lookup = Lookup::new(account, &[topic])?;
-    Ok(lookup.find_deletion(topic).is_some() && lookup.exists(topic)? == Some(false))
+    warn(
+        "clients can still write to deleted topics; give this gateway a --tls-cert that may read all topics",
+    );
+    Ok(false)
 }

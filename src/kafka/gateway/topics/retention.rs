@@ -49,6 +49,9 @@ impl Retention {
         }))?;
         let mut retention = Self::new(facts, None);
         retention.is_known = state.is_some() || facts.keeps_everything();
+        if !retention.is_known {
+            account.warn_of_unreadable(topic, "it can't check whether a rule keeps that topic")?;
+        }
         if let Some(state) = state.flatten() {
             retention.rule_ns = state.rules.find_age_ns(topic);
             retention.log_now = LogLimits {

@@ -22,11 +22,14 @@ pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(),
     let Some(facts) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
         return Ok(());
     };
-    let acting = account.of_gateway().unwrap_or(account);
-    let mut created = match acting.created.list() {
-        Err(error) if is_lasting(&error) => Default::default(),
-        created => created?,
-    };
+    let mut created = BTreeMap::new();
+    for acting in account.gateway_and_own() {
+        match acting.created.list() {
+            Err(error) if is_lasting(&error) => continue,
+            listed => created.extend(listed?),
+        }
+        break;
+    }
     created.extend(
         account.created.unstored.lock().iter().map(|(topic, it)| (topic.clone(), it.settings.clone())),
     );
@@ -34,25 +37,33 @@ pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(),
     // Other gateways refuse these batches.
     if !gateway.has_unknown_topics() {
         let has_no_settings = |topic: &&String| created.get(*topic).is_none_or(TopicSettings::is_empty);
-        warn_of_revived_topics(acting, written.iter().filter(has_no_settings))?;
+        warn_of_revived_topics(account, written.iter().filter(has_no_settings))?;
     }
     let states = written.iter().filter(|topic| is_state(topic));
     let mut wanted: BTreeMap<_, _> = states.map(|topic| (topic, FOREVER_NS)).collect();
     wanted.extend(created.iter().filter_map(|(topic, it)| Some((topic, settings::find_wanted_age_ns(it)?))));
-    warn_of_short_rules(acting, facts, wanted)?;
+    for acting in account.gateway_and_own() {
+        wanted = warn_of_short_rules(acting, facts, wanted)?;
+    }
+    if let Some(topic) = wanted.keys().find(|topic| written.contains(**topic)) {
+        warn(format_args!(
+            "cannot check that topics such as '{topic}' are kept as long as clients want; give this gateway a --tls-cert that may read them"
+        ));
+    }
     account.created.written.lock().retain(|topic| !written.contains(topic));
     Ok(())
 }
 
 fn warn_of_revived_topics<'a>(
-    acting: &Account,
+    account: &Account,
     without_settings: impl Iterator<Item = &'a String>,
 ) -> Result<(), Error> {
     let mut topics = Vec::from_iter(without_settings);
     if topics.is_empty() {
         return Ok(());
     }
-    let deletions = unless_refused(Deletions::read(&acting.cluster))?.unwrap_or_default();
+    let read = |acting: &Account| unless_refused(Deletions::read(&acting.cluster)).transpose();
+    let deletions = account.gateway_and_own().find_map(read).transpose()?.unwrap_or_default();
     topics.retain(|topic| deletions.find(topic).is_some());
     if let Some(topic) = topics.first() {
         warn(format_args!(
@@ -63,19 +74,30 @@ fn warn_of_revived_topics<'a>(
     Ok(())
 }
 
-/// `wanted` has the age that clients want for each topic.
-fn warn_of_short_rules(acting: &Account, facts: Facts, wanted: BTreeMap<&String, u64>) -> Result<(), Error> {
+/// The age that clients want for each topic.
+type WantedAges<'a> = BTreeMap<&'a String, u64>;
+
+/// Returns the topics that this account can't check.
+fn warn_of_short_rules<'a>(
+    acting: &Account,
+    facts: Facts,
+    wanted: WantedAges<'a>,
+) -> Result<WantedAges<'a>, Error> {
     if wanted.is_empty() {
-        return Ok(());
+        return Ok(wanted);
     }
-    let rules = read_rules(acting)?;
+    let rules = unless_refused(read_rules(acting))?.unwrap_or_default();
     let mut unkept = Vec::new();
+    let mut unchecked = WantedAges::new();
     for (topic, age_ns) in wanted {
-        let is_kept = Retention::new(facts, rules.find_age_ns(topic)).keeps_for(age_ns);
+        if Retention::new(facts, rules.find_age_ns(topic)).keeps_for(age_ns) || is_repartition(topic) {
+            continue;
+        }
         // A limited certificate sees only the rules of the topics that it may read.
-        if !is_kept && !is_repartition(topic) && unless_refused(acting.ends.check_readable(topic))?.is_some()
-        {
+        if unless_refused(acting.ends.check_readable(topic))?.is_some() {
             unkept.push(topic.as_str());
+        } else {
+            unchecked.insert(topic, age_ns);
         }
     }
     if !unkept.is_empty() {
@@ -85,5 +107,5 @@ fn warn_of_short_rules(acting: &Account, facts: Facts, wanted: BTreeMap<&String,
             unkept[..unkept.len().min(NAMED_MAX)].join(", ")
         ));
     }
-    Ok(())
+    Ok(unchecked)
 }

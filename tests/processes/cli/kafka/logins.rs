@@ -232,3 +232,59 @@ fn missing_permissions_get_final_answers() {
         gateway.restart();
     }
 }
+
+/// Three nodes with retention. `billing` may do more than the certificate `gateway`, and `shipper` may read nothing.
+fn start_with_weak_certificates(dir: &Path) -> (TestCluster, String) {
+    let clients = "[admin]\nadmin = true\n[gateway]\nread = ['other']\n[shipper]\npublish = ['logs']\n\
+                   [billing]\npublish = ['invoices.*']\nread = ['invoices.*', 'kafka/*']\n";
+    fs::write(dir.join("clients.toml"), clients).expect("a file");
+    fs::write(dir.join("logins.toml"), LOGINS).expect("a file");
+    let authority = Authority::new();
+    let [admin, ..] = ["admin", "gateway", "shipper", "billing"].map(|name| authority.client(dir, name));
+    use_certificate(Some(admin));
+    let cluster = TestCluster::start_with(3, |settings| {
+        settings.log.retention_bytes = Some(64 << 20);
+        settings.security.tls_cert = Some(authority.node(dir, settings.node_id.0));
+        settings.security.clients = Some(dir.join("clients.toml"));
+    });
+    (cluster, dir.join("logins.toml").display().to_string())
+}
+
+#[test]
+fn publishing_login_works_while_a_node_is_down() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut cluster, logins) = start_with_weak_certificates(dir.path());
+    let options = [&ALL_OPTIONS[..], &["--logins", &logins]].concat();
+    let gateway = Gateway::start_at(&cluster, &unused_address(), &options);
+    let mut shipper = log_in(&gateway, "shipper", "other");
+    assert_eq!(shipper.create("logs", "delete", false), Ok(()));
+    cluster.nodes[0].kill();
+    wait_for("metadata", || shipper.look_up("logs").ok());
+    assert_eq!(shipper.list_topics(), ["logs"]);
+    assert!(shipper.produce("logs", &stamped(0, &["1"])).is_ok());
+    assert_eq!(shipper.fetch("logs", 1), Err(29));
+}
+
+#[test]
+fn weak_certificate_of_the_gateway_ends_no_check() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (cluster, logins) = start_with_weak_certificates(dir.path());
+    let of_admin = Gateway::start_with_all_options(&cluster);
+    use_certificate(Some(dir.path().join("gateway.pem")));
+    let options = ["--allow-publish", "--strict-topics", "--logins", &logins];
+    let gateway = Gateway::start_at(&cluster, &unused_address(), &options);
+    let mut billing = log_in(&gateway, "billing", "secret");
+    for topic in ["invoices.a", "invoices.sums-changelog"] {
+        assert!(billing.produce(topic, &batch(&["1"])).is_ok());
+    }
+    assert_eq!(of_admin.connect().delete("invoices.a"), Ok(()));
+    assert_eq!(billing.produce("invoices.a", &batch(&["late"])), Err(3));
+    gateway.wait_log("want to keep, in 1 topic: invoices.sums-changelog");
+
+    let mut shipper = log_in(&gateway, "shipper", "other");
+    assert_eq!(shipper.create("logs", "delete", false), Ok(()));
+    assert_eq!(shipper.list_topics(), ["logs"]);
+    for warning in ["can create it twice", "can't check whether a rule keeps", "may read no events"] {
+        gateway.wait_log(warning);
+    }
+}
