@@ -13,7 +13,9 @@ use tercet::protocol::frame::split_frame;
 use tercet::{Cluster, StartAt};
 
 use crate::certificates::Authority;
-use crate::cluster::{LIMIT, TestCluster, unused_address, use_certificate, wait_for};
+use crate::cluster::{
+    LIMIT, TestCluster, added_certificate, shared_memory_mode, unused_address, use_certificate, wait_for,
+};
 use crate::driver::{Answer, Driver, Event, Start, event};
 use crate::start_rust;
 
@@ -166,6 +168,8 @@ pub fn forked_child_needs_clients_of_its_own(start: Start) {
     }
     driver.ok("close", NO_FIELDS);
     assert_eq!(read(&mut driver, "").len(), 20);
+    let has_used_rings = cluster.status()[0]["counters"]["conductor_shared_memory"] != 0;
+    assert_eq!(has_used_rings, shared_memory_mode().is_some());
     driver.end();
 }
 
@@ -199,7 +203,7 @@ fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str)
         driver.error("cluster", ["no address", "1000", ""]),
         driver.error("cluster", [&cluster.servers(), "1000", "/no/such/file.pem"]),
     ];
-    driver.ok("cluster", [nobody, "300", ""]);
+    driver.use_cluster(nobody, "300", "");
     errors.push(driver.error("publisher", [name]));
     errors.push(driver.error("subscriber", ["earliest", ""]));
     errors.push(driver.error("consumer", [name, "earliest", "", "0"]));
@@ -229,9 +233,11 @@ fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str)
     errors.push(driver.error("close", NO_FIELDS));
     copy.ok("publish", event("t", "3"));
     driver.event("begin");
-    Cluster::new(&cluster.servers())
-        .and_then(|it| it.reset_consumer(&reader, StartAt::Earliest))
-        .expect("a leader");
+    let mut admin = Cluster::new(&cluster.servers()).expect("addresses");
+    if let Some(file) = added_certificate(&cluster.servers()) {
+        admin = admin.with_tls_cert(file).expect("a certificate");
+    }
+    admin.reset_consumer(&reader, StartAt::Earliest).expect("a leader");
     // The consumer's thread may have learned of the reset already.
     let committed = driver.call("commit", NO_FIELDS);
     assert!(matches!(committed, Answer::Ok(_) | Answer::Error(5, _)), "{committed:?}");
@@ -298,7 +304,7 @@ pub fn certificates_are_checked(start: Start) {
     let stranger = Authority::new().client(dir.path(), "stranger");
     let refusals = [start_rust, start].map(|start| {
         let mut driver = Driver::start(start);
-        driver.ok("cluster", [&cluster.servers(), "20000", billing.to_str().expect("UTF-8")]);
+        driver.use_cluster(&cluster.servers(), "20000", billing.to_str().expect("UTF-8"));
         driver.ok("publisher", ["billing/shop"]);
         let (kind, text) = driver.error("publish", event("other", ""));
         assert!(text.contains("other"), "{kind} {text}");
@@ -312,7 +318,7 @@ pub fn certificates_are_checked(start: Start) {
         let offset = driver.ok("put", ["a", "1", ""]).remove(0);
         assert_eq!(driver.ok("get", ["a", "0"]), ["a", "1", &offset]);
         [stranger.to_str().expect("UTF-8"), ""].map(|certificate| {
-            driver.ok("cluster", [&cluster.servers(), "2000", certificate]);
+            driver.use_cluster(&cluster.servers(), "2000", certificate);
             driver.error("publisher", ["stranger"])
         })
     });
@@ -415,7 +421,7 @@ pub fn full_tables_refuse_puts(start: Start) {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2000);
     let (mut driver, mut hurried) = (open_table(start, &cluster, "t"), Driver::start(start));
     driver.ok("put", ["large", &"x".repeat(1000), ""]);
-    hurried.ok("cluster", [&cluster.servers(), "500", ""]);
+    hurried.use_cluster(&cluster.servers(), "500", "");
     hurried.ok("table", ["t"]);
     // The leader compares the size with the limit at intervals.
     let (key, text) = wait_for("a refusal", {
@@ -574,7 +580,7 @@ pub fn wrong_use_of_state_is_refused(start: Start) {
 pub fn unanswered_get_stores_nothing(start: Start) {
     let mut cluster = TestCluster::start(1);
     let mut driver = Driver::start(start);
-    driver.ok("cluster", [&cluster.servers(), "500", ""]);
+    driver.use_cluster(&cluster.servers(), "500", "");
     driver.ok("table", ["sums"]);
     publish_orders(&mut Driver::connect(start_rust, &cluster.servers()), &["a"]);
     driver.insist("state_consumer", &["adder", "orders", "0"]);
@@ -611,7 +617,8 @@ fn count_events_of_frames(listener: &TcpListener, node: &str) -> Vec<u16> {
 }
 
 pub fn no_delay_sends_each_event_alone(start: Start) {
-    let cluster = TestCluster::start(1);
+    // The proxy reads the frames.
+    let cluster = TestCluster::start_with(1, |settings| settings.security.tls_cert = None);
     cluster.leader();
     let (proxy, node) = (TcpListener::bind("127.0.0.1:0").expect("a port"), cluster.servers());
     let mut driver = Driver::connect(start, &proxy.local_addr().expect("an address").to_string());
@@ -694,4 +701,23 @@ pub fn spinning_calls_do_not_sleep(start: Start) {
         });
         assert!(!matches!(answer, Answer::Error(..)), "{command}: {answer:?}");
     }
+}
+
+pub fn spinning_clients_use_shared_memory(start: Start) {
+    let cluster = TestCluster::start_with(1, |settings| settings.listen.shared_memory_bytes = Some(4 << 10));
+    let mut driver = Driver::connect(start, &cluster.servers());
+    for (spin_ms, expected) in [("0", "0"), ("0.005", "1")] {
+        driver.ok("spin", [spin_ms]);
+        driver.ok("publisher", [""]);
+        driver.ok("subscriber", ["earliest", expected]);
+        driver.ok("consumer", [expected, "earliest", expected, "1"]);
+        // The child shares the memory, and must leave it alone.
+        driver.error("fork", [vec![b"send".to_vec()], event(expected, "child")].concat());
+        let body = "x".repeat(20_000);
+        driver.ok("publish", event(expected, &body));
+        assert!(driver.event("next").text() == body && driver.event("begin").text() == body);
+        driver.ok("commit", NO_FIELDS);
+        assert_eq!(driver.ok("shared_memory", NO_FIELDS), [expected; 3]);
+    }
+    driver.end();
 }

@@ -161,7 +161,12 @@ static const std::map<std::string, command> commands{
        if (!f.at(3).empty()) opened.tls_cert(f[3]);
        cluster = std::move(opened);
      })},
-    {"spin", plain([](auto &f) { cluster->spin(timeout(f.at(1))); })},
+    {"spin", plain([](auto &f) { cluster->spin(std::chrono::duration<double, std::milli>(std::stod(f.at(1)))); })},
+    {"shared_memory",
+     [](auto &) {
+       auto field = [](auto &client) { return client->uses_shared_memory() ? " 1"s : " 0"s; };
+       return "ok" + field(publisher) + field(subscriber) + field(consumer);
+     }},
     {"no_delay_publisher", plain([](auto &) {
        publisher = cluster->anonymous_publisher();
        publisher->set_no_delay(true);

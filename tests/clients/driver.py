@@ -106,7 +106,11 @@ class Driver:
         self.cluster = self.new_cluster()
 
     def do_spin(self, time: bytes) -> None:
-        self.cluster = self.new_cluster(spin=int(time) / 1000)
+        self.cluster = self.new_cluster(spin=float(time) / 1000)
+
+    def do_shared_memory(self) -> str:
+        clients = self.publisher, self.subscriber, self.consumer
+        return "ok " + " ".join(str(int(client.uses_shared_memory)) for client in clients)
 
     def do_no_delay_publisher(self) -> None:
         self.publisher = self.cluster.publisher(no_delay=True)

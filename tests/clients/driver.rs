@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
-use crate::cluster::LIMIT;
+use crate::cluster::{LIMIT, added_certificate, shared_memory_mode};
 use crate::fields::{decode, encode};
 
 /// Builds the driver of a language, and returns its command.
@@ -103,8 +103,17 @@ impl Driver {
     /// A driver with a cluster whose calls wait for long.
     pub fn connect(start: Start, servers: &str) -> Self {
         let mut driver = Self::start(start);
-        driver.ok("cluster", [servers, &LIMIT.as_millis().to_string(), ""]);
+        driver.use_cluster(servers, &LIMIT.as_millis().to_string(), "");
         driver
+    }
+
+    /// The command `cluster`, and what `TEST_SHARED_MEMORY` adds to it.
+    pub fn use_cluster(&mut self, servers: &str, timeout_ms: &str, certificate: &str) {
+        let added = added_certificate(servers).map(|file| file.display().to_string());
+        self.ok("cluster", [servers, timeout_ms, added.as_deref().unwrap_or(certificate)]);
+        if shared_memory_mode().is_some() {
+            self.ok("spin", ["0.005"]);
+        }
     }
 
     pub fn pid(&self) -> u32 {

@@ -10,7 +10,7 @@
 //!
 //! A line has fields, with one space between them. An empty field has no characters, so there are two spaces in a row, or one at the end
 //! of the line. In texts and bytes, `%` and two hexadecimal digits stand for one byte: for `%`, for the space, and for all bytes that
-//! aren't printable ASCII. Numbers are decimal. The timeouts of `next`, `begin` and `change` can have a fraction.
+//! aren't printable ASCII. Numbers are decimal. The times of `spin`, `next`, `begin` and `change` can have a fraction.
 //!
 //! A driver has at most one cluster, publisher, subscriber, consumer, table and watcher. A command that opens another one drops the old one
 //! first.
@@ -19,6 +19,7 @@
 //! |---|---|---|
 //! | `cluster SERVERS TIMEOUT_MS CERTIFICATE` | `ok` | an empty certificate: without TLS |
 //! | `spin TIME_MS` | `ok` | for the later clients of the cluster |
+//! | `shared_memory` | `ok PUBLISHER SUBSCRIBER CONSUMER` | 1 for each that uses it, or 0 |
 //! | `last_offset` | `ok OFFSET` | 0: there is no event |
 //! | `query SERVICE REQUEST OFFSET` | `ok ANSWER` | the offset 0: none |
 //! | `publisher NAME` | `ok NEXT_SEQUENCE` | an empty name: anonymous |
@@ -153,6 +154,7 @@ cases! {
             rows_keep_any_key,
             short_timeouts_end_calls,
             spinning_calls_do_not_sleep,
+            spinning_clients_use_shared_memory,
             state_has_no_puts_of_failed_attempts,
             unanswered_get_stores_nothing,
             watcher_gets_rows_mark_and_changes,

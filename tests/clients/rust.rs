@@ -127,6 +127,7 @@ impl Clients {
                 });
             }
             ("spin", [time]) => self.cluster = Some(part(self.cluster.take()).with_spin(timeout(time))),
+            ("shared_memory", []) => return Ok(self.describe_transports()),
             ("no_delay_publisher", []) => {
                 self.publisher.insert(part(self.cluster.as_ref()).anonymous_publisher()?).set_no_delay(true);
             }
@@ -190,6 +191,13 @@ impl Clients {
         self.subscriber = None;
         self.outputs = None;
         self.consumer = None;
+    }
+
+    fn describe_transports(&self) -> String {
+        let publisher = u8::from(part(self.publisher.as_ref()).uses_shared_memory());
+        let subscriber = u8::from(part(self.subscriber.as_ref()).uses_shared_memory());
+        let consumer = u8::from(part(self.consumer.as_ref()).uses_shared_memory());
+        format!("ok {publisher} {subscriber} {consumer}")
     }
 
     /// `None`: it is another command.

@@ -5,6 +5,7 @@
 #![allow(dead_code)] // Each test program uses its own part.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -417,6 +418,20 @@ pub fn threading_mode() -> ThreadingMode {
     }
 }
 
+/// `.ci/deep` runs the cases of `tests/clients` again with `TEST_SHARED_MEMORY=plain` and `tls`.
+pub fn shared_memory_mode() -> Option<String> {
+    let mode = std::env::var("TEST_SHARED_MEMORY").ok()?;
+    assert!(mode == "plain" || mode == "tls", "TEST_SHARED_MEMORY is '{mode}'; use 'plain' or 'tls'");
+    Some(mode)
+}
+
+/// The clusters that have certificates only because of `TEST_SHARED_MEMORY`: their servers, and a certificate for clients.
+static ADDED_CERTIFICATES: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
+
+pub fn added_certificate(servers: &str) -> Option<PathBuf> {
+    ADDED_CERTIFICATES.lock().expect("no panic").get(servers).cloned()
+}
+
 fn settings(
     dir: &Path,
     id: NodeId,
@@ -429,6 +444,10 @@ fn settings(
     settings.log.segment_bytes = 8 << 20;
     settings.election.missed_heartbeats = MISSED_HEARTBEATS;
     settings.election.disk_stall_limit_ns = DISK_STALL_LIMIT_S * NS_PER_S;
+    if let Some(mode) = shared_memory_mode() {
+        settings.listen.shared_memory_bytes = Some(4 << 10);
+        settings.security.tls_cert = (mode == "tls").then(|| dir.join(format!("added/node-{id}.pem")));
+    }
     change(&mut settings);
     settings
 }
@@ -469,11 +488,26 @@ impl TestCluster {
             })
             .collect();
         let mut cluster = Self { nodes, dir };
+        if shared_memory_mode().is_some() {
+            cluster.add_certificates();
+        }
         for node in &mut cluster.nodes {
             node.start();
         }
         cluster.leader();
         cluster
+    }
+
+    /// Does nothing if the test has chosen other certificates, or none.
+    fn add_certificates(&self) {
+        let file = self.path("added/node-1.pem");
+        let config = self.nodes[0].config();
+        if Settings::from_file(config).expect("valid settings").security.tls_cert.as_ref() == Some(&file) {
+            run(&["certs", "--config", config, "--output", &self.path("added").to_string_lossy()])
+                .expect_code(0);
+            ADDED_CERTIFICATES.lock().expect("no panic").insert(self.servers(), file.clone());
+            use_certificate(Some(file));
+        }
     }
 
     /// Starts a node that knows the first node and itself, and waits until the cluster has added it. Returns its position.

@@ -13,4 +13,5 @@ mod needs;
 mod programs;
 mod second_site;
 mod services;
+mod shared_memory;
 mod workers;
