@@ -3,7 +3,7 @@ use std::time::Duration;
 use tercet::{Cluster, Event, StartAt};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let cluster = Cluster::new(&std::env::var("TERCET_SERVERS")?)?;
+    let cluster = Cluster::new(&std::env::var("TERCET_SERVERS")?)?.with_spin(Duration::from_micros(200));
     let mut orders = cluster.subscribe(StartAt::Earliest, "orders")?;
     let mut fills = cluster.anonymous_publisher()?;
     fills.set_no_delay(true);
