@@ -242,6 +242,18 @@ fn armed_consumer_sends_large_outputs_between_calls() {
     wait_for("a readable descriptor", || tercet::Readable::new(&consumer).is_ready().then_some(()));
 }
 
+#[test]
+fn consumer_in_a_hung_event_loop_is_replaced() {
+    let cluster = TestCluster::start_with(1, offer_rings);
+    let client = spinning(&cluster.servers());
+    let mut hung = client.consumer("c", StartAt::Earliest, "t").unwrap();
+    tercet::arm(&mut hung).unwrap();
+    assert!(hung.next(Duration::ZERO).unwrap().is_none());
+    let mut standby = client.consumer("c", StartAt::Earliest, "t").unwrap();
+    cluster.publish("order\n");
+    assert_eq!(standby.next(LIMIT).unwrap().unwrap().body, b"order");
+}
+
 /// The event takes longer than the limit for a silent node.
 #[test]
 fn slow_publisher_gets_a_large_event_through() {

@@ -3,7 +3,7 @@
 //! It reports that the program is alive, sends outputs and positions, and gives up the partitions that others are to get. It never
 //! touches the readers, whose event the program borrows. Calls do all this themselves, and hold the lock while they wait.
 
-use std::os::fd::AsFd;
+use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
@@ -23,6 +23,8 @@ const REFILL_INTERVAL: Duration = Duration::from_millis(2);
 struct Shared {
     engine: Mutex<Engine>,
     is_thread_wanted: AtomicBool,
+    /// The thread only refills rings. It reports nothing else, so a program whose event loop hangs is still replaced.
+    only_refills: AtomicBool,
 }
 
 impl Shared {
@@ -48,7 +50,9 @@ impl Shared {
             }
             let descriptor = engine.refill_ring()?;
             drop(engine);
-            wait_for_any(&[descriptor.as_fd()], Duration::ZERO, REFILL_INTERVAL)
+            // SAFETY: the engine keeps this descriptor open, and lives as long as `self`.
+            let descriptor = unsafe { BorrowedFd::borrow_raw(descriptor) };
+            wait_for_any(&[descriptor], Duration::ZERO, REFILL_INTERVAL)
                 .map_err(Error::system("wait for the network"))?;
         }
         Ok(())
@@ -64,12 +68,33 @@ pub(super) struct Handle {
 
 impl Handle {
     pub fn new(engine: Engine) -> Self {
-        let shared = Arc::new(Shared { engine: Mutex::new(engine), is_thread_wanted: AtomicBool::new(true) });
+        let shared = Arc::new(Shared {
+            engine: Mutex::new(engine),
+            is_thread_wanted: AtomicBool::new(true),
+            only_refills: AtomicBool::new(false),
+        });
         Self { shared, thread: None, process: Process::current() }
     }
 
     pub fn start_thread(&mut self) {
-        if !self.shared.lock().cluster().system.has_threads() {
+        self.shared.only_refills.store(false, Ordering::Relaxed);
+        self.spawn_unless_running();
+    }
+
+    /// The program's calls do the thread's work from now on. But unlike a socket, a ring sends no large outputs between two calls.
+    pub fn leave_to_event_loop(&mut self) {
+        if self.lock().is_ok_and(|engine| engine.has_rings()) {
+            if !self.shared.only_refills.swap(true, Ordering::Relaxed) {
+                self.spawn_unless_running();
+            }
+        } else {
+            self.end_thread();
+            self.shared.only_refills.store(false, Ordering::Relaxed);
+        }
+    }
+
+    fn spawn_unless_running(&mut self) {
+        if self.thread.is_some() || !self.shared.lock().cluster().system.has_threads() {
             return;
         }
         self.shared.is_thread_wanted.store(true, Ordering::Relaxed);
@@ -89,8 +114,9 @@ impl Handle {
         INTERVAL
     }
 
-    pub const fn has_thread(&self) -> bool {
-        self.thread.is_some()
+    /// Whether a thread reports that the program is alive.
+    pub fn has_thread(&self) -> bool {
+        self.thread.is_some() && !self.shared.only_refills.load(Ordering::Relaxed)
     }
 
     /// An error in a forked child: there the lock may be held by a thread that doesn't exist.
@@ -120,7 +146,9 @@ fn run(shared: &Weak<Shared>) {
         else {
             return;
         };
-        shared.lock().turn_in_background();
+        if !shared.only_refills.load(Ordering::Relaxed) {
+            shared.lock().turn_in_background();
+        }
         if let Err(error) = shared.send_outputs() {
             // If the error has ended the consumer, the next call returns it.
             tracing::debug!("a consumer's outputs wait: {error}");

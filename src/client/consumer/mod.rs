@@ -125,30 +125,27 @@ pub struct Consumer {
     waker: Waker,
     /// It began by standing by, and has written nothing yet.
     standby: Option<Arc<Standby>>,
-    /// `wait` and `arm` don't end the thread, because events can be slow, or outputs use shared memory.
+    /// `wait` and `arm` don't end the thread, because events can be slow.
     keeps_thread: bool,
 }
 
 impl Consumer {
     /// Without a thread, each program would lose a slow event to the next one, for ever. So the first such event starts it again.
-    /// So does shared memory: unlike a socket, a ring sends no large outputs between two calls.
     fn watch_event_time(&mut self) {
         if self.engine.has_thread() || self.keeps_thread {
             return;
         }
-        let Ok(engine) = self.engine.lock() else { return };
-        let has_slow_event = engine.has_slow_event();
-        self.keeps_thread = has_slow_event || engine.has_rings();
-        drop(engine);
-        if has_slow_event {
+        if self.engine.lock().is_ok_and(|engine| engine.has_slow_event()) {
             warn(format_args!(
                 "consumer '{}' had no call for over 2s during an event, so another program may repeat it; from now on, a thread \
                  reports that this one is alive",
                 self.name
             ));
-        }
-        if self.keeps_thread {
+            self.keeps_thread = true;
             self.engine.start_thread();
+        } else {
+            // A new connection can have another transport.
+            self.engine.leave_to_event_loop();
         }
     }
 

@@ -11,9 +11,8 @@ impl Client for Consumer {}
 
 impl Wait for Consumer {
     fn prepare_wait(&mut self) -> Duration {
-        let has_rings = self.engine.lock().is_ok_and(|engine| engine.has_rings());
-        if !self.keeps_thread && !has_rings {
-            self.engine.end_thread();
+        if !self.keeps_thread {
+            self.engine.leave_to_event_loop();
         }
         let limit = self.engine.lock().and_then(|mut engine| engine.arm(&mut self.readers));
         // The next call returns the error.

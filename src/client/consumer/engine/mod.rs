@@ -4,7 +4,7 @@ mod attempt;
 mod find;
 mod opening;
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -217,10 +217,9 @@ impl Engine {
     }
 
     /// For the thread: fills the ring again. Returns the descriptor that shows new space.
-    pub fn refill_ring(&mut self) -> Result<OwnedFd, Error> {
+    pub fn refill_ring(&mut self) -> Result<RawFd, Error> {
         self.leader.turn(Duration::ZERO)?;
-        self.turn_in_background();
-        self.leader.links().as_fd().try_clone_to_owned().map_err(Error::system("open a poll"))
+        Ok(self.leader.links().as_fd().as_raw_fd())
     }
 
     /// The thread may have taken what the program's event loop waits for.
