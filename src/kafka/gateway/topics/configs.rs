@@ -110,9 +110,16 @@ fn alter_topic(
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
     lookup.check_known(gateway, topic, is_changelog(topic))?;
-    let old = lookup.find_created(topic)?.unwrap_or_default();
-    let new = settings::apply(&old.settings, request)?;
+    let mut old = lookup.find_created(topic)?.unwrap_or_default();
     let retention = Retention::read(account, topic)?;
+    // A change begins with what DescribeConfigs shows. Otherwise it would bring back a rule that an operator has shortened.
+    if retention.is_known && !retention.now().meets(&old.settings) {
+        warn(format_args!(
+            "the earlier cleanup.policy and retention.ms of the topic '{topic}' no longer apply, so a change ignores them; if they should apply, set them again"
+        ));
+        old.settings.retain(|name, _| !CHANGEABLE.contains(&name.as_str()));
+    }
+    let new = settings::apply(&old.settings, request)?;
     check_ignored(request, &old.settings, retention)?;
     check_length(topic, &old.settings, &new, retention)?;
     let wanted_ns = settings::find_wanted_age_ns(&new);

@@ -340,3 +340,15 @@ fn readers_need_no_tables_while_an_old_node_is_down() {
     assert_eq!(client.read("t", 1, 1), [(1, "first".to_owned())]);
     assert_eq!(client.list_topics(), ["t"]);
 }
+
+#[test]
+fn change_brings_no_stopped_rule_back() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut client = gateway.connect();
+    assert_eq!(client.create("t", "compact", false), Ok(()));
+    tercet(&cluster, "topic keep t --stop --yes").expect_code(0);
+    assert_eq!(client.alter("t", SET, ["retention.ms", "3600000"]), Ok(()));
+    assert_eq!(client.setting("t", "retention.ms"), "3600000");
+    gateway.wait_log("no longer apply");
+}
