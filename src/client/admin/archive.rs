@@ -7,6 +7,8 @@ use crate::base::ids::{Incarnation, NodeId, Offset};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
+#[cfg(feature = "cli")]
+use crate::protocol::archive::TopicPermissions;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
 use crate::protocol::client::{
     ChangeOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
@@ -64,6 +66,18 @@ pub(in super::super) fn unless_old<T>(answer: Result<T, Error>) -> Result<Option
 }
 
 impl Admin {
+    /// `None`: the leader is too old to say.
+    #[cfg(feature = "cli")]
+    pub(in super::super) fn find_permissions(
+        &mut self,
+        topic: &str,
+    ) -> Result<Option<TopicPermissions>, Error> {
+        unless_old(self.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
+            ArchiveAnswer::Permissions { permissions } => Some(Verdict::Done(*permissions)),
+            _ => None,
+        }))
+    }
+
     pub(in super::super) fn ask_archive<T>(
         &mut self,
         question: ArchiveQuestion<'_>,

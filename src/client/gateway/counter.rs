@@ -7,6 +7,7 @@ use crate::client::admin::times::judge_offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
+use crate::client::subscriber::StartAt;
 use crate::entry::{ArchiveRules, Span};
 use crate::protocol::client::{ClientMessage, Purpose};
 
@@ -82,6 +83,30 @@ impl TopicCounter {
         self.note_links();
         let last_offsets = rows.into_iter().map(|(topic, row)| (topic, row.last_offset.0)).collect();
         Ok(CountedPart { first_offset: first.0, next_offset: next.0, last_offsets })
+    }
+
+    /// Fails unless the counts include this topic. Each node has its own clients file, so only the nodes that count can say.
+    pub fn check_counted(&mut self, cluster: &Cluster, topic: &str) -> Result<(), Error> {
+        let permissions = self.control.find_permissions(topic)?;
+        self.note_links();
+        let [Some(control), reader] = self.used.map(|link| link.filter(|_| !self.has_reconnected)) else {
+            return Err(Error::NotReady {
+                text: "the connection to the leader has changed; try again".to_owned(),
+            });
+        };
+        let leader = self.control.links().address_of(control);
+        if permissions.is_some_and(|it| !it.may_read) {
+            let text =
+                format!("it may not read '{topic}' at the leader; give all nodes the same clients file");
+            return Err(Error::Refused { server: leader, text });
+        }
+        let counting = reader.map_or(leader, |link| self.reader.links().address_of(link));
+        if permissions.is_none() || counting != leader {
+            let mut at_node = cluster.clone();
+            at_node.servers = Cluster::at(&[counting])?.servers;
+            at_node.subscribe(StartAt::Latest, topic)?;
+        }
+        Ok(())
     }
 
     fn note_links(&mut self) {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::base::ids::Offset;
-use crate::client::admin::archive::unless_old;
 use crate::client::admin::consumers::ConsumerStatus;
 use crate::client::admin::members::Producer;
 use crate::client::admin::{Admin, Verdict, judge_consumer_error};
@@ -11,7 +10,7 @@ use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::{Answer, Queue, Requests};
-use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, TopicPermissions};
+use crate::protocol::archive::TopicPermissions;
 use crate::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Purpose, RequestErrorCode, ServerMessage,
 };
@@ -85,10 +84,7 @@ impl PositionStore {
 
     /// `None`: the leader is too old to say.
     pub fn find_permissions(&mut self, topic: &str) -> Result<Option<TopicPermissions>, Error> {
-        unless_old(self.control.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
-            ArchiveAnswer::Permissions { permissions } => Some(Verdict::Done(*permissions)),
-            _ => None,
-        }))
+        self.control.find_permissions(topic)
     }
 
     pub fn delete(&mut self, name: &str) -> Result<(), Error> {

@@ -77,6 +77,9 @@ impl Ends {
             self.cluster.open_read(&Read::new(&[topic], ReadFrom::At(StartAt::Latest)))?;
             // The permission may be new.
             self.update(&[])?;
+            // With this lock, no other node counts before the topic is added. A refusal keeps the counter.
+            let mut updater = self.updater.lock();
+            self.with_counter(&mut updater, |counter| Ok(counter.check_counted(&self.cluster, topic)))??;
             self.readable.add(topic);
         }
         Ok(())
@@ -253,11 +256,15 @@ impl Ends {
             self.watermarks.write().has_old_deletions = false;
         }
         if !updater.are_deletions_refused {
+            updater.has_warned_of_deletions = false;
             return Ok(());
         }
         let log_end = self.watermarks().log_end;
         match self.of_gateway.as_ref().map(|ends| ends.share_deletions(log_end)) {
-            Some(Ok(deletions)) => self.watermarks.write().deletions = deletions,
+            Some(Ok(deletions)) => {
+                self.watermarks.write().deletions = deletions;
+                updater.has_warned_of_deletions = false;
+            }
             Some(Err(error)) if error.is_temporary() => return Err(error),
             _ if std::mem::replace(&mut updater.has_warned_of_deletions, true) => {}
             _ => warn(format_args!(

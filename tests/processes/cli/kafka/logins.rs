@@ -288,3 +288,24 @@ fn weak_certificate_of_the_gateway_ends_no_check() {
         gateway.wait_log(warning);
     }
 }
+
+#[test]
+fn narrower_file_of_the_leader_hides_no_records() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut cluster, logins) = start_with_weak_certificates(dir.path());
+    let replace = |from: &Path, to: &Path, old, new| {
+        fs::write(to, fs::read_to_string(from).expect("a file").replace(old, new)).expect("a file");
+    };
+    replace(&dir.path().join("clients.toml"), &dir.path().join("narrow.toml"), "'invoices.*', ", "");
+    let leader = &mut cluster.nodes[2];
+    leader.kill();
+    replace(&leader.config, &leader.config, "clients.toml", "narrow.toml");
+    leader.start();
+    let transfer = ["transfer", "--to", "3", "--servers", &cluster.servers()];
+    wait_for("node 3 leads", || run(&transfer).code.filter(|code| *code == 0));
+    let gateway = Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--logins", &logins]);
+    let mut billing = log_in(&gateway, "billing", "secret");
+    assert!(billing.produce("invoices.a", &batch(&["1"])).is_ok());
+    assert_eq!(billing.list_offset("invoices.a", -1), Err(29));
+    assert_eq!(billing.fetch("invoices.a", 1), Err(29));
+}
