@@ -397,6 +397,16 @@ class Consumers(unittest.TestCase):
         start = datetime.datetime(2020, 2, 29, 12, tzinfo=datetime.UTC)
         self.assertRaisesRegex(tercet.NotFound, "2020-02-29T12:00:00Z", TRIMMED.subscribe, start=start, strict=True)
 
+    def test_close_logs_its_warning_at_once(self) -> None:
+        publish("closing", "1")
+        consumer = CLUSTER.consumer("closing-worker", "closing")
+        begun = consumer.begin(60)
+        assert begun
+        with silent_node(), self.assertLogs("tercet") as logs:
+            consumer.commit(begun[1])
+            consumer.close()
+        self.assertIn("has ended before its position", logs.output[-1])
+
     def test_failure_before_the_end_does_not_count(self) -> None:
         publish("last", "1")
 

@@ -74,7 +74,17 @@ pub fn call_for<T: Send>(
 
 /// Drops a client without the global lock, because that can wait for the cluster.
 pub fn release<T: Send>(client: T) {
-    Python::attach(|py| py.detach(|| drop(client)));
+    Python::attach(|py| {
+        py.detach(|| drop(client));
+        // Its last warnings can't wait: a worker of `multiprocessing` makes no further call, and skips `atexit`.
+        let unwinding = PyErr::take(py);
+        if let Err(error) = pass_on(py, None) {
+            error.write_unraisable(py, None);
+        }
+        if let Some(exception) = unwinding {
+            exception.restore(py);
+        }
+    });
 }
 
 /// The time that a call may take.
