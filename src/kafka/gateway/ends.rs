@@ -109,7 +109,9 @@ impl Ends {
             }
         };
         match search() {
-            Err(Error::Trimmed { .. } | Error::Refused { .. }) => Ok(false),
+            Err(Error::Trimmed { .. }) => Ok(false),
+            // A list of all offsets can have a topic that the login may not read any more. For its reader, a refusal proves no loss.
+            Err(Error::Refused { .. }) if !self.readable.contains(topic) => Ok(false),
             found => found,
         }
     }
