@@ -369,6 +369,7 @@ impl<'a> Publishing<'a> {
                     request.batches[at].value = Ok(ack.offset);
                 }
                 if ack.sequence == last_sequence {
+                    producer.recent.note_acknowledged(last_sequence);
                     request.in_flight -= 1;
                     sent.pop_front();
                 }

@@ -34,6 +34,8 @@ pub struct ClosedProducers {
 pub struct Recent {
     history: History,
     id: u64,
+    /// The sequence after the batches that are certainly stored.
+    stored_end: u64,
     /// `None`: the producer is not idempotent, or its id is unknown.
     closed: Option<Arc<Mutex<ClosedProducers>>>,
 }
@@ -44,12 +46,12 @@ impl Recent {
         let mut all = closed.lock();
         let older = all.older.remove(&id);
         let mut history = all.newer.remove(&id).or(older).unwrap_or_default();
-        // Batches in flight can be lost, and another gateway can have stored later ones.
+        // The cluster can have lost batches, and another gateway can have stored later ones.
         history.retain(|batch| batch.sequences.end <= next_sequence);
         if history.back().is_some_and(|last| last.sequences.end < next_sequence) {
             history.clear();
         }
-        Self { history, id, closed: Some(Arc::clone(closed)) }
+        Self { history, id, stored_end: next_sequence, closed: Some(Arc::clone(closed)) }
     }
 
     /// Whether other batches had these sequences, or they are too old to be repeated.
@@ -69,6 +71,10 @@ impl Recent {
         } else {
             Difference::None
         })
+    }
+
+    pub fn note_acknowledged(&mut self, last_sequence: u64) {
+        self.stored_end = self.stored_end.max(last_sequence + 1);
     }
 
     pub fn add(&mut self, sequences: Range<u64>, records: &Records<'_>) {
@@ -91,6 +97,8 @@ impl Recent {
 impl Drop for Recent {
     fn drop(&mut self) {
         let Some(mut all) = self.closed.as_ref().map(|closed| closed.lock()) else { return };
+        // In place of a batch in flight, another gateway may have stored other records.
+        self.history.retain(|batch| batch.sequences.end <= self.stored_end);
         if all.newer.len() >= CLOSED_MAX {
             all.older = std::mem::take(&mut all.newer);
         }

@@ -182,3 +182,16 @@ fn same_values_with_new_timestamps_are_new() {
         gateway.restart();
     }
 }
+
+#[test]
+fn fenced_batch_is_not_remembered_as_stored() {
+    let cluster = TestCluster::start(1);
+    let [first, second] = [(); 2].map(|()| Gateway::start(&cluster));
+    assert_eq!(first.connect().produce("t", &stamped(0, &["a"])), Ok(1));
+    assert_eq!(second.connect().produce("t", &stamped(1, &["b"])), Ok(2));
+    let other = stamped(1, &["x"]);
+    let mut fenced = first.connect();
+    fenced.send(&produce_request(-1, "t", &other));
+    assert!(fenced.is_closed());
+    assert_eq!(first.connect().produce("t", &other), Err(45));
+}
