@@ -51,13 +51,15 @@ fn program() {
             publisher.flush().unwrap();
             std::process::exit(0);
         }
-        "consumer" | "reset" => {
+        "consumer" | "reset" | "reset without outputs" => {
             drop(publisher.close());
             let cluster = super::consumer::start(1);
             let mut consumer = super::consumer::open(&cluster).unwrap();
             let (_, mut outputs) = consumer.begin(TIMEOUT).unwrap().unwrap();
-            outputs.send(Event::new("mails", "hello")).unwrap();
-            if ending == "reset" {
+            if !ending.ends_with("without outputs") {
+                outputs.send(Event::new("mails", "hello")).unwrap();
+            }
+            if ending.starts_with("reset") {
                 cluster.state().consumer.is_reset = true;
                 cluster.state().consumer.epoch += 1;
             } else {
@@ -115,6 +117,8 @@ fn foreign_filter_is_reported_once() {
 fn consumer_warns_of_an_unacknowledged_position() {
     let lines = run("consumer");
     assert!(lines.iter().any(|line| line.contains("'mailer' has ended before its position")), "{lines:?}");
-    let lines = run("reset");
-    assert!(lines.iter().any(|line| line.contains("reset")), "{lines:?}");
+    for ending in ["reset", "reset without outputs"] {
+        let lines = run(ending);
+        assert!(lines.iter().any(|line| line.contains("reset")), "{ending}: {lines:?}");
+    }
 }

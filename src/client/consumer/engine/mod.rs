@@ -89,6 +89,8 @@ pub(super) struct Engine {
     /// No event starts before all requests are answered.
     is_draining: bool,
     mode: Mode,
+    /// A call has returned the error that has ended this consumer.
+    has_reported_end: bool,
     takeover: Takeover,
     stored_ns: u64,
     event_ns: u64,
@@ -114,6 +116,7 @@ impl Engine {
             passing_question: None,
             is_draining: false,
             mode: Mode::Active,
+            has_reported_end: false,
             takeover: Takeover::None,
             stored_ns: 0,
             event_ns: 0,
@@ -186,7 +189,8 @@ impl Engine {
         }
     }
 
-    fn tolerate(&self, error: Error) -> Result<(), Error> {
+    fn tolerate(&mut self, error: Error) -> Result<(), Error> {
+        self.has_reported_end |= !error.is_temporary() && self.leader.check().is_err();
         self.cluster().tolerate("consumer", self.worker().name(), error)
     }
 
@@ -465,6 +469,11 @@ impl Engine {
             Err(error) if load.bytes() > 0 => {
                 warn(format_args!(
                     "consumer '{name}' has ended, and its last outputs were not acknowledged: {error}"
+                ));
+            }
+            Err(error) if load.done() > 0 && !self.has_reported_end => {
+                warn(format_args!(
+                    "consumer '{name}' has ended, so its last position may not be stored: {error}"
                 ));
             }
             _ => {}
