@@ -67,7 +67,7 @@ pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
 #[cfg(feature = "cli")]
 pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
-pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
+pub use self::publisher::{Ack, Event, Publisher, SharedPublisher, wait_for_publishers};
 #[cfg(feature = "cli")]
 pub(crate) use self::read::explain_start_beyond_end;
 pub use self::read::{LogEnd, Read, ReadFrom, Reading, Until};

@@ -536,6 +536,28 @@ class Processes(unittest.TestCase):
         PARENT.close()
         self.assertEqual(sorted(read("processes")), [b"0", b"1", b"2", b"3", b"4", b"5"])
 
+    def test_worker_that_ends_reports_unacknowledged_events(self) -> None:
+        program = """
+import multiprocessing, os, sys, threading, tercet
+def send():
+    print(flush=True)
+    os.read(0, 1)
+    kept.send("workers", "1")
+def work():
+    global kept
+    kept = tercet.Cluster().publisher()
+    send() if sys.argv[1] == "itself" else threading.Thread(target=send).start()
+multiprocessing.get_context("fork").Process(target=work).start()
+"""
+        pipe = subprocess.PIPE
+        for sender in "itself", "thread":
+            with subprocess.Popen([sys.executable, "-c", program, sender], stdin=pipe, stdout=pipe, stderr=pipe) as run:
+                assert run.stdout
+                run.stdout.readline()
+                with silent_node():
+                    _, errors = run.communicate(b"1", timeout=60)
+                self.assertEqual(errors.count(b"was not acknowledged"), 1, errors)
+
 
 class Asyncio(unittest.TestCase):
     def test_loop_serves_all_clients(self) -> None:

@@ -8,6 +8,7 @@ use std::hint::black_box;
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
 
 use crate::base::ids::Sequence;
 use crate::client::system::process::{Process, lock_unless_forked};
@@ -69,15 +70,30 @@ impl Counts {
     }
 }
 
+/// A line for each publisher of this process that has unacknowledged events.
+fn describe_all() -> Vec<String> {
+    let Some(publishers) = lock_unless_forked(&PUBLISHERS) else { return Vec::new() };
+    let own = publishers.iter().filter_map(Weak::upgrade).filter(|counts| counts.process.is_current());
+    own.filter_map(|counts| counts.describe()).collect()
+}
+
+/// For a process that is about to end without exit handlers, such as a worker of Python's `multiprocessing`.
+///
+/// Gives the threads of its publishers up to a second, and reports what is left.
+pub fn wait_for_publishers() {
+    let deadline = Instant::now() + Duration::from_secs(1);
+    while !describe_all().is_empty() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    report_at_exit();
+}
+
 /// Uses no `tracing`, because the subscriber can have ended already.
 extern "C" fn report_at_exit() {
-    let Some(publishers) = lock_unless_forked(&PUBLISHERS) else { return };
-    for left in publishers.iter().filter_map(Weak::upgrade).filter(|left| left.process.is_current()) {
-        if let Some(text) = left.describe() {
-            // Perhaps nobody reads stderr. A C program may not ignore this signal, which would change its exit status.
-            // SAFETY: the arguments are valid on Linux, and the process ends anyway.
-            unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
-            let _ = writeln!(std::io::stderr(), "tercet: {text}; call `flush` before the program ends");
-        }
+    for text in describe_all() {
+        // Perhaps nobody reads stderr. A C program may not ignore this signal, which would change its exit status.
+        // SAFETY: the arguments are valid on Linux, and the process ends anyway.
+        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+        let _ = writeln!(std::io::stderr(), "tercet: {text}; call `flush` before the program ends");
     }
 }

@@ -127,7 +127,7 @@ impl Cluster {
             publisher.set_no_delay(no_delay);
             Ok(publisher.into_shared())
         })?;
-        Ok(Publisher::new(publisher))
+        Publisher::new(py, publisher)
     }
 
     /// Reads events in order. The subscriber is an iterator, which waits for new events.
