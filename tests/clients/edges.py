@@ -536,27 +536,40 @@ class Processes(unittest.TestCase):
         PARENT.close()
         self.assertEqual(sorted(read("processes")), [b"0", b"1", b"2", b"3", b"4", b"5"])
 
-    def test_worker_that_ends_reports_unacknowledged_events(self) -> None:
+    def test_worker_that_ends_reports_unacknowledged_work(self) -> None:
         program = """
 import multiprocessing, os, sys, threading, tercet
-def send():
+def wait_for_test():
     print(flush=True)
     os.read(0, 1)
-    kept.send("workers", "1")
-def work():
+def publisher():
     global kept
     kept = tercet.Cluster().publisher()
-    send() if sys.argv[1] == "itself" else threading.Thread(target=send).start()
-multiprocessing.get_context("fork").Process(target=work).start()
+    wait_for_test()
+    kept.send("workers", "1")
+def after_main_thread():
+    threading.main_thread().join()
+    publisher()
+def thread():
+    threading.Thread(target=after_main_thread).start()
+def consumer():
+    global kept
+    kept = tercet.Cluster().consumer("workers", "workers")
+    event, outputs = kept.begin()
+    wait_for_test()
+    outputs.send("worked", "1")
+    kept.commit(outputs)
+multiprocessing.get_context("fork").Process(target=globals()[sys.argv[1]]).start()
 """
+        publish("workers", "0")
         pipe = subprocess.PIPE
-        for sender in "itself", "thread":
-            with subprocess.Popen([sys.executable, "-c", program, sender], stdin=pipe, stdout=pipe, stderr=pipe) as run:
+        for target in "publisher", "thread", "consumer":
+            with subprocess.Popen([sys.executable, "-c", program, target], stdin=pipe, stdout=pipe, stderr=pipe) as run:
                 assert run.stdout
                 run.stdout.readline()
                 with silent_node():
                     _, errors = run.communicate(b"1", timeout=60)
-                self.assertEqual(errors.count(b"was not acknowledged"), 1, errors)
+                self.assertEqual(errors.count(b"has ended"), 1, (target, errors))
 
 
 class Asyncio(unittest.TestCase):

@@ -16,6 +16,7 @@ use crate::status::{ConsumerStatus, NodeStatus};
 use crate::subscriber::Subscriber;
 use crate::table::{Table, TableStatus};
 use crate::time::Timer;
+use crate::workers;
 
 /// A cluster: where its nodes are, and how long to wait for them. Creating it connects to nothing.
 ///
@@ -127,7 +128,9 @@ impl Cluster {
             publisher.set_no_delay(no_delay);
             Ok(publisher.into_shared())
         })?;
-        Publisher::new(py, publisher)
+        let publisher = Publisher::new(publisher);
+        workers::prepare_end(py, None)?;
+        Ok(publisher)
     }
 
     /// Reads events in order. The subscriber is an iterator, which waits for new events.
@@ -181,14 +184,14 @@ impl Cluster {
         strict: bool,
         attempts: Option<u32>,
         state: Option<&str>,
-    ) -> PyResult<Consumer> {
+    ) -> PyResult<Py<Consumer>> {
         let filters = &filter.list();
         let read = client::Read { is_strict: strict, ..client::Read::new(filters, start.0) };
         let opened = call(py, || match state {
             Some(table) => self.cluster.table(table)?.open_consumer(name, false, &read),
             None => self.cluster.open_consumer(name, false, &read),
         })?;
-        Ok(Consumer::new(opened, attempts, state.is_some()))
+        workers::close_at_end(py, Consumer::new(opened, attempts, state.is_some()))
     }
 
     /// Like `consumer`, but all programs with this name share the events, and take over from each other.
@@ -207,14 +210,14 @@ impl Cluster {
         strict: bool,
         attempts: Option<u32>,
         state: Option<&str>,
-    ) -> PyResult<Consumer> {
+    ) -> PyResult<Py<Consumer>> {
         let filters = &filter.list();
         let read = client::Read { is_strict: strict, ..client::Read::new(filters, start.0) };
         let opened = call(py, || match state {
             Some(table) => self.cluster.table(table)?.open_consumer(name, true, &read),
             None => self.cluster.open_consumer(name, true, &read),
         })?;
-        Ok(Consumer::new(opened, attempts, state.is_some()))
+        workers::close_at_end(py, Consumer::new(opened, attempts, state.is_some()))
     }
 
     /// The table with this name. Nobody creates it: a table exists while it has rows. It connects at its first

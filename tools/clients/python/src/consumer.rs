@@ -20,7 +20,7 @@ use crate::outputs::Outputs;
 /// `run` calls a function for each event, and writes its results exactly once. As an iterator, the consumer
 /// marks an event as done when the next one is taken, or when its `with` block ends without an exception.
 /// To get the event again, call `give_back`, or let an exception leave that block.
-#[pyclass(frozen, module = "tercet")]
+#[pyclass(frozen, weakref, module = "tercet")]
 pub struct Consumer {
     worker: Handle<Worker>,
     /// `run` has it, so the handler can't use it.

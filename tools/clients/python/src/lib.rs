@@ -17,6 +17,7 @@ mod subscriber;
 mod table;
 mod time;
 mod watcher;
+mod workers;
 
 /// The part of the package `tercet` that is written in Rust.
 #[pyo3::pymodule(name = "_tercet")]

@@ -22,19 +22,9 @@ const EVENTS_AT_A_TIME: usize = 256;
 #[pyclass(frozen, module = "tercet")]
 pub struct Publisher(Mutex<Option<SharedPublisher>>);
 
-#[pyfunction]
-fn wait_for_publishers(py: Python<'_>) {
-    py.detach(client::wait_for_publishers);
-}
-
 impl Publisher {
-    pub fn new(py: Python<'_>, publisher: SharedPublisher) -> PyResult<Self> {
-        let publisher = Self(Mutex::new(Some(publisher)));
-        // Imports fail while the interpreter ends, and then the exit handlers follow.
-        if let Ok(workers) = py.import("tercet._workers") {
-            workers.call_method1("call_at_end", (wrap_pyfunction!(wait_for_publishers, py)?,))?;
-        }
-        Ok(publisher)
+    pub fn new(publisher: SharedPublisher) -> Self {
+        Self(Mutex::new(Some(publisher)))
     }
 
     fn get(&self) -> PyResult<SharedPublisher> {

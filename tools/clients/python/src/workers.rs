@@ -1,0 +1,25 @@
+//! The end of a worker of `multiprocessing`. `_workers.py` finds its moment.
+
+use pyo3::prelude::*;
+
+use crate::consumer::Consumer;
+use crate::log::pass_on;
+
+/// Call it for each new client that writes.
+pub fn prepare_end(py: Python<'_>, consumer: Option<&Py<Consumer>>) -> PyResult<()> {
+    // Imports fail while the interpreter ends, and then the exit handlers follow.
+    let Ok(workers) = py.import("tercet._workers") else { return Ok(()) };
+    workers.call_method1("prepare_end", (wrap_pyfunction!(finish, py)?, consumer)).map(drop)
+}
+
+pub fn close_at_end(py: Python<'_>, consumer: Consumer) -> PyResult<Py<Consumer>> {
+    let consumer = Py::new(py, consumer)?;
+    prepare_end(py, Some(&consumer))?;
+    Ok(consumer)
+}
+
+#[pyfunction]
+fn finish(py: Python<'_>) -> PyResult<()> {
+    py.detach(client::wait_for_publishers);
+    pass_on(py, None)
+}
