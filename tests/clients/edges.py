@@ -538,7 +538,7 @@ class Processes(unittest.TestCase):
 
     def test_worker_that_ends_reports_unacknowledged_work(self) -> None:
         program = """
-import multiprocessing, os, sys, threading, tercet
+import concurrent.futures, multiprocessing, os, sys, threading, tercet
 def wait_for_test():
     print(flush=True)
     os.read(0, 1)
@@ -551,7 +551,9 @@ def after_main_thread():
     threading.main_thread().join()
     publisher()
 def thread():
-    threading.Thread(target=after_main_thread).start()
+    threading.Thread(target=after_main_thread, daemon=False).start()
+def executor():
+    concurrent.futures.ThreadPoolExecutor().submit(publisher)
 def consumer():
     global kept
     kept = tercet.Cluster().consumer("workers", "workers")
@@ -559,11 +561,15 @@ def consumer():
     wait_for_test()
     outputs.send("worked", "1")
     kept.commit(outputs)
-multiprocessing.get_context("fork").Process(target=globals()[sys.argv[1]]).start()
+worker = multiprocessing.get_context("fork").Process(target=globals()[sys.argv[1]])
+# Like a pool that replaces a worker.
+starter = threading.Thread(target=worker.start, daemon=True)
+starter.start()
+starter.join()
 """
         publish("workers", "0")
         pipe = subprocess.PIPE
-        for target in "publisher", "thread", "consumer":
+        for target in "publisher", "thread", "executor", "consumer":
             with subprocess.Popen([sys.executable, "-c", program, target], stdin=pipe, stdout=pipe, stderr=pipe) as run:
                 assert run.stdout
                 run.stdout.readline()

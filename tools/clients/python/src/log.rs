@@ -45,10 +45,14 @@ pub fn start(py: Python<'_>) -> PyResult<()> {
 #[pyfunction]
 fn end(py: Python<'_>) -> PyResult<()> {
     let passed = pass_on(py, None);
-    if let Some(mut lines) = lock() {
-        *lines = None;
-    }
+    use_stderr();
     passed
+}
+
+/// For the lines that wait, and all later ones.
+pub fn use_stderr() {
+    let waiting = lock().and_then(|mut lines| lines.take());
+    waiting.into_iter().flatten().for_each(write);
 }
 
 fn write(line: String) {

@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 
 use crate::consumer::Consumer;
-use crate::log::pass_on;
+use crate::log;
 
 /// Call it for each new client that writes.
 pub fn prepare_end(py: Python<'_>, consumer: Option<&Py<Consumer>>) -> PyResult<()> {
@@ -19,7 +19,12 @@ pub fn close_at_end(py: Python<'_>, consumer: Consumer) -> PyResult<Py<Consumer>
 }
 
 #[pyfunction]
-fn finish(py: Python<'_>) -> PyResult<()> {
+fn finish(py: Python<'_>, consumers: Vec<Bound<'_, Consumer>>) {
+    // A queue that takes the worker's log lines to its parent is closed by now.
+    log::use_stderr();
+    for consumer in consumers {
+        // It fails if a daemon thread still uses the consumer.
+        let _ = consumer.call_method0("close");
+    }
     py.detach(client::wait_for_publishers);
-    pass_on(py, None)
 }

@@ -1,83 +1,58 @@
-"""The end of a forked worker of `multiprocessing`, which frees no global objects and runs no exit handlers."""
+"""The end of a forked worker of `multiprocessing`, which frees no global objects.
+
+Such a worker ends with `os._exit`, so that function is wrapped in it. Python 3.11 has no other hook: it skips
+`atexit`, and runs its finalizers while threads of the program still work.
+"""
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
-import threading
 import weakref
-
-from ._errors import BadInput
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from typing import NoReturn
 
     from . import Consumer
 
-# After the finalizers of the program, which may use its clients.
-_PRIORITY = -1000
+# By process, because a child inherits those of its parent.
+_consumers: dict[int, weakref.WeakSet[Consumer]] = {}
 
 
-class _End:
-    """What one process does if it ends as a worker."""
-
-    def __init__(self, finish: Callable[[], None]) -> None:
-        self.finish = finish
-        self.process = os.getpid()
-        self.consumers: weakref.WeakSet[Consumer] = weakref.WeakSet()
-        self.once = threading.Lock()
-
-    def register(self) -> None:
-        util = sys.modules["multiprocessing.util"]
-        util.Finalize(None, self.begin, exitpriority=_PRIORITY)
-        if util.is_exiting():
-            self.begin()
-
-    def begin(self) -> None:
-        package = sys.modules["multiprocessing"]
-        is_forked_worker = package.parent_process() is not None and package.get_start_method(True) != "spawn"
-        if not is_forked_worker or self.process != os.getpid() or not self.once.acquire(blocking=False):
-            return
-        main = threading.main_thread()
-        if main is threading.current_thread() and not main.is_alive():
-            self.run()
-        else:
-            # Python 3.11 runs the finalizers before it ends executors and waits for threads.
-            threading.Thread(target=self.run, daemon=False).start()
-
-    def run(self) -> None:
-        while other := _find_other_thread():
-            other.join()
-        for consumer in list(self.consumers):
-            # A daemon thread can still use it.
-            with contextlib.suppress(BadInput):
-                consumer.close()
-        self.finish()
-
-
-def _find_other_thread() -> threading.Thread | None:
-    """One that the end of the process waits for."""
-    others = (thread for thread in threading.enumerate() if thread is not threading.current_thread())
-    return next((thread for thread in others if not thread.daemon and thread.is_alive()), None)
-
-
-_ends: dict[int, _End] = {}
-
-
-def prepare_end(finish: Callable[[], None], consumer: Consumer | None) -> None:
-    """If this process ends as a worker, it closes the consumer, and then calls `finish` once."""
-    package = sys.modules.get("multiprocessing")
-    # The attribute exists only when the import is complete.
-    util = getattr(package, "util", None)
-    if util is None:
+def prepare_end(finish: Callable[[list[Consumer]], None], consumer: Consumer | None) -> None:
+    """If this process ends as a worker, it calls `finish` once, with the consumers that still exist."""
+    if not _is_worker():
         return
-    new = _End(finish)
-    end = _ends.setdefault(new.process, new)
+    new: weakref.WeakSet[Consumer] = weakref.WeakSet()
+    own = _consumers.setdefault(os.getpid(), new)
     if consumer is not None:
-        end.consumers.add(consumer)
-    if end is new:
-        # A worker forgets all finalizers at its start, which can be after the import of the main module.
-        util.register_after_fork(end, _End.register)
-        end.register()
+        own.add(consumer)
+    if own is new:
+        _call_before_exit(lambda: finish(list(own)))
+
+
+def _is_worker() -> bool:
+    module = sys.modules.get("multiprocessing.process")
+    try:
+        # The second case is a worker that still imports the main module.
+        return module is not None and bool(module.parent_process() or module.current_process()._inheriting)
+    except (AttributeError, NameError):
+        return False
+
+
+def _call_before_exit(function: Callable[[], None]) -> None:
+    process = os.getpid()
+    exit_now = os._exit
+
+    def exit_later(status: int) -> NoReturn:
+        try:
+            # If the program itself calls `os._exit`, it doesn't want to wait.
+            caller = sys._getframe(1).f_globals["__name__"]
+            if process == os.getpid() and caller in ("multiprocessing.popen_fork", "multiprocessing.forkserver"):
+                function()
+        finally:
+            exit_now(status)
+
+    os._exit = exit_later
