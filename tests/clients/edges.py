@@ -537,40 +537,11 @@ class Processes(unittest.TestCase):
         self.assertEqual(sorted(read("processes")), [b"0", b"1", b"2", b"3", b"4", b"5"])
 
     def test_worker_that_ends_reports_unacknowledged_work(self) -> None:
-        program = """
-import concurrent.futures, multiprocessing, os, sys, threading, tercet
-def wait_for_test():
-    print(flush=True)
-    os.read(0, 1)
-def publisher():
-    global kept
-    kept = tercet.Cluster().publisher()
-    wait_for_test()
-    kept.send("workers", "1")
-def after_main_thread():
-    threading.main_thread().join()
-    publisher()
-def thread():
-    threading.Thread(target=after_main_thread, daemon=False).start()
-def executor():
-    concurrent.futures.ThreadPoolExecutor().submit(publisher)
-def consumer():
-    global kept
-    kept = tercet.Cluster().consumer("workers", "workers")
-    event, outputs = kept.begin()
-    wait_for_test()
-    outputs.send("worked", "1")
-    kept.commit(outputs)
-worker = multiprocessing.get_context("fork").Process(target=globals()[sys.argv[1]])
-# Like a pool that replaces a worker.
-starter = threading.Thread(target=worker.start, daemon=True)
-starter.start()
-starter.join()
-"""
+        program = pathlib.Path(__file__).with_name("ending_worker.py")
         publish("workers", "0")
         pipe = subprocess.PIPE
         for target in "publisher", "thread", "executor", "consumer":
-            with subprocess.Popen([sys.executable, "-c", program, target], stdin=pipe, stdout=pipe, stderr=pipe) as run:
+            with subprocess.Popen([sys.executable, program, target], stdin=pipe, stdout=pipe, stderr=pipe) as run:
                 assert run.stdout
                 run.stdout.readline()
                 with silent_node():
