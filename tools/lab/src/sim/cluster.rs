@@ -387,7 +387,7 @@ impl Cluster {
         self.adversary.count(name);
         self.adversary.crash_node(now_ns, node, crash);
         if name == fault::DISK_ERROR {
-            self.adversary.plan_power_loss(node);
+            self.adversary.plan_power_loss(&self.nodes, place);
         }
     }
 

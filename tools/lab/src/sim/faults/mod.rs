@@ -244,9 +244,10 @@ impl Adversary {
 
     /// A failed flush leaves entries in the cache that never reached the device. Only a power loss soon after the restart
     /// shows whether the node took them for durable.
-    pub fn plan_power_loss(&mut self, node: &SimNode) {
-        if !self.has_ended() && self.is_enabled(fault::POWER_LOSS_MID_WRITE) {
-            node.disk.plan(self.prng.between(1, 60), Fault::Crash);
+    pub fn plan_power_loss(&mut self, nodes: &[SimNode], place: usize) {
+        let may_lose_power = self.is_durable || self.damaged_disks.can_damage(nodes, place, true);
+        if may_lose_power && !self.has_ended() && self.is_enabled(fault::POWER_LOSS_MID_WRITE) {
+            nodes[place].disk.plan(self.prng.between(1, 60), Fault::Crash);
         }
     }
 
