@@ -446,7 +446,7 @@ impl Links {
         if self.policy.wants_shared_memory {
             self.poll.prepare_wait(&mut self.wakeups);
             self.note_wakeups();
-            // The descriptor no longer shows this new space.
+            // The descriptor doesn't show this new space.
             if self.links.iter().any(|link| link.writable && !link.out.is_empty()) {
                 return Duration::ZERO;
             }

@@ -99,7 +99,7 @@ impl Mapping {
 
     /// The place of a position in a ring, and how many of `count` bytes fit before the ring's end.
     fn locate(&self, position: u64, count: usize) -> (usize, usize) {
-        assert!(count <= self.ring_bytes, "a copy is no longer than the ring");
+        assert!(count <= self.ring_bytes, "a copy fits into the ring");
         let at = (position % self.ring_bytes as u64) as usize;
         (at, count.min(self.ring_bytes - at))
     }
