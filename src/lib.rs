@@ -99,7 +99,7 @@ pub use client::{
     Table, TableStatus, Timer, Timers, Timing, TopicStatus, Waker, Watcher, WorkerStatus, arm, wait,
 };
 #[doc(hidden)]
-pub use client::{LogEnd, Read, ReadFrom, Reading, Until, wait_for_publishers};
+pub use client::{LogEnd, Read, ReadFrom, Reading, Until, wait_for_clients};
 #[cfg(feature = "node")]
 pub use config::{Settings, SettingsBuilder};
 pub use entry::Durability;

@@ -24,6 +24,7 @@ mod consumer;
 mod due;
 mod end;
 mod error;
+mod exit;
 #[cfg(feature = "cli")]
 mod gateway;
 mod links;
@@ -60,6 +61,7 @@ pub use self::error::Error;
 pub use self::error::kind::ErrorKind;
 #[cfg(feature = "cli")]
 pub(crate) use self::error::warn::take_filter_warning;
+pub use self::exit::wait_for_clients;
 #[cfg(feature = "cli")]
 pub(crate) use self::gateway::counter::{CountedPart, TopicCounter};
 #[cfg(feature = "cli")]
@@ -67,7 +69,7 @@ pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
 #[cfg(feature = "cli")]
 pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
-pub use self::publisher::{Ack, Event, Publisher, SharedPublisher, wait_for_publishers};
+pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
 #[cfg(feature = "cli")]
 pub(crate) use self::read::explain_start_beyond_end;
 pub use self::read::{LogEnd, Read, ReadFrom, Reading, Until};

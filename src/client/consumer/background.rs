@@ -3,6 +3,7 @@
 //! It reports that the program is alive, sends outputs and positions, and gives up the partitions that others are to get. It never
 //! touches the readers, whose event the program borrows. Calls do all this themselves, and hold the lock while they wait.
 
+use std::ops::{Deref, DerefMut};
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -27,10 +28,33 @@ struct Shared {
     only_refills: AtomicBool,
 }
 
+/// The engine during a call. The process can end after any call, so each one ends with a note of the unacknowledged work.
+pub(super) struct LockedEngine<'a>(MutexGuard<'a, Engine>);
+
+impl Deref for LockedEngine<'_> {
+    type Target = Engine;
+
+    fn deref(&self) -> &Engine {
+        &self.0
+    }
+}
+
+impl DerefMut for LockedEngine<'_> {
+    fn deref_mut(&mut self) -> &mut Engine {
+        &mut self.0
+    }
+}
+
+impl Drop for LockedEngine<'_> {
+    fn drop(&mut self) {
+        self.0.note_pending_position();
+    }
+}
+
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Engine> {
+    fn lock(&self) -> LockedEngine<'_> {
         // Only the program's own functions panic under the lock, and they change nothing.
-        self.engine.lock().unwrap_or_else(PoisonError::into_inner)
+        LockedEngine(self.engine.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The program's signs of life wait behind its outputs. With one ring in each interval, they would come too late.
@@ -120,7 +144,7 @@ impl Handle {
     }
 
     /// An error in a forked child: there the lock may be held by a thread that doesn't exist.
-    pub fn lock(&self) -> Result<MutexGuard<'_, Engine>, Error> {
+    pub fn lock(&self) -> Result<LockedEngine<'_>, Error> {
         self.process.check()?;
         let mut engine = self.shared.lock();
         engine.disarm();

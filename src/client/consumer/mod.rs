@@ -20,6 +20,7 @@ mod lease;
 mod open;
 mod outputs;
 mod partitions;
+mod pending;
 mod readers;
 mod reports;
 mod requests;

@@ -23,7 +23,6 @@ use self::background::Handle;
 use self::engine::Engine;
 use self::event::AckRange;
 pub use self::event::{Ack, Event};
-pub use self::pending::wait_for_publishers;
 pub use self::shared::SharedPublisher;
 use super::cluster::Cluster;
 use super::due::{Due, Timing};

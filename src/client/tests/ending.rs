@@ -51,7 +51,7 @@ fn program() {
             publisher.flush().unwrap();
             std::process::exit(0);
         }
-        "consumer" | "reset" | "reset without outputs" => {
+        "consumer" | "consumer exits" | "consumer flushes" | "reset" | "reset without outputs" => {
             drop(publisher.close());
             let cluster = super::consumer::start(1);
             let mut consumer = super::consumer::open(&cluster).unwrap();
@@ -62,12 +62,18 @@ fn program() {
             if ending.starts_with("reset") {
                 cluster.state().consumer.is_reset = true;
                 cluster.state().consumer.epoch += 1;
-            } else {
+            } else if ending != "consumer flushes" {
                 cluster.state().consumer.answer_limit = 0;
             }
             // The refusal can arrive during this call.
             if let Err(error) = consumer.commit(outputs) {
                 warn(error);
+            }
+            if ending == "consumer flushes" {
+                consumer.flush().unwrap();
+            }
+            if matches!(&*ending, "consumer exits" | "consumer flushes") {
+                std::process::exit(0);
             }
         }
         "filters" => {
@@ -115,8 +121,12 @@ fn foreign_filter_is_reported_once() {
 
 #[test]
 fn consumer_warns_of_an_unacknowledged_position() {
-    let lines = run("consumer");
-    assert!(lines.iter().any(|line| line.contains("'mailer' has ended before its position")), "{lines:?}");
+    for ending in ["consumer", "consumer exits"] {
+        let lines = run(ending);
+        let warnings = lines.iter().filter(|line| line.contains("'mailer' has ended before its position"));
+        assert_eq!(warnings.count(), 1, "{ending}: {lines:?}");
+    }
+    assert_eq!(run("consumer flushes"), [""; 0]);
     for ending in ["reset", "reset without outputs"] {
         let lines = run(ending);
         assert!(lines.iter().any(|line| line.contains("reset")), "{ending}: {lines:?}");

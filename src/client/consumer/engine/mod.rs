@@ -14,6 +14,7 @@ use super::attempts::{Attempts, Care, Search};
 use super::leader_queue::{Deadline, LeaderQueue};
 use super::outputs::Outputs;
 use super::partitions::{Partitions, State};
+use super::pending::{PendingPosition, describe_early_end};
 use super::readers::Readers;
 use super::reports::Reports;
 use super::worker::Worker;
@@ -97,6 +98,7 @@ pub(super) struct Engine {
     /// The value of [`Worker::changes`] when the positions were last confirmed.
     changes: (u32, u32),
     reports: Reports,
+    pending_position: Arc<PendingPosition>,
     standby: Weak<Standby>,
 }
 
@@ -104,6 +106,7 @@ impl Engine {
     pub fn new(leader: LeaderQueue, start: Option<Offset>, state: Option<Arc<Rows>>) -> Self {
         Self {
             partitions: Partitions::new(leader.requests().advances().len()),
+            pending_position: PendingPosition::new(leader.requests().worker().name()),
             leader,
             held: Held::default(),
             state,
@@ -265,6 +268,7 @@ impl Engine {
             self.check_invariants();
         }
         self.reports.on_standby(self.leader.requests().worker());
+        self.note_pending_position();
         Ok(())
     }
 
@@ -457,15 +461,20 @@ impl Engine {
         }
     }
 
+    /// Call this at the end of each call, and while a call waits: another thread can end the process.
+    pub fn note_pending_position(&self) {
+        let load = self.leader.requests().load();
+        self.pending_position.set(self.partitions.returned() + load.done() + load.bytes() > 0);
+    }
+
     /// Its requests are dropped now.
     fn warn_of_unstored_work(&self) {
         let name = self.worker().name();
         let load = self.leader.requests().load();
         match self.leader.check() {
-            Ok(()) if load.done() > 0 => warn(format_args!(
-                "consumer '{name}' has ended before its position and its outputs were acknowledged, so its last events can come \
-                 again; call `flush` before"
-            )),
+            Ok(()) if load.done() > 0 => {
+                warn(format_args!("{}; call `flush` before", describe_early_end(name)))
+            }
             Err(error) if load.bytes() > 0 => {
                 warn(format_args!(
                     "consumer '{name}' has ended, and its last outputs were not acknowledged: {error}"

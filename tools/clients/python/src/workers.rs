@@ -26,5 +26,5 @@ fn finish(py: Python<'_>, consumers: Vec<Bound<'_, Consumer>>) {
         // It fails if a daemon thread still uses the consumer.
         let _ = consumer.call_method0("close");
     }
-    py.detach(client::wait_for_publishers);
+    py.detach(client::wait_for_clients);
 }
