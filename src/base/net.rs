@@ -4,7 +4,7 @@
 //! work until `WouldBlock` (or a short read, which means the same), or remember that bytes are left.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::tls::Certificate;
@@ -51,6 +51,11 @@ pub trait NetStream: io::Read + io::Write {
 
     /// The other end's address, for messages.
     fn peer_label(&self) -> String;
+
+    /// The other end's IP address, if the network has such addresses.
+    fn peer_ip(&self) -> Option<IpAddr> {
+        None
+    }
 
     /// The other end's certificate. `None`: the stream doesn't use TLS, or its handshake isn't complete.
     fn certificate(&self) -> Option<&Certificate> {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
-use std::net::{Shutdown, SocketAddr};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -269,6 +269,10 @@ impl NetStream for MioStream {
             return self.address.to_string();
         }
         format!("{} ({})", self.address, details.join(", "))
+    }
+
+    fn peer_ip(&self) -> Option<IpAddr> {
+        Some(self.address.ip().to_canonical())
     }
 
     fn certificate(&self) -> Option<&Certificate> {

@@ -6,8 +6,11 @@
 //!
 //! While this node's dial is connected, all other starts of the peer are refused. This file remembers them, so that each copy is
 //! reported once, and a restart is not reported as a copy.
+//!
+//! A clone of a running machine has even the memory of the process. Only the source address of its connection differs.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 
 use crate::agent::access::PeerConnection;
 use crate::agent::commands::PeerIdentity;
@@ -57,6 +60,24 @@ pub(super) struct OpenStream {
     /// The process at its other end, and its address.
     pub process: Process,
     pub label: String,
+    pub ip: Option<IpAddr>,
+}
+
+/// One process connects from a second IP address, while its stream from the first one is open.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SecondSource {
+    pub first: IpAddr,
+    pub second: IpAddr,
+    /// The process answers this node's dial at the first address, so the second one belongs to a clone. Otherwise either can, or
+    /// a NAT gateway has changed the address.
+    pub is_clone: bool,
+}
+
+impl OpenStream {
+    /// Its IP address, if this process is at its other end.
+    pub fn ip_of(&self, process: Process) -> Option<IpAddr> {
+        self.ip.filter(|_| self.process == process)
+    }
 }
 
 /// What is known of a start that dials while another one is connected.

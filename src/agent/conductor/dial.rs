@@ -1,9 +1,9 @@
 //! Dials peers, with backoff.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use super::copies::{OpenStream, Process, Rivals};
+use super::copies::{OpenStream, Process, Rivals, SecondSource};
 use super::handshake::{Handshake, Stage};
 use super::{Conductor, ConductorSettings, RecentWarnings};
 use crate::agent::access::Access;
@@ -117,7 +117,14 @@ impl Dial {
         self.outbound.as_ref().map(|stream| stream.process)
     }
 
-    /// The IP address of that process. Its name can have another one by now.
+    /// Compares a new connection of a process with the open streams.
+    pub(super) fn check_source(&self, process: Process, source: IpAddr) -> Option<SecondSource> {
+        let first = self.inbound.as_ref()?.ip_of(process).filter(|first| *first != source)?;
+        let dialled = self.outbound.as_ref().and_then(|stream| stream.ip_of(process));
+        Some(SecondSource { first, second: source, is_clone: dialled == Some(first) })
+    }
+
+    /// The IP address of the process that has answered. Its name can have another one by now.
     pub(super) fn outbound_label(&self) -> &str {
         self.outbound.as_ref().map_or("", |stream| &stream.label)
     }

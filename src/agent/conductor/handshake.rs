@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind};
 use super::checks::{
     Refusal, check_client, check_incarnation, check_peer, known_peer, may_lead, rollback_refusal,
 };
-use super::copies::{OpenStream, Process, Rivalry, are_rivals};
+use super::copies::{OpenStream, Process, Rivalry, SecondSource, are_rivals};
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
 use crate::agent::commands::{
     ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
@@ -383,6 +383,7 @@ impl<N: Net> Conductor<N> {
             }
         };
         self.check_for_copy(stream, hello).map_err(Outcome::Refuse)?;
+        self.check_for_clone(stream, hello).map_err(Outcome::Refuse)?;
         Ok(Stage::AwaitPin { peer: hello.from, identity: PeerIdentity::of(hello), agreed })
     }
 
@@ -413,6 +414,22 @@ impl<N: Net> Conductor<N> {
         let knows_code = hello.offer.features & FEATURE_COPIES != 0;
         let code = if knows_code { RefuseCode::Copy } else { RefuseCode::NotReady };
         Err((code, format!("this is a copy of node {peer}, which runs at {}", dial.outbound_label())))
+    }
+
+    /// A clone of a running machine would take the place of the original's stream.
+    fn check_for_clone(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
+        let peer = hello.from;
+        let process = Process::of(PeerIdentity::of(hello));
+        let source = stream.peer_ip().and_then(|ip| self.dial_of(peer)?.check_source(process, ip));
+        let Some(SecondSource { first, second, is_clone }) = source else { return Ok(()) };
+        let text = format!(
+            "one process of node {peer} connects from {first}, and also from {second}; if its machine was cloned while it ran, \
+             stop the clone"
+        );
+        if self.recent_warnings.should_log(&text, self.now_ns) {
+            tracing::warn!("{text}");
+        }
+        if is_clone { Err((RefuseCode::NotReady, text)) } else { Ok(()) }
     }
 
     fn check_reply(&mut self, peer: NodeId, reply: &PeerHelloReply<'_>) -> Result<Stage, Outcome> {
@@ -602,7 +619,12 @@ impl<N: Net> Conductor<N> {
         if !self.settings.access.allows_peer(&connection, peer) {
             return Outcome::Over;
         }
+        if is_inbound {
+            // This node never writes here, and a dead stream must not keep out the peer's next address.
+            stream.keep_alive();
+        }
         let label = stream.peer_label();
+        let ip = stream.peer_ip();
         let new = NewPeer { stream, leftover, identity };
         let refused = if is_inbound {
             rings.to_receiver.push(Some(new)).err().flatten()
@@ -615,7 +637,7 @@ impl<N: Net> Conductor<N> {
                 self.dial_failed(peer);
             }
         } else if let Some(dial) = self.dial_of(peer) {
-            let stream = OpenStream { connection, process: Process::of(identity), label };
+            let stream = OpenStream { connection, process: Process::of(identity), label, ip };
             if is_inbound {
                 dial.inbound_opened(stream);
             } else {
@@ -697,7 +719,7 @@ impl<N: Net> Conductor<N> {
         }
         let group = self.settings.group;
         if let Some(connection) = handshake.connection.as_mut() {
-            // `check_for_copy` warns of these, and only once.
+            // `check_for_copy` and `check_for_clone` warn of these.
             let is_rival = matches!(
                 (&handshake.stage, code),
                 (Stage::AwaitPeerHello, RefuseCode::Copy | RefuseCode::NotReady)

@@ -5,13 +5,14 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use socket2::{Domain, Socket, Type};
 use tercet::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, Offset, Sequence, StartId, Term};
 use tercet::base::prng::Prng;
 use tercet::config::Settings;
 use tercet::entry::Durability;
 use tercet::log::hard_state::HardStateFile;
 use tercet::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
-use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame};
+use tercet::protocol::frame::{PROCESS_TAG_SHIFT, ProtocolOffer, RefuseCode, split_frame};
 use tercet::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame, encode_message};
 use tercet::raft::Message;
 
@@ -222,7 +223,10 @@ fn peer_frames_need_a_known_group() {
 
 /// Sends a hello to the peer port. Returns the refuse code, or `None` if the node accepts it.
 fn peer_reply(address: SocketAddr, hello: &PeerHello) -> Option<RefuseCode> {
-    let mut stream = TcpStream::connect(address).expect("connects");
+    peer_reply_on(TcpStream::connect(address).expect("connects"), hello)
+}
+
+fn peer_reply_on(mut stream: TcpStream, hello: &PeerHello) -> Option<RefuseCode> {
     stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
     let mut out = Vec::new();
     hello.encode(&mut out);
@@ -260,6 +264,28 @@ fn pitfall_47_and_48_foreign_peers_are_refused() {
     for (hello, code) in cases {
         assert_eq!(peer_reply(address, &hello), Some(code), "{hello:?}");
     }
+    publish_works(&cluster, 2);
+    cluster.stop_and_verify();
+}
+
+#[test]
+fn clone_of_a_running_node_is_refused() {
+    let mut cluster = start_cluster(3, threading_mode());
+    publish_works(&cluster, 1);
+    assert_equal(&cluster, 1);
+    let file = cluster.nodes[1].data_dir.join("hard_state");
+    let (_, stored) = HardStateFile::open(&tercet::log::RealDisk, &file, false).expect("a hard state");
+    let mut hello = PeerHello { start: stored.start, ..peer_hello(&cluster) };
+    let process_tag = (stored.start.nonce as u16).max(1);
+    hello.offer.features |= u64::from(process_tag) << PROCESS_TAG_SHIFT;
+
+    wait_for("the refusal of the clone", || {
+        let clone = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        clone.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
+        clone.connect(&first_settings(&cluster).own().peer.to_listen().into()).unwrap();
+        (peer_reply_on(clone.into(), &hello) == Some(RefuseCode::NotReady)).then_some(())
+    });
+    cluster.nodes[0].wait_log("and also from 127.0.0.2");
     publish_works(&cluster, 2);
     cluster.stop_and_verify();
 }
