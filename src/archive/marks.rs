@@ -95,6 +95,20 @@ impl<'a, D: Disk> Marks<'a, D> {
         self.disk.sync_dir(&self.dir)
     }
 
+    /// The warning for a directory that has files, but no marks at all. Call this before those files get marks.
+    pub fn check_adoption(&self) -> Option<String> {
+        // `check` reports a directory that can't be read.
+        let is_adopted = !self.disk.exists(&self.dir).ok()? && !self.list_files().ok()?.is_empty();
+        is_adopted.then(|| {
+            format!(
+                "{} has no record of where its files come from, as is normal for release 0.4. No action is needed, unless somebody \
+                 has copied files of another cluster or history into it; then see {}",
+                self.archive_dir.display(),
+                Document("playbooks/archive-has-gaps.md")
+            )
+        })
+    }
+
     /// The warnings of files without a mark.
     pub fn check(&self) -> Vec<String> {
         self.check_events().into_iter().chain(self.check_rules()).collect()

@@ -67,7 +67,15 @@ impl<D: Disk> Archive<D> {
         let Ok(names) = list_if_present(&self.disk, &self.dir) else { return };
         let known = BTreeSet::from_iter(self.catalog.files.iter().map(|file| file.name().to_string()));
         let is_added = |name: &&String| !known.contains(*name) && FileName::parse(name).is_some();
-        self.work.added_files = names.iter().filter(is_added).count();
+        let added_files = names.iter().filter(is_added).count();
+        if added_files > self.work.added_files {
+            tracing::warn!(
+                "somebody has copied files into {}. They can have erased events, even if `tercet topic erase` has just reported \
+                 those as gone; delete the files, or restart this node",
+                self.dir.display()
+            );
+        }
+        self.work.added_files = added_files;
         self.work.next_listing_ns = now_ns + names.len() as u64 * PAUSE_PER_FILE_NS;
     }
 

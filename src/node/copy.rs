@@ -244,6 +244,7 @@ pub fn restore(
     let warnings = marks_of(&input).check();
     marks_of(&settings.data_dir).begin(|_| warnings.is_empty()).map_err(LogError::from)?;
     restored.archive_warnings.extend(warnings);
+    restored.archive_warnings.extend(marks_of(&input).check_adoption());
     Ok(restored)
 }
 

@@ -245,6 +245,9 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         // Release 0.4 marks no files. But a node that was just formatted has written none.
         let has_run = last > LogIndex(1);
         let fits_version = |file: &FileName| cluster_version >= HISTORY_SINCE || !file.needs_version_9();
+        if let Some(warning) = marks.check_adoption() {
+            tracing::warn!("{warning}");
+        }
         if let Err(error) = marks.begin(|file| has_run && fits_version(file)) {
             tracing::warn!(
                 "{error}; until the next start, files that are copied into the archive stay unnoticed"

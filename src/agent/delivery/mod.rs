@@ -18,7 +18,7 @@ use super::rings::{DeliveryNotice, DeliveryRings};
 use crate::base::ids::{LogIndex, Offset, Term};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
-use crate::metrics::Counters;
+use crate::metrics::{Counters, names};
 use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
 use crate::stream::TopicFilter;
 
@@ -65,7 +65,7 @@ impl Default for DeliveryLimits {
 
 counter_set!(DeliveryCounters {
     subscriptions = "delivery_subscriptions",
-    entries_delivered = "delivery_entries_delivered",
+    entries_delivered = names::ENTRIES_DELIVERED,
     // Reads of the log for subscribers behind the window.
     cold_reads = "delivery_cold_reads",
     subscribers_refused = "delivery_subscribers_refused",

@@ -49,7 +49,7 @@ counter_set!(ReaderCounters {
     lists_copied = "reader_lists_copied",
     lists_damaged = "reader_lists_damaged",
     deleted_lists_skipped = "reader_deleted_lists_skipped",
-    archive_reads = "reader_archive_reads",
+    archive_reads = names::ARCHIVE_READS,
     archive_damage = "reader_archive_damage",
     archive_unknown_files = names::ARCHIVE_UNKNOWN_FILES,
 });

@@ -9,7 +9,8 @@ use crate::log::layout::group_dir;
 use crate::node::GROUP;
 
 pub fn warn_of_copied_files(data_dir: &Path) {
-    for warning in Marks::new(&RealDisk, &group_dir(data_dir, GROUP)).check() {
+    let marks = Marks::new(&RealDisk, &group_dir(data_dir, GROUP));
+    for warning in marks.check().into_iter().chain(marks.check_adoption()) {
         print_stderr(format_args!("warning: {warning}"));
     }
 }

@@ -70,6 +70,7 @@ fn unknown_origin_follows_the_events() {
 
     fs::remove_dir_all(data_dir.join("group-0/marks")).unwrap();
     cluster.nodes[0].start();
+    cluster.nodes[0].wait_log("has no record of where its files come from");
     assert!(!backup_warns(&cluster, "--output", &cluster.path("confirmed")));
 }
 
@@ -93,6 +94,7 @@ fn foreign_files_displace_no_own_event() {
     assert!(!backup_warns(&cluster, "--output", &backup));
     copy_foreign_files(&cluster.nodes[0].data_dir);
     wait_for("the added files", || status_warns(&cluster).then_some(()));
+    cluster.nodes[0].wait_log("They can have erased events");
     cluster.nodes[0].stop();
     cluster.nodes[0].start();
     archive_orders(&cluster, &["bob"]);

@@ -9,11 +9,13 @@ mod copies;
 mod erasures;
 mod readers;
 mod requests;
+mod stale_reads;
 mod trims;
 
 use std::sync::Arc;
 
 use self::changes::Place;
+use self::stale_reads::StaleReads;
 use super::Batcher;
 use crate::agent::commands::{
     ArchiveAsker, ArchiveNews, ArchiveQuery, ArchiveTask, LogCommand, SenderCommand,
@@ -54,18 +56,27 @@ pub(super) struct Archiving {
     step_ns: Option<u64>,
     /// The step can become shorter after this time, so the next one has no fixed deadline.
     last_ageing_ns: Option<u64>,
+    stale_reads: StaleReads,
     counters: ArchiveCounters,
 }
 
 impl Archiving {
     pub(super) fn new(rules: Arc<ArchiveRules>, counters: &Counters) -> Self {
         Self {
+            stale_reads: StaleReads::new(&rules, counters),
             rules,
             own: None,
             aged: Vec::new(),
             step_ns: None,
             last_ageing_ns: None,
             counters: ArchiveCounters::new(counters),
+        }
+    }
+
+    /// The node lacks `missing` committed entries. `None`: it has no leader.
+    pub(super) fn warn_of_stale_reads(&mut self, missing: Option<u64>, now_ns: u64) {
+        if let Some(warning) = self.stale_reads.check(&self.rules, missing, now_ns) {
+            tracing::warn!("{warning}");
         }
     }
 

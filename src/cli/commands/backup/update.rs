@@ -19,6 +19,7 @@ use super::previous;
 use crate::archive::{ARCHIVE_NAME, FileName, Marks};
 use crate::base::ids::{ClusterId, GroupId, LogIndex};
 use crate::cli::terminal::exit::{FAILED, Failure};
+use crate::cli::terminal::output;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, group_dir};
 use crate::log::{Disk, Identity, Lock, RealDisk};
 use crate::node::{NO_NODE, REPLACED_NAME};
@@ -110,9 +111,11 @@ impl OldBackup {
         let old_archive = log_of(&self.dir).join(ARCHIVE_NAME);
         let new_archive = log_of(&self.new_dir).join(ARCHIVE_NAME);
         RealDisk.create_dir_all(&new_archive).map_err(|error| self.explain(&error.source))?;
-        let unmarked = Marks::new(&RealDisk, &log_of(&self.dir))
-            .find_unmarked()
-            .map_err(|error| self.explain(&error.source))?;
+        let marks = Marks::new(&RealDisk, &log_of(&self.dir));
+        if let Some(warning) = marks.check_adoption() {
+            output::print_stderr(format_args!("warning: {warning}"));
+        }
+        let unmarked = marks.find_unmarked().map_err(|error| self.explain(&error.source))?;
         let is_usable = |name: &String| {
             FileName::parse(name)
                 .is_some_and(|file| file.header.newest_rules <= rules && !unmarked.contains(&file))
