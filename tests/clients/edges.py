@@ -540,7 +540,7 @@ class Processes(unittest.TestCase):
         program = pathlib.Path(__file__).with_name("ending_worker.py")
         publish("workers", "0")
         pipe = subprocess.PIPE
-        for target in "publisher", "thread", "executor", "consumer":
+        for target in "publisher", "without_imports", "thread", "executor", "consumer":
             with subprocess.Popen([sys.executable, program, target], stdin=pipe, stdout=pipe, stderr=pipe) as run:
                 assert run.stdout
                 run.stdout.readline()

@@ -23,6 +23,13 @@ def publisher() -> None:
     client.send("workers", "1")
 
 
+def without_imports() -> None:
+    tercet.Cluster()
+    # As after a change to a user who can't read the package.
+    sys.meta_path.clear()
+    publisher()
+
+
 def thread() -> None:
     def publish_late() -> None:
         threading.main_thread().join()

@@ -7,7 +7,7 @@ use crate::log;
 
 /// Call it for each new client that writes.
 pub fn prepare_end(py: Python<'_>, consumer: Option<&Py<Consumer>>) -> PyResult<()> {
-    // Imports fail while the interpreter ends, and then the exit handlers follow.
+    // The package has loaded this module. So the import fails only while the interpreter ends, and then the exit handlers follow.
     let Ok(workers) = py.import("tercet._workers") else { return Ok(()) };
     workers.call_method1("prepare_end", (wrap_pyfunction!(finish, py)?, consumer)).map(drop)
 }

@@ -1,6 +1,7 @@
 """A client of the Tercet event log. The calls that wait let other threads run, and Ctrl-C ends them."""
 
-from . import _loops
+# A worker may be unable to read `_workers` later, for example after it has changed its user.
+from . import _loops, _workers  # noqa: F401
 from ._errors import (
     BadInput,
     Conflict,
