@@ -49,7 +49,7 @@ impl<C: Clock> Batcher<C> {
             }
             if entry.header().kind == EntryKind::Configuration {
                 self.members.commit(entry, &self.peers, &mut self.cx);
-                self.follow_archive_rules();
+                self.follow_archive_rules(Some(entry.header().timestamp_unix_ns));
             }
         }
         if entry.header().kind == EntryKind::Trim

@@ -157,7 +157,7 @@ impl<C: Clock> Batcher<C> {
         self.members.replace_configurations(configurations, &mut self.peers, &mut self.cx);
         self.cx.log.restart_after(&base, self.cx.now_ns);
         self.retention.restart(log_start);
-        self.follow_archive_rules();
+        self.follow_archive_rules(None);
         self.peers.forget_entries();
         self.cx.rings.terms.follow(&TermRuns::after(id), id.index);
         self.cx.rings.commit_tail.set_committed(id.index.0, base.next_offset.prev().0);

@@ -685,7 +685,10 @@ fn erasure_waits_for_a_node_that_is_down() {
     let holders =
         |cluster: &TestCluster| tercet(cluster, erase).expect_code(0).json()["nodes_with_copies"].take();
     wait_for("only the node that is down", || (holders(&cluster) == json!([down + 1])).then_some(()));
+    // After this time, an erasure counts as late.
+    std::thread::sleep(Duration::from_secs(1));
     cluster.nodes[down].start();
+    cluster.nodes[down].wait_log("has got an erasure late");
     wait_for("the last copy", || (holders(&cluster) == json!([])).then_some(()));
     assert!(!has_text(&cluster.nodes[down].data_dir, "first-key"));
 }

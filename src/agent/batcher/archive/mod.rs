@@ -73,9 +73,8 @@ impl Archiving {
         }
     }
 
-    /// The node lacks `missing` committed entries. `None`: it has no leader.
-    pub(super) fn warn_of_stale_reads(&mut self, missing: Option<u64>, now_ns: u64) {
-        if let Some(warning) = self.stale_reads.check(&self.rules, missing, now_ns) {
+    pub(super) fn warn_of_early_reads(&mut self, has_leader: bool) {
+        if let Some(warning) = self.stale_reads.check_start(has_leader) {
             tracing::warn!("{warning}");
         }
     }
@@ -92,11 +91,18 @@ impl<C: Clock> Batcher<C> {
         (&self.archiving.rules, self.retention.log_start().offset)
     }
 
-    /// Call this when a configuration is committed, before the other agents learn of that.
-    pub(super) fn follow_archive_rules(&mut self) {
+    /// Call this when a configuration is committed, before the other agents learn of that. `written_unix_ns` is the time of its
+    /// entry; `None`: it is from a checkpoint.
+    pub(super) fn follow_archive_rules(&mut self, written_unix_ns: Option<u64>) {
         let rules = self.members.configurations().committed().archive;
         if rules != self.archiving.rules {
             self.cx.rings.archive_rules.set(&rules);
+            // A clock that is far behind could hide a late entry, so a negative age counts too.
+            let unix_ns = self.publishing.clock().unix_ns();
+            let age_ns = written_unix_ns.map_or(u64::MAX, |written_ns| unix_ns.abs_diff(written_ns));
+            if let Some(warning) = self.archiving.stale_reads.check_rules(&rules, age_ns, self.cx.now_ns) {
+                tracing::warn!("{warning}");
+            }
             self.archiving.rules = rules;
             self.archiving.aged.clear();
             self.tick_archive();

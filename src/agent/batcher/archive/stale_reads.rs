@@ -1,91 +1,74 @@
 //! Warns if a node may have served erased events.
 //!
-//! A node that was down or cut off, or that runs on an old copy of its directory, doesn't know the latest erasures. It can't refuse
-//! its readers until it has caught up, because reads must work without a leader. So it notices such reads, and its log says so.
+//! A node that was down, frozen or cut off doesn't know the latest erasures. It can't refuse its readers until it has caught up,
+//! because reads must work without a leader. So it warns when it gets an erasure late. An old copy of a directory may never get the
+//! erasure, so a node also warns of reads before its first leader.
 
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::LogIndex;
 use crate::entry::ArchiveRules;
 use crate::metrics::{Counters, names};
 
-/// An election or a usual restart is over sooner.
-const LONG_ABSENCE_NS: u64 = 2 * NS_PER_S;
+/// Replication usually takes less, and clocks differ by less.
+const LATE_NS: u64 = NS_PER_S;
+/// A node that catches up can get thousands of erasures.
+const WARN_EVERY_NS: u64 = 10 * NS_PER_S;
 
-/// The time from a start or the loss of the leader until the node has all committed entries.
-struct Absence {
-    /// `None` until the first check.
-    since_ns: Option<u64>,
-    reads_before: u64,
-    has_warned_of_duration: bool,
-    has_warned_of_erasure: bool,
-}
+const LATE_ERASURE: &str = "this node has got an erasure late; if it had readers meanwhile, check whether they have stored erased events";
+const EARLY_READ: &str = "this node serves events before it has reached a leader, including any that were erased while it was \
+                          down; if it runs on an old copy of its directory, stop it";
 
 pub(super) struct StaleReads {
     counters: Counters,
-    absence: Option<Absence>,
+    /// The node has had neither a leader nor a reader since its start.
+    is_starting: bool,
     last_erasure: LogIndex,
+    next_warning_ns: u64,
 }
 
 fn index_of_last_erasure(rules: &ArchiveRules) -> LogIndex {
     rules.erasures.last().map_or(LogIndex::ZERO, |erasure| erasure.since)
 }
 
-/// A number that grows whenever the node sends events to a reader.
-fn count_reads(counters: &Counters) -> u64 {
-    [names::ENTRIES_DELIVERED, names::ARCHIVE_READS].into_iter().filter_map(|name| counters.value(name)).sum()
-}
-
-impl Absence {
-    const fn new(reads_before: u64) -> Self {
-        Self { since_ns: None, reads_before, has_warned_of_duration: false, has_warned_of_erasure: false }
-    }
-}
-
 impl StaleReads {
     pub fn new(rules: &ArchiveRules, counters: &Counters) -> Self {
         Self {
             counters: counters.clone(),
-            absence: Some(Absence::new(0)),
+            is_starting: true,
             last_erasure: index_of_last_erasure(rules),
+            next_warning_ns: 0,
         }
     }
 
-    /// Returns a warning. The node lacks `missing` committed entries; `None`: it has no leader.
-    pub fn check(&mut self, rules: &ArchiveRules, missing: Option<u64>, now_ns: u64) -> Option<&'static str> {
+    /// Returns a warning for new rules. A leader has written them `age_ns` ago.
+    pub fn check_rules(&mut self, rules: &ArchiveRules, age_ns: u64, now_ns: u64) -> Option<&'static str> {
         let last_erasure = index_of_last_erasure(rules);
         let has_new_erasure = last_erasure > self.last_erasure;
         self.last_erasure = last_erasure;
-        if missing.is_none() && self.absence.is_none() {
-            self.absence = Some(Absence::new(count_reads(&self.counters)));
+        if !has_new_erasure || age_ns < LATE_NS || now_ns < self.next_warning_ns {
+            return None;
         }
-        let absence = self.absence.as_mut()?;
-        let is_long = now_ns >= *absence.since_ns.get_or_insert(now_ns) + LONG_ABSENCE_NS;
-        let has_served = || count_reads(&self.counters) > absence.reads_before;
-        let warning = if has_new_erasure && !absence.has_warned_of_erasure && has_served() {
-            absence.has_warned_of_erasure = true;
-            Some(
-                "this node has served events before it had caught up with an erasure; check whether its readers have stored \
-                 erased events",
-            )
-        } else if missing.is_none() && is_long && !absence.has_warned_of_duration && has_served() {
-            absence.has_warned_of_duration = true;
-            Some(
-                "this node serves events without a leader, including any that the cluster has erased meanwhile; if it runs on an \
-                 old copy of its directory, stop it",
-            )
-        } else {
-            None
-        };
-        if missing == Some(0) {
-            self.absence = None;
+        self.next_warning_ns = now_ns + WARN_EVERY_NS;
+        Some(LATE_ERASURE)
+    }
+
+    /// Returns a warning for the first read, unless the node has had a leader.
+    pub fn check_start(&mut self, has_leader: bool) -> Option<&'static str> {
+        self.is_starting &= !has_leader;
+        let has_counted = |name| self.counters.value(name).is_some_and(|count| count > 0);
+        if self.is_starting && (has_counted(names::ENTRIES_DELIVERED) || has_counted(names::ARCHIVE_READS)) {
+            self.is_starting = false;
+            return Some(EARLY_READ);
         }
-        warning
+        None
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ArchiveRules, Counters, LONG_ABSENCE_NS, LogIndex, StaleReads, names};
+    use super::{
+        ArchiveRules, Counters, EARLY_READ, LATE_ERASURE, LATE_NS, LogIndex, StaleReads, WARN_EVERY_NS, names,
+    };
     use crate::base::ids::Offset;
     use crate::entry::Erasure;
 
@@ -95,31 +78,24 @@ mod tests {
     }
 
     #[test]
-    fn only_reads_before_a_missed_erasure_are_reported() {
-        let counters = Counters::new();
-        let reads = counters.register(names::ARCHIVE_READS);
-        let mut stale = StaleReads::new(&erased_at(1), &counters);
-        assert_eq!(stale.check(&erased_at(2), Some(5), 0), None, "nobody has read");
-        reads.increment();
-        assert_eq!(stale.check(&erased_at(2), Some(5), 0), None, "the erasure was known");
-        assert!(stale.check(&erased_at(3), Some(0), 0).unwrap().contains("before it had caught up"));
-        reads.increment();
-        assert_eq!(stale.check(&erased_at(4), Some(1), 0), None, "the node was not away");
+    fn only_late_erasures_are_reported() {
+        let mut stale = StaleReads::new(&erased_at(1), &Counters::new());
+        assert_eq!(stale.check_rules(&erased_at(1), LATE_NS, 0), None, "the erasure was known");
+        assert_eq!(stale.check_rules(&erased_at(2), LATE_NS - 1, 0), None);
+        assert_eq!(stale.check_rules(&erased_at(3), LATE_NS, 0), Some(LATE_ERASURE));
+        assert_eq!(stale.check_rules(&erased_at(4), LATE_NS, WARN_EVERY_NS - 1), None);
+        assert_eq!(stale.check_rules(&erased_at(5), LATE_NS, WARN_EVERY_NS), Some(LATE_ERASURE));
     }
 
     #[test]
-    fn reads_without_a_leader_are_reported_once() {
-        let counters = Counters::new();
-        let reads = counters.register(names::ENTRIES_DELIVERED);
-        let rules = ArchiveRules::default();
-        let mut stale = StaleReads::new(&rules, &counters);
-        reads.increment();
-        assert_eq!(stale.check(&rules, None, 0), None);
-        assert_eq!(stale.check(&rules, Some(0), 0), None);
-        assert_eq!(stale.check(&rules, None, 0), None);
-        assert_eq!(stale.check(&rules, None, LONG_ABSENCE_NS), None, "the read was earlier");
-        reads.increment();
-        assert!(stale.check(&rules, None, LONG_ABSENCE_NS).unwrap().contains("without a leader"));
-        assert_eq!(stale.check(&rules, None, LONG_ABSENCE_NS), None);
+    fn reads_before_the_first_leader_are_reported_once() {
+        for (had_leader, warning) in [(false, Some(EARLY_READ)), (true, None)] {
+            let counters = Counters::new();
+            let mut stale = StaleReads::new(&ArchiveRules::default(), &counters);
+            assert_eq!(stale.check_start(had_leader), None);
+            counters.register(names::ARCHIVE_READS).increment();
+            assert_eq!(stale.check_start(false), warning);
+            assert_eq!(stale.check_start(false), None);
+        }
     }
 }

@@ -30,7 +30,7 @@ const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Args)]
 #[command(
-    after_help = "The archive forgets the events at once, and the log when it is trimmed. Without --yes, the command changes nothing. \
+    after_help = "Each archive hides the events when its node gets the erasure. The log has them until it is trimmed. Without --yes, the command changes nothing. \
 It shows the events, or whether their last copy is gone.\nBackups, rows of tables, dead letters and waiting timers stay; see docs/RETENTION.md."
 )]
 #[command(group = clap::ArgGroup::new("events").required(true))]
@@ -432,7 +432,10 @@ fn report(
         ),
         Some(erasure) => {
             let wait = explain_wait(state, &erasure, &holders);
-            format!("the events before offset {} are being erased. {wait}", erasure.before)
+            format!(
+                "the events before offset {} are being erased, and readers may still get them. {wait}",
+                erasure.before
+            )
         }
     };
     if has_later_events {
