@@ -103,7 +103,7 @@ pub fn run(options: &KafkaOptions) -> Outcome {
     let _http = serve(&gateway, &ports, release_free_memory).map_err(Failure::usage)?;
     if options.allow_keep && !options.strict_topics {
         print_stderr(format_args!(
-            "warning: every topic seems to exist, so programs such as Kafka Connect never create theirs, and get no rule; add --strict-topics"
+            "warning: every topic seems to exist, so programs that ask first never create theirs, and get no rule; add --strict-topics"
         ));
     }
     let mode = if options.allow_publish { "" } else { " (read-only; --allow-publish also accepts events)" };

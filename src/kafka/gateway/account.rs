@@ -35,6 +35,8 @@ pub struct Account {
     pub writable: AllowedTopics,
     /// Its login was changed or removed.
     pub is_revoked: AtomicBool,
+    /// When the gateway has last moved on the positions of all groups without members.
+    pub last_full_advance: Mutex<Option<Duration>>,
     stores: [Mutex<Option<PositionStore>>; STORES],
     /// For a login: the account of the gateway's own certificate, if it has one.
     of_gateway: Option<Arc<Self>>,
@@ -67,6 +69,7 @@ impl Account {
             writable: AllowedTopics::new(&cluster),
             cluster,
             is_revoked: AtomicBool::new(false),
+            last_full_advance: Mutex::new(None),
             stores: Default::default(),
             of_gateway,
         }

@@ -275,11 +275,11 @@ pub fn advance_members(gateway: &Gateway) {
 }
 
 /// Moves on the positions of groups without members, before retention reaches them. That takes two entries for each, so it waits
-/// until they are in the older half of the log.
+/// until they are in the older half of the log, or until half of the retention's age has passed.
 pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
-    if account.facts.get(SETTINGS_AGE_MAX).is_none_or(|facts| facts.keeps_everything()) {
+    let Some(facts) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
         return;
-    }
+    };
     // A login without groups keeps no connections.
     let listed = PositionStore::new(&account.cluster).and_then(|mut store| store.list(&account.prefix));
     let consumers = match listed {
@@ -297,6 +297,8 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
         let partition = name.partition_of(&consumer.name).zip(consumer.position);
         groups.entry(name).or_default().extend(partition);
     }
+    // After a burst, a position in the newer half can be too old.
+    let are_all_due = facts.retention_ms.is_some_and(|age_ms| begin_full_advance(account, age_ms));
     let deadline = account.cluster.now() + ADVANCING_MAX;
     for (name, mut partitions) in groups.into_iter().take_while(|_| account.cluster.now() < deadline) {
         if !gateway.brokers.is_own(name.id()) || gateway.coordinator.positions(&name).is_some() {
@@ -305,7 +307,7 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
         account.ends.update_if_due(&partitions.iter().map(|(it, _)| &*it.topic).collect::<Vec<_>>());
         let middle = account.ends.watermarks().middle();
         partitions.retain(|(it, position)| {
-            *position < middle && skip_quiet(account, &it.topic, *position).is_some()
+            (are_all_due || *position < middle) && skip_quiet(account, &it.topic, *position).is_some()
         });
         let advance = |store: &mut PositionStore| {
             let mut positions = Positions::default();
@@ -318,4 +320,15 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             return;
         }
     }
+}
+
+/// True at the first call, and then twice within the retention's age.
+fn begin_full_advance(account: &Account, age_ms: u64) -> bool {
+    let now = account.cluster.now();
+    let mut last = account.last_full_advance.lock();
+    let is_due = last.is_none_or(|last| now >= last + Duration::from_millis(age_ms / 2));
+    if is_due {
+        *last = Some(now);
+    }
+    is_due
 }

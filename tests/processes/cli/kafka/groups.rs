@@ -243,6 +243,21 @@ mod deep {
     }
 
     #[test]
+    fn position_in_the_newer_half_follows_a_log_with_an_age() {
+        let cluster = TestCluster::start_with(1, |settings| {
+            settings.log.retention_age_ns = Some(3600 * tercet::base::clock::NS_PER_S)
+        });
+        let mut gateway = Gateway::start(&cluster);
+        assert_eq!(gateway.connect().produce("burst", &batch(&["record"; 10])), Ok(1));
+        assert_eq!(gateway.connect().commit("g", &(-1, String::new()), "burst", 11), Ok(()));
+        cluster.publish("other\n");
+        // The first check of a gateway doesn't wait for half of the age.
+        gateway.restart();
+        let position = || consumer(&cluster, "kafka/g/burst")["position"].as_u64();
+        wait_for("a later position", || (position() > Some(11)).then_some(()));
+    }
+
+    #[test]
     fn quiet_topic_holds_no_segment() {
         let cluster = with_short_retention(1, 64 << 20);
         let mut gateway = Gateway::start(&cluster);
