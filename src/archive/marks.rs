@@ -5,6 +5,7 @@
 //! with events of an unmarked one gets no mark, also on a peer or in a backup.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use super::file::{FileHeader, FileName};
@@ -15,6 +16,15 @@ use crate::base::limits::ENTRY_BYTES_MAX;
 use crate::base::units::counted;
 use crate::log::layout::{MARKS_NAME, RULES_NAME};
 use crate::log::{Directory, Disk, DiskError, Identity};
+
+/// The warning for events that come from an archive without marks.
+pub fn describe_unrecorded_origin(archive: impl Display) -> String {
+    format!(
+        "{archive} has no record of where its files come from, as is normal for release 0.4. No action is needed, unless somebody \
+         has copied files of another cluster or history into it; then see {}",
+        Document("playbooks/archive-has-gaps.md")
+    )
+}
 
 pub struct Marks<'a, D> {
     disk: &'a D,
@@ -99,14 +109,7 @@ impl<'a, D: Disk> Marks<'a, D> {
     pub fn check_adoption(&self) -> Option<String> {
         // `check` reports a directory that can't be read.
         let is_adopted = !self.disk.exists(&self.dir).ok()? && !self.list_files().ok()?.is_empty();
-        is_adopted.then(|| {
-            format!(
-                "{} has no record of where its files come from, as is normal for release 0.4. No action is needed, unless somebody \
-                 has copied files of another cluster or history into it; then see {}",
-                self.archive_dir.display(),
-                Document("playbooks/archive-has-gaps.md")
-            )
-        })
+        is_adopted.then(|| describe_unrecorded_origin(self.archive_dir.display()))
     }
 
     /// The warnings of files without a mark.

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use self::catalog::{Catalog, File, Proof};
 pub use self::clean::ErasureLimits;
 pub use self::file::{Block, FileHeader, FileName};
-pub use self::marks::Marks;
+pub use self::marks::{Marks, describe_unrecorded_origin};
 pub use self::read::ArchiveError;
 use self::read::Opened;
 pub use self::runs::{Archived, RunWriter, visit_entry, visit_runs};

@@ -7,6 +7,7 @@ use crate::client::error::Error;
 use crate::entry::{ArchiveRules, Entry};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceRequest};
 use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage};
+use crate::protocol::frame::FEATURE_STORED;
 
 /// A connection that reads a cluster's log. It prefers a follower, to leave the leader alone.
 pub struct LogSource(Admin);
@@ -63,6 +64,12 @@ impl LogSource {
                 () => Verdict::Done(Some(piece.clone())),
             })
         })
+    }
+
+    /// Whether a connected node is older than release 0.5.
+    pub fn has_old_node(&mut self) -> bool {
+        let links = self.0.links();
+        links.ready().any(|link| links.credit_of(link).features & FEATURE_STORED == 0)
     }
 
     /// An encoded checkpoint of the whole state.

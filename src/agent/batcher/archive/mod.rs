@@ -21,13 +21,14 @@ use crate::agent::commands::{
     ArchiveAsker, ArchiveNews, ArchiveQuery, ArchiveTask, LogCommand, SenderCommand,
 };
 use crate::agent::counter_set::counter_set;
+use crate::archive::describe_unrecorded_origin;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, HISTORY_SINCE, NEVER, Span};
 use crate::log::DiskErrorKind;
 use crate::metrics::{Counters, names};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_8, FEATURE_COPIES};
 use crate::protocol::peer::Report;
 
 /// Nodes report every second. An older report may hide damage that was found since.
@@ -57,6 +58,7 @@ pub(super) struct Archiving {
     /// The step can become shorter after this time, so the next one has no fixed deadline.
     last_ageing_ns: Option<u64>,
     stale_reads: StaleReads,
+    has_warned_of_old_source: bool,
     counters: ArchiveCounters,
 }
 
@@ -69,12 +71,13 @@ impl Archiving {
             aged: Vec::new(),
             step_ns: None,
             last_ageing_ns: None,
+            has_warned_of_old_source: false,
             counters: ArchiveCounters::new(counters),
         }
     }
 
-    pub(super) fn warn_of_early_reads(&mut self, has_leader: bool) {
-        if let Some(warning) = self.stale_reads.check_start(has_leader) {
+    pub(super) fn warn_of_stale_reads(&mut self, has_leader: bool, now_ns: u64) {
+        if let Some(warning) = self.stale_reads.take_warning(has_leader, now_ns) {
             tracing::warn!("{warning}");
         }
     }
@@ -100,9 +103,7 @@ impl<C: Clock> Batcher<C> {
             // A clock that is far behind could hide a late entry, so a negative age counts too.
             let unix_ns = self.publishing.clock().unix_ns();
             let age_ns = written_unix_ns.map_or(u64::MAX, |written_ns| unix_ns.abs_diff(written_ns));
-            if let Some(warning) = self.archiving.stale_reads.check_rules(&rules, age_ns, self.cx.now_ns) {
-                tracing::warn!("{warning}");
-            }
+            self.archiving.stale_reads.note_rules(&rules, age_ns);
             self.archiving.rules = rules;
             self.archiving.aged.clear();
             self.tick_archive();
@@ -245,12 +246,23 @@ impl<C: Clock> Batcher<C> {
             (self.cx.raft.membership().is_standby(*node), self.cx.raft.leader() == Some(*node))
         });
         if let Some(holder) = holders.get(turn % holders.len().max(1)) {
+            self.warn_of_old_source(*holder);
             return self.send_report(*holder, Report::FetchArchive(request));
         }
         let gaps = self.reports_of(others()).into_iter().flat_map(|report| &report.gaps);
         let boundary = gaps.filter(|gap| gap.contains(first)).map(|gap| gap.next).min().unwrap_or(NEVER);
         let none = Piece { span: Span::new(first, first), boundary, ..Piece::default() };
         let _ = self.cx.rings.archive.0.push(ArchiveTask::Piece(Box::new(none)));
+    }
+
+    /// Only nodes since release 0.5 say whether a piece has an unknown origin.
+    fn warn_of_old_source(&mut self, node: NodeId) {
+        let link = self.peers.find(node).and_then(|peer| peer.link);
+        let is_old = link.is_some_and(|link| link.features & FEATURE_COPIES == 0);
+        if is_old && !self.archiving.has_warned_of_old_source {
+            self.archiving.has_warned_of_old_source = true;
+            tracing::warn!("{}", describe_unrecorded_origin(format_args!("the archive of node {node}")));
+        }
     }
 
     /// Whether the log needs an entry that only moves its time on.

@@ -23,6 +23,8 @@ pub(super) struct StaleReads {
     /// The node has had neither a leader nor a reader since its start.
     is_starting: bool,
     last_erasure: LogIndex,
+    /// No warning has followed that erasure yet.
+    has_late_erasure: bool,
     next_warning_ns: u64,
 }
 
@@ -36,24 +38,25 @@ impl StaleReads {
             counters: counters.clone(),
             is_starting: true,
             last_erasure: index_of_last_erasure(rules),
+            has_late_erasure: false,
             next_warning_ns: 0,
         }
     }
 
-    /// Returns a warning for new rules. A leader has written them `age_ns` ago.
-    pub fn check_rules(&mut self, rules: &ArchiveRules, age_ns: u64, now_ns: u64) -> Option<&'static str> {
+    /// A leader has written these new rules `age_ns` ago.
+    pub fn note_rules(&mut self, rules: &ArchiveRules, age_ns: u64) {
         let last_erasure = index_of_last_erasure(rules);
-        let has_new_erasure = last_erasure > self.last_erasure;
+        self.has_late_erasure |= last_erasure > self.last_erasure && age_ns >= LATE_NS;
         self.last_erasure = last_erasure;
-        if !has_new_erasure || age_ns < LATE_NS || now_ns < self.next_warning_ns {
-            return None;
-        }
-        self.next_warning_ns = now_ns + WARN_EVERY_NS;
-        Some(LATE_ERASURE)
     }
 
-    /// Returns a warning for the first read, unless the node has had a leader.
-    pub fn check_start(&mut self, has_leader: bool) -> Option<&'static str> {
+    /// Call this often.
+    pub fn take_warning(&mut self, has_leader: bool, now_ns: u64) -> Option<&'static str> {
+        if self.has_late_erasure && now_ns >= self.next_warning_ns {
+            self.has_late_erasure = false;
+            self.next_warning_ns = now_ns + WARN_EVERY_NS;
+            return Some(LATE_ERASURE);
+        }
         self.is_starting &= !has_leader;
         let has_counted = |name| self.counters.value(name).is_some_and(|count| count > 0);
         if self.is_starting && (has_counted(names::ENTRIES_DELIVERED) || has_counted(names::ARCHIVE_READS)) {
@@ -80,11 +83,16 @@ mod tests {
     #[test]
     fn only_late_erasures_are_reported() {
         let mut stale = StaleReads::new(&erased_at(1), &Counters::new());
-        assert_eq!(stale.check_rules(&erased_at(1), LATE_NS, 0), None, "the erasure was known");
-        assert_eq!(stale.check_rules(&erased_at(2), LATE_NS - 1, 0), None);
-        assert_eq!(stale.check_rules(&erased_at(3), LATE_NS, 0), Some(LATE_ERASURE));
-        assert_eq!(stale.check_rules(&erased_at(4), LATE_NS, WARN_EVERY_NS - 1), None);
-        assert_eq!(stale.check_rules(&erased_at(5), LATE_NS, WARN_EVERY_NS), Some(LATE_ERASURE));
+        let mut check = |index, age_ns, now_ns| {
+            stale.note_rules(&erased_at(index), age_ns);
+            stale.take_warning(true, now_ns)
+        };
+        assert_eq!(check(1, LATE_NS, 0), None, "the erasure was known");
+        assert_eq!(check(2, LATE_NS - 1, 0), None);
+        assert_eq!(check(3, LATE_NS, 0), Some(LATE_ERASURE));
+        assert_eq!(check(4, LATE_NS, WARN_EVERY_NS - 1), None);
+        assert_eq!(check(4, 0, WARN_EVERY_NS), Some(LATE_ERASURE), "the warning has waited");
+        assert_eq!(check(4, 0, 2 * WARN_EVERY_NS), None);
     }
 
     #[test]
@@ -92,10 +100,10 @@ mod tests {
         for (had_leader, warning) in [(false, Some(EARLY_READ)), (true, None)] {
             let counters = Counters::new();
             let mut stale = StaleReads::new(&ArchiveRules::default(), &counters);
-            assert_eq!(stale.check_start(had_leader), None);
+            assert_eq!(stale.take_warning(had_leader, 0), None);
             counters.register(names::ARCHIVE_READS).increment();
-            assert_eq!(stale.check_start(false), warning);
-            assert_eq!(stale.check_start(false), None);
+            assert_eq!(stale.take_warning(false, 0), warning);
+            assert_eq!(stale.take_warning(false, 0), None);
         }
     }
 }
