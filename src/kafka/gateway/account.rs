@@ -35,11 +35,17 @@ pub struct Account {
     pub writable: AllowedTopics,
     /// Its login was changed or removed.
     pub is_revoked: AtomicBool,
-    /// When the gateway has last moved on the positions of all groups without members.
-    pub last_full_advance: Mutex<Option<Duration>>,
+    pub aged_positions: Mutex<AgedPositions>,
     stores: [Mutex<Option<PositionStore>>; STORES],
     /// For a login: the account of the gateway's own certificate, if it has one.
     of_gateway: Option<Arc<Self>>,
+}
+
+/// The positions of groups without members that would soon hold back a retention by age.
+#[derive(Default)]
+pub struct AgedPositions {
+    pub before: u64,
+    pub next_update: Duration,
 }
 
 /// What a login must be allowed to do with a topic, so that the gateway uses its own certificate for it.
@@ -69,7 +75,7 @@ impl Account {
             writable: AllowedTopics::new(&cluster),
             cluster,
             is_revoked: AtomicBool::new(false),
-            last_full_advance: Mutex::new(None),
+            aged_positions: Mutex::default(),
             stores: Default::default(),
             of_gateway,
         }

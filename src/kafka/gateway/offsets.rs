@@ -297,17 +297,18 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
         let partition = name.partition_of(&consumer.name).zip(consumer.position);
         groups.entry(name).or_default().extend(partition);
     }
-    // After a burst, a position in the newer half can be too old.
-    let are_all_due = facts.retention_ms.is_some_and(|age_ms| begin_full_advance(account, age_ms));
+    // The time may not be enough for all. Then the next call begins with those that were left out.
+    let mut groups = Vec::from_iter(groups);
+    groups.sort_by_key(|(_, partitions)| partitions.iter().map(|(_, position)| *position).min());
     let deadline = account.cluster.now() + ADVANCING_MAX;
     for (name, mut partitions) in groups.into_iter().take_while(|_| account.cluster.now() < deadline) {
         if !gateway.brokers.is_own(name.id()) || gateway.coordinator.positions(&name).is_some() {
             continue;
         }
         account.ends.update_if_due(&partitions.iter().map(|(it, _)| &*it.topic).collect::<Vec<_>>());
-        let middle = account.ends.watermarks().middle();
+        let first_recent = first_recent_position(account, facts.retention_ms);
         partitions.retain(|(it, position)| {
-            (are_all_due || *position < middle) && skip_quiet(account, &it.topic, *position).is_some()
+            *position < first_recent && skip_quiet(account, &it.topic, *position).is_some()
         });
         let advance = |store: &mut PositionStore| {
             let mut positions = Positions::default();
@@ -322,13 +323,15 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
     }
 }
 
-/// True at the first call, and then twice within the retention's age.
-fn begin_full_advance(account: &Account, age_ms: u64) -> bool {
+/// Earlier positions are due to move on. After a burst, a position in the newer half of the log can be too old. So twice within the
+/// retention's age, all positions before the log's end become due, and stay so until they have moved.
+fn first_recent_position(account: &Account, age_ms: Option<u64>) -> u64 {
     let now = account.cluster.now();
-    let mut last = account.last_full_advance.lock();
-    let is_due = last.is_none_or(|last| now >= last + Duration::from_millis(age_ms / 2));
-    if is_due {
-        *last = Some(now);
+    let mut aged = account.aged_positions.lock();
+    let watermarks = account.ends.watermarks();
+    if let Some(age_ms) = age_ms.filter(|_| now >= aged.next_update && watermarks.log_end > aged.before) {
+        aged.before = watermarks.log_end;
+        aged.next_update = now + Duration::from_millis(age_ms / 2);
     }
-    is_due
+    aged.before.max(watermarks.middle())
 }
