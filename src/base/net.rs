@@ -76,6 +76,9 @@ pub trait NetStream: io::Read + io::Write {
     /// frozen keeps it while its system accepts data. By default nothing happens.
     fn keep_alive(&mut self) {}
 
+    /// Like [`keep_alive`](Self::keep_alive), but within seconds. It is for a stream on which the other end sends every second.
+    fn keep_alive_strictly(&mut self) {}
+
     /// If this process is killed, this stream closes before those of clients. It must not be registered. By default nothing happens.
     fn close_first(&mut self) {}
 

@@ -24,6 +24,8 @@ use crate::base::tls::Certificate;
 /// An idle connection is probed after this time. A machine that answers none of the probes is gone.
 const PROBE_AFTER: Duration = Duration::from_secs(60);
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const STRICT_PROBE_AFTER: Duration = Duration::from_secs(3);
+const STRICT_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBES_MAX: u32 = 3;
 
 /// How often a refused stream is read in one turn.
@@ -203,6 +205,15 @@ impl fmt::Debug for MioStream {
 }
 
 impl MioStream {
+    fn start_probes(&mut self, after: Duration, interval: Duration) {
+        let probes = TcpKeepalive::new().with_time(after).with_interval(interval).with_retries(PROBES_MAX);
+        if let Err(error) = SockRef::from(&self.stream).set_tcp_keepalive(&probes) {
+            tracing::warn!("cannot set SO_KEEPALIVE for {}: {error}", self.address);
+        }
+        // There are no probes while sent data is not acknowledged.
+        self.set_send_timeout(after + PROBES_MAX * interval);
+    }
+
     const fn new(stream: TcpStream, address: SocketAddr, tls: Option<Box<Session>>) -> Self {
         Self { stream: Socket::Tcp(stream), address, tls, registration: None, exchange: None }
     }
@@ -292,13 +303,11 @@ impl NetStream for MioStream {
     }
 
     fn keep_alive(&mut self) {
-        let probes =
-            TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_INTERVAL).with_retries(PROBES_MAX);
-        if let Err(error) = SockRef::from(&self.stream).set_tcp_keepalive(&probes) {
-            tracing::warn!("cannot set SO_KEEPALIVE for {}: {error}", self.address);
-        }
-        // There are no probes while sent data is not acknowledged.
-        self.set_send_timeout(PROBE_AFTER + PROBES_MAX * PROBE_INTERVAL);
+        self.start_probes(PROBE_AFTER, PROBE_INTERVAL);
+    }
+
+    fn keep_alive_strictly(&mut self) {
+        self.start_probes(STRICT_PROBE_AFTER, STRICT_PROBE_INTERVAL);
     }
 
     fn close_first(&mut self) {
@@ -434,5 +443,7 @@ mod tests {
         assert_eq!(probes, (PROBE_AFTER, PROBE_INTERVAL, PROBES_MAX));
         #[cfg(target_os = "linux")]
         assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(90)));
+        stream.keep_alive_strictly();
+        assert_eq!(SockRef::from(&stream.stream).tcp_keepalive_time().unwrap(), Duration::from_secs(3));
     }
 }

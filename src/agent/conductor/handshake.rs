@@ -621,7 +621,7 @@ impl<N: Net> Conductor<N> {
         }
         if is_inbound {
             // This node never writes here, and a dead stream must not keep out the peer's next address.
-            stream.keep_alive();
+            stream.keep_alive_strictly();
         }
         let label = stream.peer_label();
         let ip = stream.peer_ip();
