@@ -10,13 +10,8 @@ use super::names::{checked_text, decode_name, is_same_name};
 use super::row::ROW_ATTRIBUTE;
 use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, PRODUCER_NAME_BYTES_MAX};
-use crate::base::prefetch::prefetch;
 
 pub(super) const EVENTS_FIXED_BYTES: usize = 8;
-/// In a smaller batch, a search for events with attributes costs less than the memory for their places.
-const NOTED_EVENTS_MIN: u32 = 4;
-/// The fixed part of an event, and a usual topic with its attributes.
-const PREFETCHED_BYTES: usize = 128;
 const PRODUCER_FIXED_BYTES: usize = 16;
 /// Bytes of a producer's id and epoch, which are its first fields.
 const PRODUCER_KEY_BYTES: usize = 12;
@@ -153,31 +148,12 @@ impl std::fmt::Debug for ProducersView<'_> {
 }
 
 /// What an [`Entry`](super::Entry) knows of its events. When it is applied, they have left the processor's cache.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Summary {
     single_run: Option<Sequence>,
     has_no_ids: bool,
     has_no_rows: bool,
     has_one_topic: bool,
-    /// The events that have attributes. A search for them would wait for memory at each other event. `None`: not noted.
-    with_attributes: Option<Vec<EventPlace>>,
-}
-
-impl Summary {
-    pub(super) const UNKNOWN: Self = Self {
-        single_run: None,
-        has_no_ids: false,
-        has_no_rows: false,
-        has_one_topic: false,
-        with_attributes: None,
-    };
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct EventPlace {
-    /// The number of earlier events in the batch.
-    number: u32,
-    first_byte: u32,
 }
 
 /// A decoded batch. The decoder checked everything, so reading it can't fail.
@@ -187,7 +163,7 @@ pub struct EventsView<'a> {
     event_count: u32,
     events: &'a [u8],
     producers: ProducersView<'a>,
-    summary: &'a Summary,
+    summary: Summary,
 }
 
 impl<'a> EventsView<'a> {
@@ -196,7 +172,7 @@ impl<'a> EventsView<'a> {
         base_offset: Offset,
         event_count: u32,
         body: &'a [u8],
-        summary: &'a Summary,
+        summary: Summary,
     ) -> Option<Self> {
         let (raw, rest) = RawEvents::ref_from_prefix(body).ok()?;
         let (events, section) = rest.split_at_checked(raw.events_bytes.get() as usize)?;
@@ -240,7 +216,7 @@ impl<'a> EventsView<'a> {
         if slots_used.count_ones() as usize != producer_count {
             return Err(EntryError::Malformed("a producer in a batch has no events"));
         }
-        Ok(Self { base_offset, event_count, events, producers, summary: &Summary::UNKNOWN })
+        Ok(Self { base_offset, event_count, events, producers, summary: Summary::default() })
     }
 
     /// Number of events, 1 to 64.
@@ -289,51 +265,23 @@ impl<'a> EventsView<'a> {
     }
 
     pub(super) fn summarize(&self) -> Summary {
-        let Some((first, first_bytes)) = raw_events(self.events).next() else { return Summary::UNKNOWN };
+        let Some((first, first_bytes)) = raw_events(self.events).next() else { return Summary::default() };
         let topic = first.topic(first_bytes);
         let mut next = first.sequence();
         let mut is_single = self.producers.len() == 1;
         let mut summary =
-            Summary { has_no_ids: true, has_no_rows: true, has_one_topic: true, ..Summary::UNKNOWN };
-        summary.with_attributes = (self.event_count >= NOTED_EVENTS_MIN).then(Vec::new);
-        for (number, (raw, bytes)) in (0..).zip(raw_events(self.events)) {
+            Summary { single_run: None, has_no_ids: true, has_no_rows: true, has_one_topic: true };
+        for (raw, bytes) in raw_events(self.events) {
             is_single &= raw.sequence() == next;
             next = next.next();
             summary.has_one_topic = summary.has_one_topic && is_same_name(raw.topic(bytes), topic);
             if raw.has_attributes() {
-                if let Some(places) = &mut summary.with_attributes {
-                    places.reserve((self.event_count - number) as usize);
-                    places.push(EventPlace { number, first_byte: (self.events.len() - bytes.len()) as u32 });
-                }
                 summary.has_no_ids = summary.has_no_ids && raw.id(bytes).is_none();
                 summary.has_no_rows =
                     summary.has_no_rows && raw.find_attribute(bytes, ROW_ATTRIBUTE).is_none();
             }
         }
         Summary { single_run: is_single.then_some(first.sequence()), ..summary }
-    }
-
-    /// The events that have attributes, in order. Only these can be rows, or have ids.
-    pub fn iter_with_attributes(&self) -> impl Iterator<Item = (Offset, EventView<'a>)> + use<'a> {
-        let Self { base_offset, events, summary, .. } = *self;
-        let mut noted = summary.with_attributes.as_ref().map(|places| places.iter());
-        let mut all = self.iter();
-        std::iter::from_fn(move || {
-            let Some(places) = &mut noted else {
-                return all.find(|(_, event)| !event.attributes.is_empty());
-            };
-            let place = places.next()?;
-            let (event, _) = next_checked(&events[place.first_byte as usize..])?;
-            Some((base_offset.plus(place.number.into()), event))
-        })
-    }
-
-    /// Starts to load the beginning of each of those events into the processor's cache.
-    pub fn prefetch_attributes(&self) {
-        for place in self.summary.with_attributes.iter().flatten() {
-            let event = &self.events[place.first_byte as usize..];
-            prefetch(event.get(..PREFETCHED_BYTES).unwrap_or(event));
-        }
     }
 
     pub const fn iter(&self) -> Events<'a> {

@@ -105,13 +105,7 @@ pub(super) fn decode_name(bytes: &[u8]) -> Result<&str, EntryError> {
 }
 
 /// The text in bytes that [`check_topic`] or [`check_name`] accepted.
-#[inline]
 pub(super) fn checked_text(bytes: &[u8]) -> &str {
-    // Each reader of an event comes here, and the general check is slow for short texts.
-    if bytes.is_ascii() {
-        // SAFETY: ASCII is valid UTF-8.
-        return unsafe { std::str::from_utf8_unchecked(bytes) };
-    }
     std::str::from_utf8(bytes).unwrap_or_default()
 }
 

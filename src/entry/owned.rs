@@ -59,8 +59,8 @@ impl Entry {
 
     pub(super) fn assume_checked(header: EntryHeader, bytes: Vec<u8>) -> Self {
         assert!(bytes.len() == header.total_bytes as usize, "the header must have the entry's size");
-        let events = EntryView::assume_checked(header, &bytes, &Summary::UNKNOWN).events();
-        let summary = events.map_or(Summary::UNKNOWN, |events| events.summarize());
+        let events = EntryView::assume_checked(header, &bytes, Summary::default()).events();
+        let summary = events.map(|events| events.summarize()).unwrap_or_default();
         Self { inner: Arc::new(Inner { header, bytes, summary }) }
     }
 
@@ -95,7 +95,7 @@ impl Entry {
 
     /// A borrowed view, without checking again.
     pub fn view(&self) -> EntryView<'_> {
-        EntryView::assume_checked(self.inner.header, &self.inner.bytes, &self.inner.summary)
+        EntryView::assume_checked(self.inner.header, &self.inner.bytes, self.inner.summary)
     }
 
     /// The events; see [`EntryView::events`].

@@ -16,22 +16,6 @@ fn with_one_event(now_ns: u64) -> BatchAccumulator {
 }
 
 #[test]
-fn entry_lists_its_events_with_attributes() {
-    for count in [1, 3, 4, 64] {
-        let mut batch = BatchAccumulator::new(BatchLimits::default());
-        for sequence in 1..=count {
-            let attributes: &[(&str, &[u8])] = if sequence % 3 == 1 { &[("key", b"k")] } else { &[] };
-            batch.push(0, producer(1, "p"), &encoded(&EventParts { attributes, ..event(sequence) })).unwrap();
-        }
-        let entry = batch.seal(&context());
-        let (unsummarized, _) = super::EntryView::parse(entry.bytes()).unwrap();
-        for events in [entry.events().unwrap(), unsummarized.events().unwrap()] {
-            assert!(events.iter_with_attributes().eq(events.iter().step_by(3)), "{count} events");
-        }
-    }
-}
-
-#[test]
 fn entry_knows_a_single_run() {
     let single_run = |events: &[(u64, u64)]| {
         let mut batch = BatchAccumulator::new(BatchLimits::default());

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::archive::{put_name, read_name};
 use super::error::EntryError;
-use super::names::{is_same_name, validate_topic};
+use super::names::validate_topic;
 use super::view::EntryView;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
@@ -127,9 +127,7 @@ impl TopicCounts {
             let mut row =
                 TopicRow { events: 1, first_offset: offset, last_offset: offset, last_written_unix_ns };
             // Neighbours often have the same topic, and need only one lookup.
-            while let Some((offset, _)) =
-                topics.next_if(|(_, next)| is_same_name(next.as_bytes(), topic.as_bytes()))
-            {
+            while let Some((offset, _)) = topics.next_if(|(_, next)| *next == topic) {
                 (row.events, row.last_offset) = (row.events + 1, offset);
             }
             self.add_row(topic, row);

@@ -21,7 +21,7 @@ pub struct EntryView<'a> {
     bytes: &'a [u8],
     /// [`EntryView::check_contents`] has accepted it.
     pub(super) is_checked: bool,
-    summary: &'a Summary,
+    summary: Summary,
 }
 
 impl<'a> EntryView<'a> {
@@ -50,10 +50,10 @@ impl<'a> EntryView<'a> {
             return Err(EntryError::Malformed("padding is not zero"));
         }
         check_trailer(&header, &bytes[body_end..])?;
-        Ok((Self { header, bytes, is_checked: false, summary: &Summary::UNKNOWN }, total))
+        Ok((Self { header, bytes, is_checked: false, summary: Summary::default() }, total))
     }
 
-    pub(super) const fn assume_checked(header: EntryHeader, bytes: &'a [u8], summary: &'a Summary) -> Self {
+    pub(super) const fn assume_checked(header: EntryHeader, bytes: &'a [u8], summary: Summary) -> Self {
         Self { header, bytes, is_checked: true, summary }
     }
 

@@ -13,7 +13,7 @@ use crate::base::checksum::fold64;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
 use crate::base::prefetch::prefetch;
-use crate::entry::{EventsView, ID_ATTRIBUTE};
+use crate::entry::{EventsView, raw_events};
 
 /// Stands for a topic and an id. Nobody can find another id with the same key.
 pub type IdKey = [u8; 16];
@@ -58,11 +58,10 @@ pub(super) fn rows_of<'a>(
 ) -> impl Iterator<Item = IdRow> + use<'a> {
     let publishers: Vec<_> =
         events.producers().iter().map(|it| is_publisher(it.id).then_some(it.id)).collect();
-    events.prefetch_attributes();
-    events.iter_with_attributes().filter_map(move |(offset, event)| {
-        let producer = publishers[usize::from(event.producer_slot)]?;
-        let key = id_key((event.topic.as_bytes(), event.attributes.get(ID_ATTRIBUTE)?));
-        Some(IdRow { key, offset, producer, sequence: event.sequence, log_time_ns: 0 })
+    raw_events(events.encoded()).zip(events.base_offset().0..).filter_map(move |((raw, bytes), offset)| {
+        let producer = publishers[usize::from(raw.producer_slot())]?;
+        let (key, sequence) = (id_key(raw.id(bytes)?), raw.sequence());
+        Some(IdRow { key, offset: Offset(offset), producer, sequence, log_time_ns: 0 })
     })
 }
 

@@ -382,32 +382,13 @@ impl ServiceRunner {
     /// Returns whether it has reached the end of the entry.
     fn apply_entry(&mut self, running: &mut Running, entry: &Entry) -> Result<bool, End> {
         let Ok(events) = entry.events() else { return Ok(true) };
-        if running.machine.prepare(&events) {
-            let is_complete = match self.plan.kind {
-                ServiceKind::Program => self.apply_events(running, entry, &events, events.iter())?,
-                ServiceKind::Tables => {
-                    self.apply_events(running, entry, &events, events.iter_with_attributes())?
-                }
-            };
-            if !is_complete {
-                return Ok(false);
-            }
+        if !running.machine.prepare(&events) {
+            running.next_offset = running.next_offset.max(entry.header().next_offset());
+            return Ok(true);
         }
-        running.next_offset = running.next_offset.max(entry.header().next_offset());
-        Ok(true)
-    }
-
-    /// Applies the `wanted` ones of an entry's events. Returns whether it has reached the last one.
-    fn apply_events<'a>(
-        &mut self,
-        running: &mut Running,
-        entry: &Entry,
-        events: &EventsView<'a>,
-        wanted: impl Iterator<Item = (Offset, EventView<'a>)>,
-    ) -> Result<bool, End> {
         // Events next to each other often have the same producer.
         let mut last = None;
-        for (offset, event) in wanted {
+        for (offset, event) in &events {
             if offset < running.next_offset {
                 continue;
             }

@@ -158,8 +158,7 @@ impl Tables {
     /// A change spends most of its time waiting for memory, at one node of the map after the other. This loads the memory of all
     /// changes side by side.
     fn prefetch_rows(&self, events: &EventsView<'_>) {
-        events.prefetch_attributes();
-        let searches = events.iter_with_attributes().filter_map(|(_, event)| {
+        let searches = events.iter().filter_map(|(_, event)| {
             let key = event.attributes.get(KEY_ATTRIBUTE)?;
             Some((&self.tables.get(event.topic.as_bytes())?.rows, Key::from(key)))
         });
