@@ -7,7 +7,8 @@
 //! While this node's dial is connected, all other starts of the peer are refused. This file remembers them, so that each copy is
 //! reported once, and a restart is not reported as a copy.
 //!
-//! A clone of a running machine has even the memory of the process. Only the source address of its connection differs.
+//! A clone of a running machine has even the memory of the process. Only the source address of its connection differs. Behind NAT
+//! not even that does, and the only sign is that the two keep replacing each other's stream.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -21,6 +22,10 @@ use crate::protocol::frame::PROCESS_TAG_SHIFT;
 
 /// A stream to a dead machine breaks sooner: a node sends something every second, and waits 3 s for the acknowledgement.
 const PROOF_NS: u64 = 5 * NS_PER_S;
+/// A process notices a closed stream and dials again within this time. A send timeout takes longer.
+const REDIAL_NS: u64 = 5 * NS_PER_S / 2;
+/// Replacements that last this long are not old dials from the listen queue of a node that was frozen.
+const CONTEST_NS: u64 = NS_PER_S / 2;
 /// Older ones are forgotten, and reported again if they return.
 const RIVALS_MAX: usize = 64;
 
@@ -80,6 +85,25 @@ impl OpenStream {
     }
 }
 
+/// The latest series of new streams, each of which has replaced an open one from the same process.
+#[derive(Default)]
+pub(super) struct Replacements {
+    first_ns: u64,
+    /// The series ends at this time, unless it continues.
+    end_ns: u64,
+}
+
+impl Replacements {
+    /// Returns whether two processes seem to compete for the stream.
+    pub const fn add(&mut self, now_ns: u64) -> bool {
+        if now_ns >= self.end_ns {
+            self.first_ns = now_ns;
+        }
+        self.end_ns = now_ns + REDIAL_NS;
+        now_ns >= self.first_ns + CONTEST_NS
+    }
+}
+
 /// What is known of a start that dials while another one is connected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rivalry {
@@ -124,7 +148,14 @@ impl Rivals {
 
 #[cfg(test)]
 mod tests {
-    use super::{PROOF_NS, Rivalry, Rivals, StartId};
+    use super::{CONTEST_NS, PROOF_NS, REDIAL_NS, Replacements, Rivalry, Rivals, StartId};
+
+    #[test]
+    fn only_lasting_replacements_show_a_clone() {
+        let mut replacements = Replacements::default();
+        let times = [0, 1, CONTEST_NS - 1, CONTEST_NS, CONTEST_NS + REDIAL_NS];
+        assert_eq!(times.map(|now_ns| replacements.add(now_ns)), [false, false, false, true, false]);
+    }
 
     #[test]
     fn copy_is_reported_once_and_a_restart_never() {

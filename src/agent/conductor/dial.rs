@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use super::copies::{OpenStream, Process, Rivals, SecondSource};
+use super::copies::{OpenStream, Process, Replacements, Rivals, SecondSource};
 use super::handshake::{Handshake, Stage};
 use super::{Conductor, ConductorSettings, RecentWarnings};
 use crate::agent::access::Access;
@@ -54,6 +54,7 @@ pub(super) struct Dial {
     /// Until then, a stream from the peer can wait for this node's dial.
     awaited_until_ns: u64,
     pub(super) rivals: Rivals,
+    pub(super) replacements: Replacements,
     /// The number of streams that the ack receiver was given.
     inbound_count: u64,
     /// The last process that has answered at the peer's address.
@@ -92,6 +93,7 @@ impl Dial {
             outbound: None,
             awaited_until_ns: 0,
             rivals: Rivals::default(),
+            replacements: Replacements::default(),
             inbound_count: 0,
             answered: None,
         }

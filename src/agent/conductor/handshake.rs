@@ -420,11 +420,19 @@ impl<N: Net> Conductor<N> {
     fn check_for_clone(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
         let peer = hello.from;
         let process = Process::of(PeerIdentity::of(hello));
-        let source = stream.peer_ip().and_then(|ip| self.dial_of(peer)?.check_source(process, ip));
-        let Some(SecondSource { first, second, is_clone }) = source else { return Ok(()) };
+        let dial = self.dials.iter_mut().find(|dial| dial.peer == peer);
+        let Some(dial) = dial.filter(|dial| dial.inbound_process() == Some(process)) else { return Ok(()) };
+        let source = stream.peer_ip().and_then(|ip| dial.check_source(process, ip));
+        let sign = match source {
+            Some(SecondSource { first, second, .. }) => {
+                format!("connects from {first}, and also from {second}")
+            }
+            None if dial.replacements.add(self.now_ns) => "keeps replacing its open connection".to_owned(),
+            None => return Ok(()),
+        };
+        let is_clone = source.is_some_and(|source| source.is_clone);
         let text = format!(
-            "one process of node {peer} connects from {first}, and also from {second}; if its machine was cloned while it ran, \
-             stop the clone"
+            "one process of node {peer} {sign}; if its machine was cloned while it ran, stop the clone"
         );
         if self.recent_warnings.should_log(&text, self.now_ns) {
             tracing::warn!("{text}");

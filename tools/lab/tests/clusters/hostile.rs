@@ -286,6 +286,14 @@ fn clone_of_a_running_node_is_refused() {
         (peer_reply_on(clone.into(), &hello) == Some(RefuseCode::NotReady)).then_some(())
     });
     cluster.nodes[0].wait_log("and also from 127.0.0.2");
+
+    // Behind NAT, both have the same address.
+    wait_for("the warning of a clone at that address", || {
+        let clone = TcpStream::connect(first_settings(&cluster).own().peer.to_listen()).unwrap();
+        peer_reply_on(clone, &hello);
+        std::thread::sleep(Duration::from_millis(200));
+        cluster.nodes[0].stderr().contains("keeps replacing its open connection").then_some(())
+    });
     publish_works(&cluster, 2);
     cluster.stop_and_verify();
 }
