@@ -233,12 +233,14 @@ fn peer_reply_on(mut stream: TcpStream, hello: &PeerHello) -> Option<RefuseCode>
     stream.write_all(&out).expect("writes");
     let mut inbox = Vec::new();
     loop {
-        if let Some((frame, _)) = split_frame(&inbox).expect("a valid frame") {
-            return match decode_peer_frame(frame).expect("a reply") {
-                PeerFrame::HelloReply(PeerHelloReply::Accept { .. }) => None,
-                PeerFrame::HelloReply(PeerHelloReply::Refuse { code, .. }) => Some(code),
+        while let Some((frame, length)) = split_frame(&inbox).expect("a valid frame") {
+            match decode_peer_frame(frame).expect("a reply") {
+                PeerFrame::HelloReply(PeerHelloReply::Accept { .. }) => return None,
+                PeerFrame::HelloReply(PeerHelloReply::Refuse { code, .. }) => return Some(code),
+                PeerFrame::Addresses(_) => {}
                 other => panic!("{other:?}"),
-            };
+            }
+            inbox.drain(..length);
         }
         let mut chunk = [0; 4096];
         let count = stream.read(&mut chunk).expect("reads");
