@@ -68,20 +68,26 @@ pub(super) struct OpenStream {
     pub ip: Option<IpAddr>,
 }
 
-/// One process connects from a second IP address, while its stream from the first one is open.
+/// A process, and the IP address that its stream has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Source {
+    pub process: Process,
+    pub ip: IpAddr,
+}
+
+/// One process connects from a second IP address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SecondSource {
     pub first: IpAddr,
     pub second: IpAddr,
-    /// The process answers this node's dial at the first address, so the second one belongs to a clone. Otherwise either can, or
-    /// a NAT gateway has changed the address.
+    /// The process is still connected from the first address, and answers this node's dial there. So the second one belongs to a clone.
+    /// Otherwise either can, or the route has changed.
     pub is_clone: bool,
 }
 
 impl OpenStream {
-    /// Its IP address, if this process is at its other end.
-    pub fn ip_of(&self, process: Process) -> Option<IpAddr> {
-        self.ip.filter(|_| self.process == process)
+    pub fn source(&self) -> Option<Source> {
+        self.ip.map(|ip| Source { process: self.process, ip })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use super::copies::{OpenStream, Process, Replacements, Rivals, SecondSource};
+use super::copies::{OpenStream, Process, Replacements, Rivals, SecondSource, Source};
 use super::handshake::{Handshake, Stage};
 use super::{Conductor, ConductorSettings, RecentWarnings};
 use crate::agent::access::Access;
@@ -55,6 +55,8 @@ pub(super) struct Dial {
     awaited_until_ns: u64,
     pub(super) rivals: Rivals,
     pub(super) replacements: Replacements,
+    /// The source of the last inbound stream. It stays when that stream closes.
+    last_source: Option<Source>,
     /// The number of streams that the ack receiver was given.
     inbound_count: u64,
     /// The last process that has answered at the peer's address.
@@ -94,6 +96,7 @@ impl Dial {
             awaited_until_ns: 0,
             rivals: Rivals::default(),
             replacements: Replacements::default(),
+            last_source: None,
             inbound_count: 0,
             answered: None,
         }
@@ -119,11 +122,15 @@ impl Dial {
         self.outbound.as_ref().map(|stream| stream.process)
     }
 
-    /// Compares a new connection of a process with the open streams.
-    pub(super) fn check_source(&self, process: Process, source: IpAddr) -> Option<SecondSource> {
-        let first = self.inbound.as_ref()?.ip_of(process).filter(|first| *first != source)?;
-        let dialled = self.outbound.as_ref().and_then(|stream| stream.ip_of(process));
-        Some(SecondSource { first, second: source, is_clone: dialled == Some(first) })
+    /// Compares a new connection of a process with its last one.
+    pub(super) fn check_source(&self, process: Process, ip: IpAddr) -> Option<SecondSource> {
+        let first = self.last_source.filter(|last| last.process == process && last.ip != ip)?;
+        let answers_at_first = self.outbound.as_ref().and_then(OpenStream::source) == Some(first);
+        Some(SecondSource {
+            first: first.ip,
+            second: ip,
+            is_clone: answers_at_first && self.inbound.is_some(),
+        })
     }
 
     /// The IP address of the process that has answered. Its name can have another one by now.
@@ -141,6 +148,7 @@ impl Dial {
 
     pub(super) fn inbound_opened(&mut self, stream: OpenStream) {
         self.evidence.inbound = true;
+        self.last_source = stream.source();
         self.inbound = Some(stream);
         self.inbound_count += 1;
     }

@@ -420,19 +420,22 @@ impl<N: Net> Conductor<N> {
     fn check_for_clone(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
         let peer = hello.from;
         let process = Process::of(PeerIdentity::of(hello));
-        let dial = self.dials.iter_mut().find(|dial| dial.peer == peer);
-        let Some(dial) = dial.filter(|dial| dial.inbound_process() == Some(process)) else { return Ok(()) };
+        let Some(dial) = self.dials.iter_mut().find(|dial| dial.peer == peer) else { return Ok(()) };
+        let replaces_stream = dial.inbound_process() == Some(process);
         let source = stream.peer_ip().and_then(|ip| dial.check_source(process, ip));
         let sign = match source {
             Some(SecondSource { first, second, .. }) => {
                 format!("connects from {first}, and also from {second}")
             }
-            None if dial.replacements.add(self.now_ns) => "keeps replacing its open connection".to_owned(),
+            None if replaces_stream && dial.replacements.add(self.now_ns) => {
+                "keeps replacing its open connection".to_owned()
+            }
             None => return Ok(()),
         };
         let is_clone = source.is_some_and(|source| source.is_clone);
         let text = format!(
-            "one process of node {peer} {sign}; if its machine was cloned while it ran, stop the clone"
+            "one process of node {peer} {sign}; if its machine was cloned while it ran, stop the clone. \
+             Otherwise check the routes and proxies between the nodes"
         );
         if self.recent_warnings.should_log(&text, self.now_ns) {
             tracing::warn!("{text}");

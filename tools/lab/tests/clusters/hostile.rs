@@ -270,6 +270,14 @@ fn pitfall_47_and_48_foreign_peers_are_refused() {
     cluster.stop_and_verify();
 }
 
+/// Sends a hello to node 1, from the address 127.0.0.`host`.
+fn reply_from(cluster: &TestCluster, host: u8, hello: &PeerHello) -> Option<RefuseCode> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into()).expect("binds");
+    socket.connect(&first_settings(cluster).own().peer.to_listen().into()).expect("connects");
+    peer_reply_on(socket.into(), hello)
+}
+
 #[test]
 fn clone_of_a_running_node_is_refused() {
     let mut cluster = start_cluster(3, threading_mode());
@@ -282,21 +290,24 @@ fn clone_of_a_running_node_is_refused() {
     hello.offer.features |= u64::from(process_tag) << PROCESS_TAG_SHIFT;
 
     wait_for("the refusal of the clone", || {
-        let clone = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        clone.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
-        clone.connect(&first_settings(&cluster).own().peer.to_listen().into()).unwrap();
-        (peer_reply_on(clone.into(), &hello) == Some(RefuseCode::NotReady)).then_some(())
+        (reply_from(&cluster, 2, &hello) == Some(RefuseCode::NotReady)).then_some(())
     });
     cluster.nodes[0].wait_log("and also from 127.0.0.2");
 
     // Behind NAT, both have the same address.
     wait_for("the warning of a clone at that address", || {
-        let clone = TcpStream::connect(first_settings(&cluster).own().peer.to_listen()).unwrap();
-        peer_reply_on(clone, &hello);
+        reply_from(&cluster, 1, &hello);
         std::thread::sleep(Duration::from_millis(200));
         cluster.nodes[0].stderr().contains("keeps replacing its open connection").then_some(())
     });
     publish_works(&cluster, 2);
+
+    // The original has no stream, so the clone is only reported.
+    cluster.nodes[1].kill();
+    wait_for("the acceptance of the clone", || reply_from(&cluster, 3, &hello).is_none().then_some(()));
+    reply_from(&cluster, 4, &hello);
+    cluster.nodes[0].wait_log("and also from 127.0.0.4");
+    cluster.nodes[1].start();
     cluster.stop_and_verify();
 }
 
