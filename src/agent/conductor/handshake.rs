@@ -424,8 +424,9 @@ impl<N: Net> Conductor<N> {
         let replaces_stream = dial.inbound_process() == Some(process);
         let source = stream.peer_ip().and_then(|ip| dial.check_source(process, ip));
         let sign = match source {
-            Some(SecondSource { first, second, .. }) => {
-                format!("connects from {first}, and also from {second}")
+            Some(SecondSource { first, second, is_clone }) => {
+                let verdict = if is_clone { "refused" } else { "accepted" };
+                format!("has connected from {first}, and also from {second}, which is {verdict}")
             }
             None if replaces_stream && dial.replacements.add(self.now_ns) => {
                 "keeps replacing its open connection".to_owned()

@@ -292,7 +292,7 @@ fn clone_of_a_running_node_is_refused() {
     wait_for("the refusal of the clone", || {
         (reply_from(&cluster, 2, &hello) == Some(RefuseCode::NotReady)).then_some(())
     });
-    cluster.nodes[0].wait_log("and also from 127.0.0.2");
+    cluster.nodes[0].wait_log("and also from 127.0.0.2, which is refused");
 
     // Behind NAT, both have the same address.
     wait_for("the warning of a clone at that address", || {
@@ -306,7 +306,7 @@ fn clone_of_a_running_node_is_refused() {
     cluster.nodes[1].kill();
     wait_for("the acceptance of the clone", || reply_from(&cluster, 3, &hello).is_none().then_some(()));
     reply_from(&cluster, 4, &hello);
-    cluster.nodes[0].wait_log("and also from 127.0.0.4");
+    cluster.nodes[0].wait_log("and also from 127.0.0.4, which is accepted");
     cluster.nodes[1].start();
     cluster.stop_and_verify();
 }
