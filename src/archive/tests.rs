@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 
+use super::step::Syncing;
 use super::{
     ARCHIVE_NAME, Archive, ArchiveLimits, Archived, Erased, ErasureLimits, FileName, RunWriter, Step,
 };
@@ -423,6 +424,20 @@ fn piece_from_unsuitable_rules_is_refused() {
     sender.erase(Erased::All);
     let from_later_rules = sender.archive.read_piece(node.work().unwrap()).unwrap();
     assert!(matches!(node.archive.take_piece(&from_later_rules), Step::Idle));
+}
+
+/// After a power loss, the files that it has just deleted could return.
+#[test]
+fn directory_that_cannot_be_synced_stops_reports() {
+    let mut node = Node::new(LIMITS);
+    node.add(&[order("ada")]);
+    node.assert_clean();
+    let elsewhere = node.dir.path().join("elsewhere");
+    fs::rename(&node.archive.dir, &elsewhere).unwrap();
+    assert!(node.archive.sync_directory(Syncing::Directory(LogIndex::ZERO)).is_err());
+    assert!(node.archive.report(node.end, node.end).is_none());
+    fs::rename(&elsewhere, &node.archive.dir).unwrap();
+    node.assert_clean();
 }
 
 #[test]

@@ -327,7 +327,7 @@ impl<D: Disk> Archive<D> {
     }
 
     pub(super) fn sync_directory(&mut self, of: Syncing) -> Result<Step, Stop> {
-        let directory = self.disk.open_dir(&self.dir)?;
+        let directory = self.disk.open_dir(&self.dir).inspect_err(|_| self.work.is_synced = false)?;
         Ok(self.begin_sync(move || directory.sync(), of))
     }
 
