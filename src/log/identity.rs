@@ -25,7 +25,7 @@ use crate::entry::Entry;
 /// The version of the data directory's format.
 pub const FORMAT_VERSION: u32 = 1;
 /// `mkfs` creates this directory, so a new mount point contains it.
-const LOST_AND_FOUND: &str = "lost+found";
+pub const LOST_AND_FOUND: &str = "lost+found";
 
 layout! {
     /// The cluster, node and incarnation of a data directory.

@@ -73,7 +73,7 @@ pub use disk_progress::DiskProgress;
 pub use error::{Corruption, IdentityError, LogError, REPLACE_NODE};
 pub use hard_state::{Pin, StoredHardState};
 pub use hot_tail::HotTail;
-pub use identity::{FORMAT_VERSION, FormatError, Identity, format};
+pub use identity::{FORMAT_VERSION, FormatError, Identity, LOST_AND_FOUND, format};
 pub use memmap2::MmapRaw;
 pub use published::{Point, Published};
 pub use purge::{PurgeRequest, Purged};

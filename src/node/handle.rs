@@ -11,7 +11,7 @@ use super::monitor::Monitor;
 use super::{NodeFailure, RunningNode, StartReport, UnconfirmedTail, format};
 use crate::agent::service::ServicePlan;
 use crate::config::{ConfigError, Settings, SettingsBuilder};
-use crate::log::{Disk, RealDisk};
+use crate::log::{Disk, LOST_AND_FOUND, RealDisk};
 
 /// How often the supervisor checks the node.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -180,7 +180,8 @@ impl NodeBuilder {
 }
 
 fn is_new(data_dir: &Path) -> bool {
-    std::fs::read_dir(data_dir).map_or(true, |mut entries| entries.next().is_none())
+    let Ok(mut entries) = std::fs::read_dir(data_dir) else { return true };
+    entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND))
 }
 
 #[derive(Default)]
@@ -354,5 +355,19 @@ fn log_start_report(settings: &Settings, report: &StartReport) {
         if let Some(waits) = report.waits {
             tracing::info!("node {id} takes no part in the cluster yet: it waits {waits}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_new;
+
+    #[test]
+    fn empty_mount_point_is_new() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("lost+found")).unwrap();
+        assert!(is_new(dir.path()));
+        std::fs::write(dir.path().join("identity"), "").unwrap();
+        assert!(!is_new(dir.path()));
     }
 }
