@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::error::Error;
-use super::error::warn::{take_once, warn};
+use super::error::warn::GivenWarnings;
 use super::publisher::event::Event;
 use super::system::{ns, unix_ns};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
@@ -205,7 +205,8 @@ pub(crate) fn explain_direct_write(table: &str) -> Option<String> {
 #[inline]
 pub(super) fn warn_of_direct_write(topic: &str, row: Option<&RowChange<'_>>) {
     if topic.starts_with(LATER_PREFIX) && row.is_none_or(|row| row.value.is_some() && row.time.is_none()) {
-        explain_direct_write(topic).and_then(take_once).into_iter().for_each(warn);
+        static DIRECT_WRITES: GivenWarnings = GivenWarnings::new();
+        explain_direct_write(topic).into_iter().for_each(|mistake| DIRECT_WRITES.warn_once(mistake));
     }
 }
 

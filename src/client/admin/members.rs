@@ -12,7 +12,7 @@ use crate::client::admin::status::{NodeStatus, StandbyProgress};
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::error::warn::{take_once, warn};
+use crate::client::error::warn::GivenWarnings;
 use crate::client::publisher::check_name;
 use crate::entry::IDS_MAX_SINCE;
 use crate::protocol::client::{
@@ -541,7 +541,8 @@ impl Admin {
                      its events can be replaced",
                     member.node_id
                 );
-                take_once(unchecked).into_iter().for_each(warn);
+                static UNCHECKED_NODES: GivenWarnings = GivenWarnings::new();
+                UNCHECKED_NODES.warn_once(unchecked);
                 Ok(())
             }
             _ => Ok(()),

@@ -7,8 +7,10 @@ use std::sync::Mutex;
 use crate::client::system::process::lock_unless_forked;
 use crate::entry::find_foreign_wildcard;
 
-/// A process warns of at most this many filters: those of `tercet web` come from its users.
-const FILTER_WARNINGS_MAX: usize = 32;
+/// A process gives at most this many warnings of one kind: the filters and topics of `tercet web` come from its users.
+const WARNINGS_OF_KIND_MAX: usize = 32;
+
+pub(in super::super) static FILTER_WARNINGS: GivenWarnings = GivenWarnings::new();
 
 /// Logs a warning. In a program without a `tracing` subscriber, it goes to stderr: otherwise nobody would see it.
 pub(in super::super) fn warn(text: impl Display) {
@@ -26,16 +28,47 @@ pub(in super::super) fn log_warnings(warnings: &[String]) {
 
 /// The warning about a filter in the syntax of another system, once. It is valid, but probably matches nothing.
 pub(crate) fn take_filter_warning(filter: &str) -> Option<String> {
-    take_once(find_foreign_wildcard(filter)?)
+    FILTER_WARNINGS.take_once(find_foreign_wildcard(filter)?)
 }
 
-/// The warning about this mistake in a filter, unless this process has given it.
-pub(in super::super) fn take_once(mistake: String) -> Option<String> {
-    static WARNED: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    let mut warned = lock_unless_forked(&WARNED)?;
-    (warned.len() < FILTER_WARNINGS_MAX && !warned.contains(&mistake)).then(|| {
-        let warning = format!("warning: {mistake}");
-        warned.push(mistake);
-        warning
-    })
+/// The warnings of one kind that this process has given.
+pub(in super::super) struct GivenWarnings(Mutex<Vec<String>>);
+
+impl GivenWarnings {
+    pub const fn new() -> Self {
+        Self(Mutex::new(Vec::new()))
+    }
+
+    /// The warning about this mistake, unless it was given before.
+    pub fn take_once(&self, mistake: String) -> Option<String> {
+        let mut given = lock_unless_forked(&self.0)?;
+        if given.len() == WARNINGS_OF_KIND_MAX || given.contains(&mistake) {
+            return None;
+        }
+        let mut warning = format!("warning: {mistake}");
+        given.push(mistake);
+        if given.len() == WARNINGS_OF_KIND_MAX {
+            warning.push_str(". Further warnings of this kind are left out");
+        }
+        Some(warning)
+    }
+
+    pub fn warn_once(&self, mistake: String) {
+        self.take_once(mistake).into_iter().for_each(warn);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{GivenWarnings, WARNINGS_OF_KIND_MAX};
+
+    #[test]
+    fn limit_is_announced_and_applies_to_one_kind() {
+        let filters = GivenWarnings::new();
+        let given: Vec<String> = (0..100).filter_map(|at| filters.take_once((at / 2).to_string())).collect();
+        assert_eq!(given.len(), WARNINGS_OF_KIND_MAX);
+        assert_eq!(given[1], "warning: 1");
+        assert!(given.last().unwrap().ends_with("are left out"));
+        assert!(GivenWarnings::new().take_once("other".to_owned()).is_some());
+    }
 }

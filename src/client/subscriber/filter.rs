@@ -2,7 +2,7 @@
 
 use crate::base::limits::FILTERS_MAX;
 use crate::client::error::Error;
-use crate::client::error::warn::{take_filter_warning, take_once, warn};
+use crate::client::error::warn::{FILTER_WARNINGS, take_filter_warning, warn};
 use crate::entry::{LATER_PREFIX, matches_prefix, validate_topic};
 
 /// One or more topics, or prefixes that end in `*`. An empty one selects everything.
@@ -39,7 +39,7 @@ impl Filter {
             let mistake = format!(
                 "an empty filter stands beside '{other}', so all topics are read; remove it, or use '*'"
             );
-            take_once(mistake).into_iter().for_each(warn);
+            FILTER_WARNINGS.warn_once(mistake);
         }
         let mut parts: Vec<String> = list.iter().map(|text| (*text).to_owned()).collect();
         parts.sort_unstable();
