@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use crate::agent::service::{Input, ServicePlan, StateMachine};
+use crate::agent::service::{Input, Machine, ServicePlan, StateMachine};
 use crate::base::ids::Sequence;
 use crate::base::service::ServiceKind;
 use crate::client::{Outputs, StoredEvent, check_service_name};
@@ -100,8 +100,7 @@ pub fn plan_service<S: Service + 'static>(
     create: impl Fn() -> S + Send + Sync + 'static,
 ) -> ServicePlan {
     let own = Arc::<str>::from(name);
-    let create =
-        move || Box::new(Adapter { name: Arc::clone(&own), service: create() }) as Box<dyn StateMachine>;
+    let create = move || Machine::Program(Box::new(Adapter { name: Arc::clone(&own), service: create() }));
     ServicePlan { kind: ServiceKind::Program, name: name.to_owned(), create: Arc::new(create) }
 }
 

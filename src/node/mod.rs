@@ -56,7 +56,7 @@ use crate::agent::batcher::{BatcherLimits, BatcherSettings, RetentionSettings};
 use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
 use crate::agent::control::{Control, Fatal};
-use crate::agent::service::{ServicePlan, Tables};
+use crate::agent::service::ServicePlan;
 use crate::archive::{FileName, Marks};
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
@@ -158,7 +158,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         let monitor = Monitor::new();
         let http = settings.http.listen.map(|listen| start_http(listen, monitor.clone()));
         let mut node = Self {
-            services: [(service, SERVICE_NAME), (Some(Tables::plan()), TABLES_NAME)]
+            services: [(service, SERVICE_NAME), (Some(ServicePlan::of_tables()), TABLES_NAME)]
                 .map(|(plan, marker)| Some(ServiceThread::new(plan?, settings.data_dir.join(marker)))),
             known_addresses: KnownAddresses::read(&disk, &settings.data_dir),
             disk,

@@ -9,9 +9,22 @@ use crate::base::ids::Sequence;
 use crate::base::limits::TIME_OVERHEAD_BYTES;
 use crate::entry::{
     ClockTimes, DueClock, EXPIRED_ATTRIBUTE, EventParts, KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, RowTime,
-    encode_event, next_checked,
+    checked_events, encode_event, next_checked,
 };
 use crate::protocol::client::{DuePlace, RowDue};
+
+/// A row that is due, or will be soon.
+pub struct Expiry {
+    pub time: RowTime,
+    /// The encoded delete, and then the delayed event if the row has one. The leader sets their sequences.
+    pub events: Vec<u8>,
+}
+
+impl Expiry {
+    pub fn row(&self) -> RowChange<'_> {
+        checked_events(&self.events).next().and_then(|delete| delete.row()).expect("it begins with a delete")
+    }
+}
 
 /// Where a row with a due time is.
 #[derive(Clone)]

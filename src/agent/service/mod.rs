@@ -11,15 +11,20 @@ mod due;
 mod feed;
 mod kept;
 mod key;
+mod machine;
 mod map;
 mod marker;
 mod question;
+mod read;
 mod rings;
 mod state;
 mod tables;
 
+pub use due::Expiry;
+pub use machine::{Input, Machine, StateMachine, WriteState};
 pub use marker::Marker;
-pub use question::{Answer, ClientRead, Expiry, Question};
+pub use question::{Answer, Question};
+pub use read::ClientRead;
 pub use rings::{
     BatcherServiceRings, Claim, FeedRings, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
     ReaderServiceRings, SavePiece, ServiceAssignment, ServiceEvent, ServiceOutputs, ServiceRings,
@@ -28,7 +33,7 @@ pub use rings::{
 pub use tables::Tables;
 
 use std::collections::VecDeque;
-use std::io::{self, Read, Write};
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
@@ -42,8 +47,9 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::base::service::ServiceKind;
-use crate::entry::{Entry, EntryHeader, EventView, EventsView, STATE_PART_BYTES_MAX, StatePart};
+use crate::entry::{Entry, STATE_PART_BYTES_MAX, StatePart};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
+use crate::stream::TABLES_NAME;
 
 /// Nothing wakes the service when a ring has space again, or when committed entries have reached the files.
 const RETRY_NS: u64 = 2 * NS_PER_MS;
@@ -51,48 +57,20 @@ const RETRY_NS: u64 = 2 * NS_PER_MS;
 const QUERIES_PER_STEP: usize = 16;
 const COMPACTION_INTERVAL_NS: u64 = 10 * NS_PER_S;
 
-/// An event for the state machine.
-pub struct Input<'a> {
-    pub entry: &'a EntryHeader,
-    pub offset: Offset,
-    pub producer: &'a str,
-    pub event: EventView<'a>,
-}
-
-/// Writes a copy of the state.
-pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
-
-/// The program's code, over bytes. All methods may panic.
-pub trait StateMachine {
-    /// Returns the number of outputs, and the encoded events. The first one has the sequence `next_output`.
-    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>);
-
-    /// These events are next. False: none of them matters, so [`apply`](Self::apply) doesn't get them.
-    fn prepare(&self, _events: &EventsView<'_>) -> bool {
-        true
-    }
-
-    fn query(&self, request: &[u8]) -> Vec<u8>;
-
-    fn save(&self) -> WriteState;
-
-    fn load(&mut self, state: &mut dyn Read) -> Result<(), String>;
-
-    /// The tables answer more questions than a program's service.
-    fn as_tables(&self) -> Option<&Tables> {
-        None
-    }
-
-    /// Returns unused memory to the system, if there is much of it.
-    fn compact(&mut self) {}
-}
-
 /// A service's name, and how to create its state machine.
 #[derive(Clone)]
 pub struct ServicePlan {
     pub kind: ServiceKind,
     pub name: String,
-    pub create: Arc<dyn Fn() -> Box<dyn StateMachine> + Send + Sync>,
+    pub create: Arc<dyn Fn() -> Machine + Send + Sync>,
+}
+
+impl ServicePlan {
+    /// The built-in service that each node runs.
+    pub fn of_tables() -> Self {
+        let create = Arc::new(|| Machine::Tables(Box::default()));
+        Self { kind: ServiceKind::Tables, name: TABLES_NAME.to_owned(), create }
+    }
 }
 
 /// Sizes and times of a service. The simulator makes them small.
@@ -142,7 +120,7 @@ enum End {
 
 /// A state machine that runs, and its place in the log.
 struct Running {
-    machine: Box<dyn StateMachine>,
+    machine: Machine,
     id: ProducerId,
     entries: Cursor,
     /// The entry at which it has paused.
@@ -159,19 +137,21 @@ impl Running {
     }
 
     fn answer(&self, question: &Question) -> Answer {
-        let tables = || self.machine.as_tables().expect("only the tables get this question");
-        match question {
-            Question::Program { request_id, request } => {
-                let answer = guard_query(|| self.machine.query(request));
+        match (&self.machine, question) {
+            (Machine::Program(program), Question::Program { request_id, request }) => {
+                let answer = guard_query(|| program.query(request));
                 self.encode_reply(*request_id, answer.and_then(check_answer_size))
             }
-            Question::Read { request_id, read, log_time_ns } => {
-                self.encode_reply(*request_id, guard_query(|| tables().answer_read(read, *log_time_ns)))
+            (Machine::Tables(tables), Question::Read { request_id, read, log_time_ns }) => {
+                self.encode_reply(*request_id, guard_query(|| tables.answer_read(read, *log_time_ns)))
             }
-            Question::Version { table, key } => Answer::Version(tables().find_version(table, key)),
-            Question::DueRows { until, timestamp_unix_ns } => {
-                Answer::DueRows(tables().list_due_rows(*until, *timestamp_unix_ns))
+            (Machine::Tables(tables), Question::Version { table, key }) => {
+                Answer::Version(tables.find_version(table, key))
             }
+            (Machine::Tables(tables), Question::DueRows { until, timestamp_unix_ns }) => {
+                Answer::DueRows(tables.list_due_rows(*until, *timestamp_unix_ns))
+            }
+            _ => unreachable!("the batcher sends each question to the service of its kind"),
         }
     }
 
@@ -301,9 +281,9 @@ impl ServiceRunner {
         }
         if work > 0
             && self.assignment.is_some_and(|assignment| assignment.full_at.is_some())
-            && let Some(rows) = self.running.as_ref().and_then(|running| running.machine.as_tables())
+            && let Some(Running { machine: Machine::Tables(tables), .. }) = &self.running
         {
-            self.events.push(ServiceEvent::Rows(Box::new(rows.clone())));
+            self.events.push(ServiceEvent::Rows(tables.clone()));
         }
         work
     }
@@ -312,7 +292,9 @@ impl ServiceRunner {
         // A save would keep the old memory in use.
         if self.now_ns >= self.next_compaction_ns && !self.saver.is_writing() {
             self.next_compaction_ns = self.now_ns + COMPACTION_INTERVAL_NS;
-            self.running.iter_mut().for_each(|running| running.machine.compact());
+            if let Some(Running { machine: Machine::Tables(tables), .. }) = &mut self.running {
+                tables.compact();
+            }
         }
     }
 
@@ -454,7 +436,7 @@ impl ServiceRunner {
         // First, because `save` may hang. Then no other node must call it.
         let is_sent = self.rings.events.push(ServiceEvent::Saving(StartedSave { part, pieces })).is_ok();
         assert!(is_sent, "the ring had a free slot");
-        self.saver.start(&*running.machine, sender);
+        self.saver.start(&running.machine, sender);
     }
 
     /// The state machine can't continue. Its outputs up to here stay valid, so a leader still writes them.
@@ -487,7 +469,7 @@ impl ServiceRunner {
         match &self.running {
             Some(running) => {
                 let phase = if self.is_paused() { Phase::Paused } else { Phase::Running };
-                if let Some(tables) = running.machine.as_tables() {
+                if let Machine::Tables(tables) = &running.machine {
                     progress.set_size(tables.size());
                     if progress.set_due_times(tables) {
                         self.rings.wake_batcher.notify();

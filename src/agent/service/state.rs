@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::feed::{Cursor, Feed};
 use super::rings::{SavePiece, ServiceAssignment, Wanted};
-use super::{End, Marker, RunSave, ServiceLimits, StateMachine, guard, shorten};
+use super::{End, Machine, Marker, RunSave, ServiceLimits, guard, shorten};
 use crate::agent::control::Control;
 use crate::agent::ring::WakeHandle;
 use crate::base::ids::{LogIndex, Offset};
@@ -140,7 +140,7 @@ impl Saver {
     }
 
     /// A save can't change the state, so the service continues if it fails.
-    pub(super) fn start(&self, machine: &dyn StateMachine, sender: SyncSender<SavePiece>) {
+    pub(super) fn start(&self, machine: &Machine, sender: SyncSender<SavePiece>) {
         // Closures that hang must not fill the memory with copies.
         let started = match self.is_writing() {
             false => self.try_start(machine, sender.clone()).inspect_err(|_| self.marker.lock().clear()),
@@ -151,7 +151,7 @@ impl Saver {
         }
     }
 
-    fn try_start(&self, machine: &dyn StateMachine, sender: SyncSender<SavePiece>) -> Result<(), String> {
+    fn try_start(&self, machine: &Machine, sender: SyncSender<SavePiece>) -> Result<(), String> {
         if self.is_deadly {
             return Err("the process ended three times during a save".to_owned());
         }

@@ -5,19 +5,17 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::due::{DueRow, DueRows, Found};
+use super::due::{DueRow, DueRows, Expiry, Found};
 use super::key::{Bytes, Key};
 use super::map::Map;
-use super::question::{ClientRead, Expiry};
-use super::{Input, ServicePlan, StateMachine, WriteState};
+use super::read::ClientRead;
 use crate::base::bytes::ByteReader;
 use crate::base::heap::release_free_memory;
-use crate::base::ids::{Offset, Sequence};
+use crate::base::ids::Offset;
 use crate::base::limits::{
     EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, ROW_OVERHEAD_BYTES, TIME_OVERHEAD_BYTES,
 };
 use crate::base::prefetch::prefetch_shared;
-use crate::base::service::ServiceKind;
 use crate::entry::{
     ClockTimes, DueClock, EventView, EventsView, KEY_ATTRIBUTE, RowChange, RowTime, encode_delayed,
     parse_event, strip_later, validate_topic,
@@ -25,7 +23,7 @@ use crate::entry::{
 use crate::protocol::client::{
     DuePlace, EMPTY_PAGE, ReadKind, Record, RowDue, RowRef, TableSize, encode_list, encode_page,
 };
-use crate::stream::{TABLES_NAME, TopicFilter};
+use crate::stream::TopicFilter;
 
 /// The first byte of a saved state.
 const STATE_VERSION: u8 = 1;
@@ -110,11 +108,6 @@ pub struct Tables {
 }
 
 impl Tables {
-    pub fn plan() -> ServicePlan {
-        let create = Arc::new(|| Box::<Self>::default() as Box<dyn StateMachine>);
-        ServicePlan { kind: ServiceKind::Tables, name: TABLES_NAME.to_owned(), create }
-    }
-
     /// Applies an event of an entry with this log time. Only rows have an effect.
     #[inline]
     pub fn apply_event(&mut self, event: &EventView<'_>, producer: &str, offset: u64, log_time_ns: u64) {
@@ -157,7 +150,12 @@ impl Tables {
 
     /// A change spends most of its time waiting for memory, at one node of the map after the other. This loads the memory of all
     /// changes side by side.
-    fn prefetch_rows(&self, events: &EventsView<'_>) {
+    pub fn prefetch_rows(&self, events: &EventsView<'_>) {
+        let is_worthwhile =
+            events.may_have_rows() && events.event_count() > 1 && self.bytes >= PREFETCH_BYTES_MIN;
+        if !is_worthwhile {
+            return;
+        }
         let searches = events.iter().filter_map(|(_, event)| {
             let key = event.attributes.get(KEY_ATTRIBUTE)?;
             Some((&self.tables.get(event.topic.as_bytes())?.rows, Key::from(key)))
@@ -306,7 +304,7 @@ impl Tables {
 
     /// Each table has a record with its name and the number of its rows, and then those rows. In the second version, a record for
     /// each due time comes last. It has the offset and the key of its row, a [`RowDue`], and the name of the table.
-    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub fn write_snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut piece = vec![if self.due.len() > 0 { TIMED_STATE_VERSION } else { STATE_VERSION }];
         let mut put = |record: Record<'_>| {
             record.put(&mut piece);
@@ -332,7 +330,9 @@ impl Tables {
         out.write_all(&piece)
     }
 
-    fn read(&mut self, state: &mut impl Read) -> io::Result<()> {
+    /// Fills empty tables.
+    pub fn read_snapshot(&mut self, state: &mut dyn Read) -> io::Result<()> {
+        let state = &mut BufReader::with_capacity(64 << 10, state);
         let (mut version, mut name, mut buffer) = ([0], Vec::new(), Vec::new());
         state.read_exact(&mut version)?;
         if !matches!(version, [STATE_VERSION | TIMED_STATE_VERSION]) {
@@ -384,38 +384,10 @@ fn read_record<'a>(state: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result
     Ok(Record { number, name, data })
 }
 
-impl StateMachine for Tables {
-    fn apply(&mut self, input: &Input<'_>, _: Sequence) -> (u16, Vec<u8>) {
-        self.apply_event(&input.event, input.producer, input.offset.0, input.entry.log_time_ns);
-        (0, Vec::new())
-    }
-
-    fn prepare(&self, events: &EventsView<'_>) -> bool {
-        if events.may_have_rows() && events.event_count() > 1 && self.bytes >= PREFETCH_BYTES_MIN {
-            self.prefetch_rows(events);
-        }
-        events.may_have_rows()
-    }
-
-    fn query(&self, _: &[u8]) -> Vec<u8> {
-        unreachable!("only a program's service gets queries in bytes")
-    }
-
-    fn save(&self) -> WriteState {
-        let tables = self.clone();
-        Box::new(move |out| tables.write(out))
-    }
-
-    fn load(&mut self, state: &mut dyn Read) -> Result<(), String> {
-        self.read(&mut BufReader::with_capacity(64 << 10, state)).map_err(|error| error.to_string())
-    }
-
-    fn as_tables(&self) -> Option<&Tables> {
-        Some(self)
-    }
-
-    /// The rows that are left would keep most pages of the heap in use, so it copies them.
-    fn compact(&mut self) {
+impl Tables {
+    /// Returns unused memory to the system, if there is much of it. The rows that are left would keep most pages of the heap in use, so
+    /// it copies them.
+    pub fn compact(&mut self) {
         if self.bytes + self.bytes.max(FREED_BYTES_MIN) > self.peak_bytes {
             return;
         }
@@ -438,7 +410,8 @@ impl StateMachine for Tables {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{ClientRead, ClockTimes, ReadKind, Sequence, StateMachine, Tables, TopicFilter};
+    use super::{ClientRead, ClockTimes, ReadKind, Tables, TopicFilter};
+    use crate::base::ids::Sequence;
     use crate::base::prng::Prng;
     use crate::entry::{
         DueClock, EventParts, EventView, RowChange, RowTime, checked_events, encode_event, parse_event,
@@ -477,18 +450,18 @@ mod tests {
                 None => model.remove(&key),
             };
             if offset == 10_000 {
-                saved = Some((tables.save(), tables.size(), model.clone()));
+                saved = Some((tables.clone(), tables.size(), model.clone()));
             }
         }
         assert_eq!(list(&tables, b""), model);
-        let (write, size, mut then) = saved.unwrap();
+        let (copy, size, mut then) = saved.unwrap();
         let (mut state, mut loaded) = (Vec::new(), Tables::default());
-        write(&mut state).unwrap();
-        loaded.load(&mut &state[..]).unwrap();
+        copy.write_snapshot(&mut state).unwrap();
+        loaded.read_snapshot(&mut &state[..]).unwrap();
         assert_eq!((loaded.size(), list(&loaded, b"")), (size, then.clone()));
         then.retain(|key, _| key.starts_with(b"12"));
         assert_eq!(list(&loaded, b"12"), then);
-        assert!(Tables::default().load(&mut &state[..state.len() - 1]).is_err());
+        assert!(Tables::default().read_snapshot(&mut &state[..state.len() - 1]).is_err());
         for key in model.keys() {
             tables.change(RowChange::new("t", key, None), 0);
         }
@@ -551,8 +524,8 @@ mod tests {
         put(&mut tables, ("kept", "k"), Some((DueClock::Log, 0)), 5);
         put(&mut tables, ("kept", "k"), None, 6);
         let (mut state, mut loaded) = (Vec::new(), Tables::default());
-        tables.save()(&mut state).unwrap();
-        loaded.load(&mut &state[..]).unwrap();
+        tables.write_snapshot(&mut state).unwrap();
+        loaded.read_snapshot(&mut &state[..]).unwrap();
         assert_eq!((state[0], loaded.size()), (2, tables.size()));
         for tables in [&tables, &loaded] {
             assert_eq!(tables.due_rows(), 3);
@@ -566,7 +539,7 @@ mod tests {
             tables.change(RowChange::new(table, b"k", None), 7);
         }
         state.clear();
-        tables.save()(&mut state).unwrap();
+        tables.write_snapshot(&mut state).unwrap();
         assert_eq!((state[0], tables.due_rows(), tables.size().0), (1, 0, 1));
     }
 

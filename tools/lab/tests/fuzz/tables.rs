@@ -1,6 +1,6 @@
 //! Snapshots of the tables.
 
-use tercet::agent::service::{ClientRead, StateMachine, Tables};
+use tercet::agent::service::{ClientRead, Tables};
 use tercet::base::ids::Sequence;
 use tercet::base::limits::EVENT_BODY_BYTES_MAX;
 use tercet::entry::{ClockTimes, DueClock, EventParts, RowChange, RowTime, encode_event, parse_event};
@@ -15,13 +15,13 @@ const MEMORY_BYTES_MAX: usize = 4 * EVENT_BODY_BYTES_MAX + (1 << 20);
 
 fn load(mut bytes: &[u8]) -> Option<Tables> {
     let mut tables = Tables::default();
-    with_memory_limit("a snapshot of tables", MEMORY_BYTES_MAX, || tables.load(&mut bytes)).ok()?;
+    with_memory_limit("a snapshot of tables", MEMORY_BYTES_MAX, || tables.read_snapshot(&mut bytes)).ok()?;
     Some(tables)
 }
 
 fn save(tables: &Tables) -> Vec<u8> {
     let mut bytes = Vec::new();
-    tables.save()(&mut bytes).unwrap();
+    tables.write_snapshot(&mut bytes).unwrap();
     bytes
 }
 

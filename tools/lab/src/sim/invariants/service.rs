@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{End, Invariant};
 use crate::sim::workload::{SERVICE, ServiceKind, plan_counter};
-use tercet::agent::service::{Input, StateMachine};
+use tercet::agent::service::{Input, Machine};
 use tercet::base::ids::{LogIndex, Sequence};
 use tercet::entry::{Entry, EventView, LogStart, StatePart, checked_events};
 
@@ -37,7 +37,7 @@ impl Invariant for Service {
 
 struct Reference<'a> {
     log: &'a [Entry],
-    machine: Box<dyn StateMachine>,
+    machine: Machine,
     /// Encoded outputs that the log doesn't have yet.
     expected: VecDeque<Vec<u8>>,
     next_output: Sequence,

@@ -11,7 +11,7 @@ use tercet::agent::Agent;
 use tercet::agent::control::{CommitTail, Control};
 use tercet::agent::ring::WakeHandle;
 use tercet::agent::service::{
-    BatcherServiceRings, ReaderServiceRings, RunSave, ServicePlan, ServiceRunner, Tables, service_rings,
+    BatcherServiceRings, ReaderServiceRings, RunSave, ServicePlan, ServiceRunner, service_rings,
 };
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::prng::Prng;
@@ -56,7 +56,7 @@ impl SimService {
             .service
             .clone()
             .map(|(kind, record)| (plan_counter(kind, Arc::clone(&record)), record));
-        for (plan, record) in service.into_iter().chain([(Tables::plan(), Arc::default())]) {
+        for (plan, record) in service.into_iter().chain([(ServicePlan::of_tables(), Arc::default())]) {
             let (place, (service, of_batcher, of_reader)) =
                 (plan.kind as usize, Self::start(site, plan, record, commit_tail, control));
             (all.0[place], all.1[place], all.2[place]) = (Some(service), Some(of_batcher), Some(of_reader));

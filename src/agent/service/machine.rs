@@ -1,0 +1,77 @@
+//! The two kinds of state that a [`ServiceRunner`](super::ServiceRunner) computes from the log: a program's, and the tables.
+
+use std::io::{self, Read, Write};
+
+use super::tables::Tables;
+use crate::base::ids::{Offset, Sequence};
+use crate::entry::{EntryHeader, EventView, EventsView};
+
+/// An event for the state machine.
+pub struct Input<'a> {
+    pub entry: &'a EntryHeader,
+    pub offset: Offset,
+    pub producer: &'a str,
+    pub event: EventView<'a>,
+}
+
+/// Writes a copy of the state.
+pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+/// The program's code, over bytes. All methods may panic.
+pub trait StateMachine {
+    /// Returns the number of outputs, and the encoded events. The first one has the sequence `next_output`.
+    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>);
+
+    fn query(&self, request: &[u8]) -> Vec<u8>;
+
+    fn save(&self) -> WriteState;
+
+    fn load(&mut self, state: &mut dyn Read) -> Result<(), String>;
+}
+
+/// Both kinds apply events and have snapshots. They answer different questions, and only a program has outputs.
+pub enum Machine {
+    Program(Box<dyn StateMachine>),
+    Tables(Box<Tables>),
+}
+
+impl Machine {
+    /// Announces the next events. Returns false if none of them matters, so that the caller can skip them.
+    pub fn prepare(&self, events: &EventsView<'_>) -> bool {
+        match self {
+            Self::Program(_) => true,
+            Self::Tables(tables) => {
+                tables.prefetch_rows(events);
+                events.may_have_rows()
+            }
+        }
+    }
+
+    pub fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>) {
+        match self {
+            Self::Program(program) => program.apply(input, next_output),
+            Self::Tables(tables) => {
+                tables.apply_event(&input.event, input.producer, input.offset.0, input.entry.log_time_ns);
+                (0, Vec::new())
+            }
+        }
+    }
+
+    pub fn save(&self) -> WriteState {
+        match self {
+            Self::Program(program) => program.save(),
+            Self::Tables(tables) => {
+                // The clone shares all rows, so this takes no time.
+                let tables = tables.clone();
+                Box::new(move |out| tables.write_snapshot(out))
+            }
+        }
+    }
+
+    pub fn load(&mut self, state: &mut dyn Read) -> Result<(), String> {
+        match self {
+            Self::Program(program) => program.load(state),
+            Self::Tables(tables) => tables.read_snapshot(state).map_err(|error| error.to_string()),
+        }
+    }
+}
