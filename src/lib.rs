@@ -82,6 +82,8 @@ mod modules {
     pub mod service;
     #[cfg(feature = "node")]
     pub mod stream;
+    #[cfg(feature = "node")]
+    pub mod tables;
 }
 
 #[cfg(feature = "internals")]

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::files::{Source, rust_files};
 
 const LAYERS_0_TO_2: &[&str] =
-    &["base", "entry", "raft", "stream", "metrics", "net", "log", "protocol", "archive"];
+    &["base", "entry", "raft", "stream", "metrics", "net", "log", "protocol", "archive", "tables"];
 
 /// Modules and their allowed imports. The longest matching name applies.
 const RULES: &[(&str, &[&str])] = &[
@@ -25,6 +25,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("protocol::client", &["base", "entry", "protocol::frame", "protocol::archive"]),
     ("protocol::peer", &["base", "entry", "raft", "protocol::frame", "protocol::archive"]),
     ("archive", &["base", "entry", "stream", "log", "protocol"]),
+    ("tables", &["base", "entry", "stream", "protocol::client"]),
     ("agent", LAYERS_0_TO_2),
     (
         "runtime",

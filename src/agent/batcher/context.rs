@@ -7,7 +7,6 @@ use crate::agent::backlog::Backlog;
 use crate::agent::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
 use crate::agent::control::{Control, Fatal};
 use crate::agent::rings::BatcherRings;
-use crate::agent::service::Tables;
 use crate::base::ids::{NodeId, Offset, Term};
 use crate::entry::{EventView, checked_events};
 use crate::metrics::Counters;
@@ -15,6 +14,7 @@ use crate::protocol::client::{Leader, PublishErrorCode, RequestErrorCode, Server
 use crate::protocol::peer::DiskSpace;
 use crate::raft::Raft;
 use crate::stream::KnownProducer;
+use crate::tables::Tables;
 
 pub struct Context {
     pub settings: BatcherSettings,

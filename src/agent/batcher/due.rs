@@ -4,7 +4,7 @@
 //! table `tercet.later.TOPIC`; a lock or any other row that expires takes the same way, without an event.
 //!
 //! 1. The client publishes a put with its time in an attribute (`client/due.rs`, `entry/due.rs`).
-//! 2. The tables of each node keep such rows in the order of their times, and report the earliest time (`agent/service/due.rs`).
+//! 2. The tables of each node keep such rows in the order of their times, and report the earliest time (`tables/due_index.rs`).
 //! 3. The leader compares that time with its two clocks (this file). A duration counts in log time. A time of day needs the wall clocks
 //!    of a majority, so one wrong clock fires nothing.
 //! 4. The leader asks its tables for the due rows. They answer when they have applied all events that the leader had taken by then.

@@ -4,7 +4,7 @@ use super::publishing::Query;
 use super::{Batcher, Publishing};
 use crate::agent::access::LimitedClient;
 use crate::agent::commands::{PublishFrame, ReplyTo, Rows};
-use crate::agent::service::{ClientRead, Question};
+use crate::agent::service::Question;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
 use crate::base::limits::{KEY_BYTES_MAX, QUERY_BYTES_MAX};
@@ -14,6 +14,7 @@ use crate::protocol::client::{
     EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, RequestErrorCode, ServerMessage, TableRead,
     encode_list,
 };
+use crate::tables::ClientRead;
 
 impl<C: Clock> Batcher<C> {
     /// Why this leader has no tables yet.

@@ -2,9 +2,9 @@
 
 use std::io::{self, Read, Write};
 
-use super::tables::Tables;
 use crate::base::ids::{Offset, Sequence};
 use crate::entry::{EntryHeader, EventView, EventsView};
+use crate::tables::Tables;
 
 /// An event for the state machine.
 pub struct Input<'a> {

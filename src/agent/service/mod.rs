@@ -7,30 +7,22 @@
 //!
 //! The program's code may be slow, hang or panic. So this is no [`Agent`](super::Agent), and no agent ever waits for it.
 
-mod due;
 mod feed;
 mod kept;
-mod key;
 mod machine;
-mod map;
 mod marker;
 mod question;
-mod read;
 mod rings;
 mod state;
-mod tables;
 
-pub use due::Expiry;
 pub use machine::{Input, Machine, StateMachine, WriteState};
 pub use marker::Marker;
 pub use question::{Answer, Question};
-pub use read::ClientRead;
 pub use rings::{
     BatcherServiceRings, Claim, FeedRings, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
     ReaderServiceRings, SavePiece, ServiceAssignment, ServiceEvent, ServiceOutputs, ServiceRings,
     StartedSave, Wanted, service_rings,
 };
-pub use tables::Tables;
 
 use std::collections::VecDeque;
 use std::io;

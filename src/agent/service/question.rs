@@ -1,9 +1,8 @@
 //! The batcher's questions for a service or the tables, and their answers.
 
-use super::due::Expiry;
-use super::read::ClientRead;
 use crate::base::ids::Offset;
 use crate::entry::ClockTimes;
+use crate::tables::{ClientRead, Expiry};
 
 pub enum Question {
     /// A client queries a program's service. All other questions are for the tables.

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
 use super::question::{Answer, Question};
-use super::tables::Tables;
 use crate::agent::control::CommitTail;
 use crate::agent::ring::{RingReceiver, RingSender, WakeHandle, ring};
 use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
@@ -13,6 +12,7 @@ use crate::entry::{ClockTimes, DueClock, Entry, StatePart, checked_events};
 use crate::log::ReadError;
 use crate::metrics::Counter;
 use crate::stream::SavedState;
+use crate::tables::Tables;
 
 /// Most queries that wait for the service.
 pub const QUERIES_MAX: usize = 1024;

@@ -6,7 +6,6 @@ use super::rows::hash_of;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::PublishFrame;
-use crate::agent::service::Expiry;
 use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, Sequence};
 use crate::base::service::ServiceKind;
@@ -14,6 +13,7 @@ use crate::entry::{
     ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events,
     consumer_of, delayed_attributes, find_target, set_sequences,
 };
+use crate::tables::Expiry;
 
 /// The question of this leader to its tables. At most one is open.
 #[derive(Default)]

@@ -3,9 +3,9 @@
 use super::Publishing;
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, ReplyTo};
-use crate::agent::service::ClientRead;
 use crate::base::ids::Offset;
 use crate::protocol::client::{CommitAnswer, RequestErrorCode, ServerMessage};
+use crate::tables::ClientRead;
 
 /// Queries that wait at a time. More are answered with 'no leader'.
 const QUERIES_MAX: usize = 1024;

@@ -9,9 +9,7 @@ use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
 use crate::agent::commands::{ReplyTo, SenderCommand};
-use crate::agent::service::{
-    BatcherServiceRings, Expiry, Phase, Question, ServiceAssignment, ServiceEvent, Tables,
-};
+use crate::agent::service::{BatcherServiceRings, Phase, Question, ServiceAssignment, ServiceEvent};
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
@@ -21,6 +19,7 @@ use crate::protocol::client::PublishErrorCode;
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::Producers;
+use crate::tables::{Expiry, Tables};
 
 /// A service that takes longer to apply a committed entry, or for a query, is behind.
 const LAG_NS_MAX: u64 = 3 * NS_PER_S;

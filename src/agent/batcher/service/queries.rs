@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use crate::agent::batcher::context::Context;
 use crate::agent::commands::{BatcherReply, ReplyTo};
-use crate::agent::service::{Answer, BatcherServiceRings, Claim, Expiry, QUERIES_MAX, Query, Question};
+use crate::agent::service::{Answer, BatcherServiceRings, Claim, QUERIES_MAX, Query, Question};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
 use crate::protocol::client::{QueryOutcome, ServerMessage};
+use crate::tables::Expiry;
 
 const BYTES_MAX: usize = 16 << 20;
 /// A query waits this long for its offset and its turn. Then the client can ask another node.

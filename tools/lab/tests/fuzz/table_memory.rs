@@ -1,9 +1,9 @@
 //! The size that `tables.bytes_max` limits, beside the memory that the tables take.
 
-use tercet::agent::service::Tables;
 use tercet::base::ids::Sequence;
 use tercet::base::prng::Prng;
 use tercet::entry::{DueClock, EventParts, RowChange, RowTime, encode_event, parse_event};
+use tercet::tables::Tables;
 
 use crate::alloc::held_bytes;
 

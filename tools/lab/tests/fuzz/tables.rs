@@ -1,11 +1,11 @@
 //! Snapshots of the tables.
 
-use tercet::agent::service::{ClientRead, Tables};
 use tercet::base::ids::Sequence;
 use tercet::base::limits::EVENT_BODY_BYTES_MAX;
 use tercet::entry::{ClockTimes, DueClock, EventParts, RowChange, RowTime, encode_event, parse_event};
 use tercet::protocol::client::{Page, ReadKind, TableRead};
 use tercet::stream::TopicFilter;
+use tercet::tables::{ClientRead, Tables};
 
 use crate::alloc::with_memory_limit;
 

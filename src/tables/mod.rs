@@ -1,14 +1,21 @@
 //! The tables: a state machine that keeps the last value of each key (decision 0028).
 
+mod due_index;
+mod key;
+mod map;
+mod read;
+
+pub use due_index::Expiry;
+pub use read::ClientRead;
+
 use std::borrow::Borrow;
 use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::due::{DueRow, DueRows, Expiry, Found};
-use super::key::{Bytes, Key};
-use super::map::Map;
-use super::read::ClientRead;
+use self::due_index::{DueRow, DueRows, Found};
+use self::key::{Bytes, Key};
+use self::map::Map;
 use crate::base::bytes::ByteReader;
 use crate::base::heap::release_free_memory;
 use crate::base::ids::Offset;
