@@ -2,9 +2,9 @@
 //! to the batcher. An invalid frame closes the connection and has no other effect.
 
 use super::Agent;
-use super::commands::{LinkClosed, PeerMessage, PeerMessageBody};
-use super::connection::PeerStream;
+use super::connections::connection::PeerStream;
 use super::rings::ReceiverRings;
+use super::rings::commands::{LinkClosed, PeerMessage, PeerMessageBody};
 use crate::base::ids::GroupId;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};

@@ -7,11 +7,11 @@
 use std::collections::VecDeque;
 
 use super::Agent;
-use super::backlog::Backlog;
-use super::commands::{Installation, LogCommand, LogEvent};
-use super::control::{Control, Fatal};
 use super::counter_set::counter_set;
 use super::rings::LogWriterRings;
+use super::rings::backlog::Backlog;
+use super::rings::commands::{Installation, LogCommand, LogEvent};
+use super::rings::control::{Control, Fatal};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::LogIndex;
 use crate::base::net::Readiness;

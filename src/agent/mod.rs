@@ -15,36 +15,20 @@
 //! - `do_work` never sleeps or spins. Only the log writer, the reader and the repair agent may wait for a disk.
 //! - Every drain is bounded. A full ring pushes back, and the stall is counted.
 
-pub mod access;
 pub mod ack_receiver;
-mod archive_rules;
-pub mod backlog;
 pub mod batcher;
 pub mod boot;
-mod clients;
-pub mod commands;
 pub mod conductor;
-pub mod connection;
-pub mod control;
+pub mod connections;
 mod counter_set;
 pub mod delivery;
 pub mod dispatcher;
-mod fair_share;
-pub mod gauge;
-pub mod greeter;
 pub mod log_writer;
 pub mod peer_sender;
 pub mod reader;
 pub mod repair;
-pub mod ring;
 pub mod rings;
 pub mod service;
-mod stage_recorder;
-mod terms;
-#[cfg(test)]
-mod tests_ring;
-pub mod wake;
-mod workers;
 
 use crate::base::net::Readiness;
 

@@ -9,9 +9,9 @@
 use std::time::Duration;
 
 use super::Agent;
-use super::commands::{LinkClosed, LinkState, SenderCommand};
-use super::connection::{Connection, PeerStream};
+use super::connections::connection::{Connection, PeerStream};
 use super::rings::SenderRings;
+use super::rings::commands::{LinkClosed, LinkState, SenderCommand};
 use crate::base::ids::GroupId;
 use crate::base::net::{Net, NetStream, Readiness};
 use crate::metrics::{Counter, Counters};

@@ -1,7 +1,7 @@
 //! Errors of a node, with their exit codes.
 
 use crate::agent::boot::BootError;
-use crate::agent::control::Fatal;
+use crate::agent::rings::control::Fatal;
 use crate::base::ids::NodeId;
 use crate::log::{DiskErrorKind, FormatError, IdentityError, LogError};
 use crate::net::BindError;

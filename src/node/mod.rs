@@ -51,11 +51,11 @@ pub use security::check_security;
 
 use self::monitor::{HostGauges, Monitor, Phase, start_http};
 use self::security::Security;
-use crate::agent::access::Access;
 use crate::agent::batcher::{BatcherLimits, BatcherSettings, RetentionSettings};
 use crate::agent::boot::Booted;
 use crate::agent::conductor::ConductorSettings;
-use crate::agent::control::{Control, Fatal};
+use crate::agent::connections::access::Access;
+use crate::agent::rings::control::{Control, Fatal};
 use crate::agent::service::ServicePlan;
 use crate::archive::{FileName, Marks};
 use crate::base::document::Document;

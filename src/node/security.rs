@@ -4,8 +4,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::agent::access::Access;
-use crate::agent::control::Control;
+use crate::agent::connections::access::Access;
+use crate::agent::rings::control::Control;
 use crate::base::checksum::hash64;
 use crate::base::document::Document;
 use crate::base::files::read_regular_file;

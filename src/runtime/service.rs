@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::clock::OsClock;
-use crate::agent::control::{CommitTail, Control, Fatal};
+use crate::agent::rings::control::{CommitTail, Control, Fatal};
+use crate::agent::rings::wake::{Sleeper, WakeHandle, sleep};
 use crate::agent::service::{
     BatcherServiceRings, Marker, ReaderServiceRings, ServiceLimits, ServicePlan, ServiceRunner, service_rings,
 };
-use crate::agent::wake::{Sleeper, WakeHandle, sleep};
 use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind;

@@ -8,7 +8,7 @@ use super::runner::Runner;
 use super::takeover::Takeover;
 use crate::agent::Agent;
 use crate::agent::log_writer::LogWriter;
-use crate::agent::wake::WakeHandle;
+use crate::agent::rings::wake::WakeHandle;
 use crate::base::clock::Clock;
 use crate::base::net::Readiness;
 use crate::base::settings::IdleStrategy;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::agent::Agent;
-use crate::agent::ring::{RingReceiver, WakeHandle, ring};
+use crate::agent::rings::ring::{RingReceiver, WakeHandle, ring};
 use crate::base::net::Readiness;
 use crate::log::SyncTask;
 use crate::metrics::Counter;

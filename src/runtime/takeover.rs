@@ -6,7 +6,7 @@
 //!
 //! A panic poisons the lock that its thread holds, so the other thread never uses a half-changed state.
 
-use crate::agent::wake::WakeHandle;
+use crate::agent::rings::wake::WakeHandle;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::{AtomicU64, Mutex, Ordering};
 

@@ -19,15 +19,15 @@ use crate::agent::Agent;
 use crate::agent::ack_receiver::AckReceiver;
 use crate::agent::batcher::{Batcher, BatcherSettings, BatcherStart, Pins};
 use crate::agent::conductor::{AddPeer, Conductor, ConductorSettings};
-use crate::agent::control::{Control, Fatal};
+use crate::agent::connections::greeter::ServerInfo;
 use crate::agent::delivery::{Delivery, DeliveryLimits};
 use crate::agent::dispatcher::{Dispatcher, DispatcherLimits};
-use crate::agent::greeter::ServerInfo;
 use crate::agent::log_writer::LogWriter;
 use crate::agent::peer_sender::PeerSender;
 use crate::agent::reader::Reader;
 use crate::agent::repair::{RepairAgent, RepairSettings};
-use crate::agent::ring::{RingSender, WakeHandle};
+use crate::agent::rings::control::{Control, Fatal};
+use crate::agent::rings::ring::{RingSender, WakeHandle};
 use crate::agent::rings::{
     AgentRole, BatcherPeerRings, BatcherRings, LogWriterRings, NodeRings, PEERS_MAX, ReaderRings,
     ReceiverRings, SenderRings, make_rings, peer_rings,

@@ -1,8 +1,8 @@
 //! Copies of the log and of the state for `tercet backup`. Every node makes them, in any role.
 
 use super::Batcher;
-use crate::agent::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, ReplyTo};
 use crate::agent::repair::clip_answer;
+use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, ReplyTo};
 use crate::base::clock::Clock;
 use crate::base::ids::LogIndex;
 use crate::entry::Entry;

@@ -2,7 +2,7 @@
 //! it is encoded in pieces. Nobody waits for this node's own checkpoint, so a pause follows each piece of that.
 
 use super::Batcher;
-use crate::agent::commands::LogCommand;
+use crate::agent::rings::commands::LogCommand;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, GroupId};
 use crate::entry::{LogBase, LogStart};

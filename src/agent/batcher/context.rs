@@ -3,10 +3,10 @@
 
 use super::log_tail::LogTail;
 use super::settings::{BatcherCounters, BatcherSettings};
-use crate::agent::backlog::Backlog;
-use crate::agent::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
-use crate::agent::control::{Control, Fatal};
 use crate::agent::rings::BatcherRings;
+use crate::agent::rings::backlog::Backlog;
+use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, ReplyTo};
+use crate::agent::rings::control::{Control, Fatal};
 use crate::base::ids::{NodeId, Offset, Term};
 use crate::entry::{EventView, checked_events};
 use crate::metrics::Counters;

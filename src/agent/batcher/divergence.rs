@@ -2,7 +2,7 @@
 //! cannot know which of the two logs is right.
 
 use super::Batcher;
-use crate::agent::commands::PeerMessageBody;
+use crate::agent::rings::commands::PeerMessageBody;
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId};
 use crate::entry::{Durability, Entry};

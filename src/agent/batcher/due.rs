@@ -15,7 +15,7 @@
 //! The tables can't write the delete themselves: they lag behind the log, so they could delete a lock that was just renewed.
 
 use super::{Batcher, Peer};
-use crate::agent::commands::{PublishFrame, Rows};
+use crate::agent::rings::commands::{PublishFrame, Rows};
 use crate::agent::service::Question;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::NodeId;

@@ -1,8 +1,8 @@
 //! What operators watch: values for `tercet status` and `/metrics` that no other agent or counter has.
 
 use super::{Batcher, Peer};
-use crate::agent::commands::{DialError, SenderCommand};
 use crate::agent::counter_set::counter_set;
+use crate::agent::rings::commands::{DialError, SenderCommand};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Term};
 use crate::metrics::{ConsumerGauges, Counters, names};

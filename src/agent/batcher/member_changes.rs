@@ -9,7 +9,7 @@ use std::fmt::Display;
 use super::Batcher;
 use super::members::{NextConfiguration, encode_members};
 use super::publishing::WaitingRequest;
-use crate::agent::commands::ReplyTo;
+use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::limits::IDS_MAX;

@@ -90,7 +90,7 @@ use self::timers::Timers;
 use self::times::WindowEnd;
 use self::transfer::LeadershipTransfer;
 use super::Agent;
-use super::commands::{LogEvent, SenderCommand};
+use super::rings::commands::{LogEvent, SenderCommand};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;

@@ -1,7 +1,7 @@
 //! Carrying out what the core wants done, above all with the log.
 
 use super::Batcher;
-use crate::agent::commands::{LogCommand, SenderCommand};
+use crate::agent::rings::commands::{LogCommand, SenderCommand};
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::{Entry, EntryKind};

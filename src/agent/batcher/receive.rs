@@ -3,7 +3,7 @@
 use super::Batcher;
 use super::divergence::is_from_leader;
 use super::service::{Services, kind_of};
-use crate::agent::commands::{
+use crate::agent::rings::commands::{
     CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody, SenderCommand,
 };
 use crate::base::clock::Clock;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Batcher;
 use super::log_tail::LogPosition;
 use super::members::Configurations;
-use crate::agent::commands::{Installation, LogCommand};
+use crate::agent::rings::commands::{Installation, LogCommand};
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset};
 use crate::entry::{Configuration, LogBase, LogStart};

@@ -1,8 +1,8 @@
 //! Answering peers that repair damaged entries (`agent/repair`). Any node answers, in any role and term.
 
 use super::Batcher;
-use crate::agent::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, SenderCommand};
 use crate::agent::repair::{ANSWER_BYTES, clip_answer};
+use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, SenderCommand};
 use crate::base::clock::Clock;
 use crate::base::ids::LogIndex;
 use crate::entry::Entry;

@@ -2,8 +2,8 @@
 
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
-use crate::agent::access::LimitedClient;
-use crate::agent::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
+use crate::agent::connections::access::LimitedClient;
+use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
 use crate::base::limits::ID_BYTES_MAX;

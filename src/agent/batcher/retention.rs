@@ -14,7 +14,7 @@ use super::checkpoint_schedule::CheckpointSchedule;
 use super::context::Context;
 use super::log_tail::LogTail;
 use super::shared_retention::describe_differences;
-use crate::agent::commands::LogCommand;
+use crate::agent::rings::commands::LogCommand;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::units::{duration_text, size_text};

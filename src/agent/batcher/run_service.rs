@@ -2,7 +2,7 @@
 
 use super::Batcher;
 use super::service::{Services, View, service_start};
-use crate::agent::commands::ReplyTo;
+use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::BatcherServiceRings;
 use crate::agent::service::Question;
 use crate::base::clock::{Clock, NS_PER_MS};

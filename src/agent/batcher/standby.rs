@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Batcher;
-use crate::agent::commands::SenderCommand;
+use crate::agent::rings::commands::SenderCommand;
 use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind;

@@ -12,9 +12,9 @@ use super::{
     Batcher, BatcherSettings, CheckpointReceiver, Configurations, DiskWatch, LeaderWatch, LeadershipTransfer,
     LogPosition, LogTail, Members, Peers, Publishing, RecentChains, Retention, Services, Timers, WriteTimes,
 };
-use crate::agent::backlog::Backlog;
-use crate::agent::control::Control;
 use crate::agent::rings::BatcherRings;
+use crate::agent::rings::backlog::Backlog;
+use crate::agent::rings::control::Control;
 use crate::base::clock::Clock;
 use crate::base::ids::{Offset, Term};
 use crate::base::service::ServiceKind;

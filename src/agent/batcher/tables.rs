@@ -2,8 +2,8 @@
 
 use super::publishing::Query;
 use super::{Batcher, Publishing};
-use crate::agent::access::LimitedClient;
-use crate::agent::commands::{PublishFrame, ReplyTo, Rows};
+use crate::agent::connections::access::LimitedClient;
+use crate::agent::rings::commands::{PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;

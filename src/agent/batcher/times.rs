@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Batcher;
-use crate::agent::access::LimitedClient;
-use crate::agent::commands::{BatcherReply, CatchUpPurpose, CatchUpRequest, ReplyTo};
+use crate::agent::connections::access::LimitedClient;
+use crate::agent::rings::commands::{BatcherReply, CatchUpPurpose, CatchUpRequest, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{Entry, EntryHeader, consumer_of, encode_noop};

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::Batcher;
-use crate::agent::commands::{ArchiveTask, SenderCommand};
+use crate::agent::rings::commands::{ArchiveTask, SenderCommand};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{NodeId, Offset};
 use crate::entry::{CopiedList, Place};

@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::peers::Peers;
 use super::timers::Timers;
-use crate::agent::commands::ReplyTo;
+use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::protocol::client::{ServerMessage, TransferOutcome};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::Batcher;
-use crate::agent::access::LimitedClient;
-use crate::agent::commands::{BatcherReply, ReplyTo, SearchedConsumer, WaitingSearch};
+use crate::agent::connections::access::LimitedClient;
+use crate::agent::rings::commands::{BatcherReply, ReplyTo, SearchedConsumer, WaitingSearch};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::entry::{PARTITIONS, consumer_of, split_partition};

@@ -2,7 +2,7 @@
 
 use super::ConductorSettings;
 use crate::agent::batcher::{Pins, recovery_advice};
-use crate::agent::commands::PeerIdentity;
+use crate::agent::rings::commands::PeerIdentity;
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::entry::Member;
 use crate::protocol::client::{ClientHello, Purpose};

@@ -13,8 +13,8 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-use crate::agent::access::PeerConnection;
-use crate::agent::commands::PeerIdentity;
+use crate::agent::connections::access::PeerConnection;
+use crate::agent::rings::commands::PeerIdentity;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::StartId;
 use crate::log::Pin;

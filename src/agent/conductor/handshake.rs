@@ -7,10 +7,10 @@ use super::checks::{
 };
 use super::copies::{OpenStream, Process, Rivalry, SecondSource, are_rivals};
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
-use crate::agent::commands::{
+use crate::agent::connections::connection::Connection;
+use crate::agent::rings::commands::{
     ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
 };
-use crate::agent::connection::Connection;
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::base::tls::{Certificate, TlsError};

@@ -5,7 +5,7 @@
 
 use super::Conductor;
 use super::handshake::{Handshake, Outcome, Stage};
-use crate::agent::connection::Connection;
+use crate::agent::connections::connection::Connection;
 use crate::base::net::{Invitation, Net, NetStream};
 use crate::protocol::client::ServerMessage;
 

@@ -23,12 +23,12 @@ mod peers;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Agent;
-use super::access::Access;
 use super::batcher::Pins;
-use super::commands::{ConductorNotice, ContactVerdict, LinkClosed};
-use super::control::Control;
+use super::connections::access::Access;
 use super::counter_set::counter_set;
 use super::rings::ConductorRings;
+use super::rings::commands::{ConductorNotice, ContactVerdict, LinkClosed};
+use super::rings::control::Control;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
 use crate::base::net::{Net, Readiness, Token};

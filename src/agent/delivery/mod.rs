@@ -10,10 +10,10 @@ mod subscription;
 mod window;
 
 use super::Agent;
-use super::clients::{Client, Clients};
-use super::commands::Wanted;
+use super::connections::clients::{Client, Clients};
+use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::counter_set::counter_set;
-use super::greeter::{ClientGreeter, Credits, Received, ServerInfo};
+use super::rings::commands::Wanted;
 use super::rings::{DeliveryNotice, DeliveryRings};
 use crate::base::ids::{LogIndex, Offset, Term};
 use crate::base::limits::FRAME_BYTES_MAX;

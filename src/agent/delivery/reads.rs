@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use super::Delivery;
 use super::start::{below_log_start, find_start};
-use crate::agent::commands::{ColdReadError, ColdReadReply, ColdReadRequest, ConnectionId, Found, Wanted};
+use crate::agent::rings::commands::{
+    ColdReadError, ColdReadReply, ColdReadRequest, ConnectionId, Found, Wanted,
+};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Net;

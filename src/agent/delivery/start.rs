@@ -2,7 +2,7 @@
 
 use super::Delivery;
 use super::subscription::Subscription;
-use crate::agent::archive_rules::CommittedRules;
+use crate::agent::rings::archive_rules::CommittedRules;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Net;
 use crate::entry::{Passing, Stored};

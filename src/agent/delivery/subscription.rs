@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::window::Window;
-use crate::agent::commands::Found;
+use crate::agent::rings::commands::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::entry::{Entry, EntryError, EntryView, Passing};

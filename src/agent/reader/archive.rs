@@ -3,7 +3,7 @@
 use super::old_times::OldTimes;
 use super::pace::Pace;
 use super::{Reader, SCRUB_EVERY_NS, SEARCH_NS};
-use crate::agent::commands::{ArchiveNews, ArchiveQuery, ArchiveTask};
+use crate::agent::rings::commands::{ArchiveNews, ArchiveQuery, ArchiveTask};
 use crate::archive::{Archive, ArchiveError, LogSource, Step};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};

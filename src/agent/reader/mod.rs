@@ -16,12 +16,12 @@ use self::old_times::OldTimes;
 use self::search::{Matches, Search};
 use self::waiting::Searched;
 use super::Agent;
-use super::commands::{
-    self, ArchiveNews, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest,
-};
-use super::control::Control;
 use super::counter_set::counter_set;
 use super::rings::ReaderRings;
+use super::rings::commands::{
+    self, ArchiveNews, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest,
+};
+use super::rings::control::Control;
 use super::service::{ReadReply, ReadRequest, ReaderServiceRings, Wanted};
 use crate::archive::Archive;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};

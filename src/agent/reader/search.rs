@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::ReaderCounters;
-use crate::agent::commands::{ColdReadError, ColdReadRequest, Found, Wanted};
+use crate::agent::rings::commands::{ColdReadError, ColdReadRequest, Found, Wanted};
 use crate::archive::{Archive, ArchiveError, Archived, RunWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::entry::{self, Entry, EntryView, Passing, TopicCounts, TopicRow};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::search::{STEPS_MAX, Search};
-use crate::agent::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
+use crate::agent::rings::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
 use crate::base::ids::Offset;
 use crate::entry::{EntryView, EventView, consumer_of, partition_of};
 use crate::log::{Disk, ListHeader};

@@ -19,12 +19,12 @@ pub use plan::{Inquiry, Missing, Verdict};
 
 use super::Agent;
 use super::batcher::Pins;
-use super::commands::{
+use super::counter_set::counter_set;
+use super::rings::commands::{
     AdvanceFrame, BatcherReply, BatcherRequest, ConductorNotice, ConductorRequest, ConnectionId,
     ContactVerdict, PeerIdentity, PeerMessageBody, SenderCommand,
 };
-use super::control::{Control, Fatal};
-use super::counter_set::counter_set;
+use super::rings::control::{Control, Fatal};
 use super::rings::{BatcherPeerRings, BatcherRings};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, Term};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::End;
 use super::rings::ServiceOutputs;
-use crate::agent::ring::RingSender;
+use crate::agent::rings::ring::RingSender;
 use crate::base::ids::{Offset, Sequence, Term};
 use crate::entry::{EventView, next_checked};
 

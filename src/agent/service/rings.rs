@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 
 use super::question::{Answer, Question};
-use crate::agent::control::CommitTail;
-use crate::agent::ring::{RingReceiver, RingSender, WakeHandle, ring};
+use crate::agent::rings::control::CommitTail;
+use crate::agent::rings::ring::{RingReceiver, RingSender, WakeHandle, ring};
 use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
 use crate::entry::{ClockTimes, DueClock, Entry, StatePart, checked_events};
 use crate::log::ReadError;

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use super::feed::{Cursor, Feed};
 use super::rings::{SavePiece, ServiceAssignment, Wanted};
 use super::{End, Machine, Marker, RunSave, ServiceLimits, guard, shorten};
-use crate::agent::control::Control;
-use crate::agent::ring::WakeHandle;
+use crate::agent::rings::control::Control;
+use crate::agent::rings::ring::WakeHandle;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{Entry, StatePart};
 

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use self::changes::Place;
 use self::stale_reads::StaleReads;
 use super::Batcher;
-use crate::agent::commands::{
+use crate::agent::counter_set::counter_set;
+use crate::agent::rings::commands::{
     ArchiveAsker, ArchiveNews, ArchiveQuery, ArchiveTask, LogCommand, SenderCommand,
 };
-use crate::agent::counter_set::counter_set;
 use crate::archive::describe_unrecorded_origin;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset};

@@ -4,7 +4,7 @@
 //! passes, and the program asks for that when it meets a missing event.
 
 use crate::agent::batcher::Batcher;
-use crate::agent::commands::ReplyTo;
+use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
 use crate::entry::{HISTORY_SINCE, NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};

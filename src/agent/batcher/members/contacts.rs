@@ -3,7 +3,7 @@
 use super::Members;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
-use crate::agent::commands::{ConductorNotice, Contact, ContactVerdict};
+use crate::agent::rings::commands::{ConductorNotice, Contact, ContactVerdict};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId};
 

@@ -7,7 +7,7 @@ use super::Members;
 use super::contacts::decide_contact;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
-use crate::agent::commands::{Contact, ContactVerdict, LogCommand};
+use crate::agent::rings::commands::{Contact, ContactVerdict, LogCommand};
 use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId};
 use crate::entry::{Configuration, Member};
 use crate::log::{Pin, StoredHardState};
@@ -189,7 +189,7 @@ fn linked_start(peer: NodeId, incarnation: Incarnation, peers: &Peers) -> StartI
 #[cfg(test)]
 mod tests {
     use super::HardStateWriter;
-    use crate::agent::commands::{Contact, PeerIdentity};
+    use crate::agent::rings::commands::{Contact, PeerIdentity};
     use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId};
     use crate::log::{Pin, StoredHardState};
 

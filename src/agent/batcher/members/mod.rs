@@ -16,9 +16,9 @@ use self::configurations::{membership_of, missing_voters, recovery_after_rollbac
 use self::hard_state::HardStateWriter;
 use super::context::Context;
 use super::peers::{Peer, Peers};
-use crate::agent::commands::{BatcherReply, ConductorNotice, DialError, Exclusion};
-use crate::agent::control::Fatal;
 use crate::agent::rings::DeliveryNotice;
+use crate::agent::rings::commands::{BatcherReply, ConductorNotice, DialError, Exclusion};
+use crate::agent::rings::control::Fatal;
 use crate::base::address::Address;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Incarnation, LogIndex, NodeId, StartId, Term};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Peers;
-use crate::agent::commands::SenderCommand;
+use crate::agent::rings::commands::SenderCommand;
 use crate::base::ids::{EntryId, Incarnation, LogIndex, Term};
 use crate::entry::LogBase;
 use crate::log::CheckpointRequest;

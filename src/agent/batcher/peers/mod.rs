@@ -10,8 +10,10 @@ use std::ops::Deref;
 
 use self::checkpoint::CheckpointSender;
 use self::gauges::PeerGauges;
-use crate::agent::commands::{CatchUpReply, DialError, LinkState, PeerIdentity, PeerMessage, SenderCommand};
 use crate::agent::rings::BatcherPeerRings;
+use crate::agent::rings::commands::{
+    CatchUpReply, DialError, LinkState, PeerIdentity, PeerMessage, SenderCommand,
+};
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId, StartId};
 use crate::base::service::ServiceKind;
@@ -391,7 +393,7 @@ impl CatchUp {
 mod tests {
     use super::{AckClock, CatchUp};
     use crate::agent::batcher::{LogPosition, RecentChains, log_tail::LogTail};
-    use crate::agent::commands::{CatchUpPurpose, CatchUpReply};
+    use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply};
     use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
     use crate::entry::{Entry, encode_noop};
 

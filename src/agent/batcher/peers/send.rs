@@ -4,7 +4,7 @@ use super::Peers;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::LogTail;
 use crate::agent::batcher::members::Members;
-use crate::agent::commands::{CatchUpPurpose, CatchUpRequest, SenderCommand};
+use crate::agent::rings::commands::{CatchUpPurpose, CatchUpRequest, SenderCommand};
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::Entry;
 use crate::protocol::frame::FEATURE_SUBSCRIBERS;

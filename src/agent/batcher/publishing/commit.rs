@@ -3,8 +3,8 @@
 use super::{Publishing, Waiter, Waiters, WaitingRequest};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::{LogPosition, LogTail};
-use crate::agent::commands::{BatcherReply, ConnectionId, ReplyTo};
-use crate::agent::control::Fatal;
+use crate::agent::rings::commands::{BatcherReply, ConnectionId, ReplyTo};
+use crate::agent::rings::control::Fatal;
 use crate::base::ids::LogIndex;
 use crate::entry::{Entry, EntryKind};
 use crate::protocol::client::{

@@ -2,9 +2,9 @@
 
 use super::producers::consumer_row;
 use super::{Publishing, Query, WaitingRequest, accepts_events, release};
-use crate::agent::access::LimitedClient;
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo, Rows};
+use crate::agent::connections::access::LimitedClient;
+use crate::agent::rings::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo, Rows};
 use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::{

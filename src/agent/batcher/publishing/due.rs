@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::rows::hash_of;
 use super::{Publishing, accepts_events};
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::PublishFrame;
+use crate::agent::rings::commands::PublishFrame;
 use crate::base::clock::Clock;
 use crate::base::ids::{Epoch, Offset, Sequence};
 use crate::base::service::ServiceKind;

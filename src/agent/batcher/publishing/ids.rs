@@ -2,7 +2,7 @@
 
 use super::{Publishing, WaitingRequest, ack_run, refuse_events, release};
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{BatcherReply, PublishFrame};
+use crate::agent::rings::commands::{BatcherReply, PublishFrame};
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::entry::{EventView, raw_events};

@@ -4,7 +4,7 @@
 use super::waiters::Waiter;
 use super::{Publishing, WaitingRequest};
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{ConnectionId, PublishFrame};
+use crate::agent::rings::commands::{ConnectionId, PublishFrame};
 use crate::base::clock::Clock;
 use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::entry::{ConsumerPosition, POSITIONS_MAX, encode_advance};

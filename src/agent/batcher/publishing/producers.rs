@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::{Publishing, WaitingRequest, accepts_events};
-use crate::agent::access::LimitedClient;
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{BatcherReply, ConnectionId, ReplyTo};
+use crate::agent::connections::access::LimitedClient;
+use crate::agent::rings::commands::{BatcherReply, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::limits::ABANDONED_AFTER_NS;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::agent::commands::ConnectionId;
+use crate::agent::rings::commands::ConnectionId;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Epoch, ProducerId};
 
@@ -88,7 +88,7 @@ impl Programs {
 #[cfg(test)]
 mod tests {
     use super::Programs;
-    use crate::agent::commands::ConnectionId;
+    use crate::agent::rings::commands::ConnectionId;
     use crate::base::clock::NS_PER_S;
     use crate::base::ids::{Epoch, ProducerId};
 

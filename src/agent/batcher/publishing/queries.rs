@@ -2,7 +2,7 @@
 
 use super::Publishing;
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{BatcherReply, ReplyTo};
+use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::base::ids::Offset;
 use crate::protocol::client::{CommitAnswer, RequestErrorCode, ServerMessage};
 use crate::tables::ClientRead;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{Publishing, WaitingRequest, accepts_events, ack_run};
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{ConnectionId, PublishFrame};
+use crate::agent::rings::commands::{ConnectionId, PublishFrame};
 use crate::agent::service::Question;
 use crate::base::checksum::hash64;
 use crate::base::clock::{Clock, NS_PER_S};

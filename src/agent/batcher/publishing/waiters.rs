@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::agent::commands::ConnectionId;
+use crate::agent::rings::commands::ConnectionId;
 use crate::base::ids::{LogIndex, Offset};
 use crate::protocol::client::{AckRun, ServerMessage};
 
@@ -91,7 +91,7 @@ impl Waiters {
 #[cfg(test)]
 mod tests {
     use super::{Waiters, WaitingRequest::OpenProducer};
-    use crate::agent::commands::ConnectionId;
+    use crate::agent::rings::commands::ConnectionId;
     use crate::base::ids::LogIndex;
 
     const CONNECTION: ConnectionId = ConnectionId { slot: 0, generation: 0 };

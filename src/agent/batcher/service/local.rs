@@ -8,7 +8,7 @@ use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
-use crate::agent::commands::{ReplyTo, SenderCommand};
+use crate::agent::rings::commands::{ReplyTo, SenderCommand};
 use crate::agent::service::{BatcherServiceRings, Phase, Question, ServiceAssignment, ServiceEvent};
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::agent::batcher::context::Context;
-use crate::agent::commands::{BatcherReply, ReplyTo};
+use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::agent::service::{Answer, BatcherServiceRings, Claim, QUERIES_MAX, Query, Question};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;

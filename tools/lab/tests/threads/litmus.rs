@@ -75,7 +75,7 @@ fn checker_weakens_sequentially_consistent_accesses() {
 /// An exchange directly follows the value that it read, so the other thread's next store is newer. The checker does
 /// not know this and shows the exchange's value to a thread that has already seen the newer store: a false alarm.
 ///
-/// For this reason, `agent/wake.rs` takes its flag with `compare_exchange`, which writes nothing if the flag is not
+/// For this reason, `agent/rings/wake.rs` takes its flag with `compare_exchange`, which writes nothing if the flag is not
 /// set.
 #[test]
 fn checker_misorders_store_after_exchange() {

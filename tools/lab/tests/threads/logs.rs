@@ -1,5 +1,5 @@
 //! Positions that the log writer and the batcher publish for readers: `log/published.rs`, `log/hold.rs` and the pairs
-//! of `agent/control.rs`. Also the order in which changes of segments, reports and requests cross the rings.
+//! of `agent/rings/control.rs`. Also the order in which changes of segments, reports and requests cross the rings.
 
 use std::sync::Arc;
 

@@ -30,7 +30,7 @@ mod sync_model;
 mod takeovers;
 mod wakes;
 
-// `src/agent/ring.rs` imports `rtrb`. Here this is the model's ring.
+// `src/agent/rings/ring.rs` imports `rtrb`. Here this is the model's ring.
 extern crate self as rtrb;
 use ring_model::{Consumer, Producer, PushError, RingBuffer};
 
@@ -38,12 +38,12 @@ use ring_model::{Consumer, Producer, PushError, RingBuffer};
 #[path = "../../../../src/base/clock.rs"]
 mod clock;
 #[allow(dead_code)]
-#[path = "../../../../src/agent/control.rs"]
+#[path = "../../../../src/agent/rings/control.rs"]
 mod control;
 #[path = "../../../../src/log/disk_progress.rs"]
 mod disk_progress;
 #[allow(dead_code)]
-#[path = "../../../../src/agent/gauge.rs"]
+#[path = "../../../../src/agent/rings/gauge.rs"]
 mod gauge;
 #[path = "../../../../src/log/hold.rs"]
 mod hold;
@@ -56,7 +56,7 @@ mod positions;
 #[path = "../../../../src/log/published.rs"]
 mod published;
 #[allow(dead_code)]
-#[path = "../../../../src/agent/ring.rs"]
+#[path = "../../../../src/agent/rings/ring.rs"]
 mod ring;
 #[allow(dead_code)]
 #[path = "../../../../src/runtime/takeover.rs"]
@@ -65,12 +65,14 @@ mod takeover;
 #[path = "../../../../src/base/tls.rs"]
 mod tls;
 #[allow(dead_code)]
-#[path = "../../../../src/agent/wake.rs"]
+#[path = "../../../../src/agent/rings/wake.rs"]
 mod wake;
 
 /// Replaces `crate::agent` for `takeover.rs`.
 mod agent {
-    pub(crate) use crate::wake;
+    pub(crate) mod rings {
+        pub(crate) use crate::wake;
+    }
 }
 
 /// Replaces `crate::base` for the checked files.

@@ -19,8 +19,8 @@ const ALONE: &str = "a single value; no other read depends on it";
 const BOUND: &str = "the index is stored after it and loaded before it, and that order is enough";
 
 const WAKE: Checked = Checked {
-    file: "src/agent/wake.rs",
-    text: include_str!("../../../../src/agent/wake.rs"),
+    file: "src/agent/rings/wake.rs",
+    text: include_str!("../../../../src/agent/rings/wake.rs"),
     models: &[wakes::ALL],
     unneeded: &[(
         "compare_exchange(true, false",
@@ -36,8 +36,8 @@ const PUBLISHED: Checked = Checked {
 };
 
 const CONTROL: Checked = Checked {
-    file: "src/agent/control.rs",
-    text: include_str!("../../../../src/agent/control.rs"),
+    file: "src/agent/rings/control.rs",
+    text: include_str!("../../../../src/agent/rings/control.rs"),
     models: &[logs::ALL, &[wakes::REPORT]],
     unneeded: &[
         ("draining.store", FLAG),
@@ -60,8 +60,8 @@ const CONTROL: Checked = Checked {
 };
 
 const GAUGE: Checked = Checked {
-    file: "src/agent/gauge.rs",
-    text: include_str!("../../../../src/agent/gauge.rs"),
+    file: "src/agent/rings/gauge.rs",
+    text: include_str!("../../../../src/agent/rings/gauge.rs"),
     models: &[small::ALL],
     unneeded: &[
         ("fetch_update", "a count; only its atomicity matters"),

@@ -1,4 +1,4 @@
-//! Counters that several threads share: `agent/gauge.rs`, `log/disk_progress.rs`.
+//! Counters that several threads share: `agent/rings/gauge.rs`, `log/disk_progress.rs`.
 
 use loom::thread;
 

@@ -1,4 +1,4 @@
-//! Sleeping and waking: `agent/wake.rs`, `agent/ring.rs` and the stop flag of `agent/control.rs`.
+//! Sleeping and waking: `agent/rings/wake.rs`, `agent/rings/ring.rs` and the stop flag of `agent/rings/control.rs`.
 
 use std::sync::Arc;
 

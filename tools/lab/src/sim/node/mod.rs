@@ -30,7 +30,7 @@ use site::Site;
 use tercet::agent::Agent;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::agent::boot::{BootError, boot_with};
-use tercet::agent::control::Fatal;
+use tercet::agent::rings::control::Fatal;
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset, StartId, Term};
 use tercet::base::prng::Prng;

@@ -8,8 +8,8 @@ use super::clock::LocalClock;
 use super::site::Site;
 use crate::sim::workload::{ServiceRecord, plan_counter};
 use tercet::agent::Agent;
-use tercet::agent::control::{CommitTail, Control};
-use tercet::agent::ring::WakeHandle;
+use tercet::agent::rings::control::{CommitTail, Control};
+use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::service::{
     BatcherServiceRings, ReaderServiceRings, RunSave, ServicePlan, ServiceRunner, service_rings,
 };

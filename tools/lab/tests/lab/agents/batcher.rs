@@ -3,11 +3,11 @@
 use tercet::agent::Agent;
 use tercet::agent::batcher::BatcherLimits;
 use tercet::agent::boot::boot_with;
-use tercet::agent::commands::{
+use tercet::agent::rings::commands::{
     BatcherReply, ConductorNotice, ConductorRequest, Contact, ContactVerdict, LogCommand, LogEvent,
     SenderCommand,
 };
-use tercet::agent::control::Fatal;
+use tercet::agent::rings::control::Fatal;
 use tercet::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{EntryId, Epoch, Incarnation, LogIndex, Offset, ProducerId, Sequence, Term};
 use tercet::entry::{Entry, LogStart, SealContext, encode_noop};

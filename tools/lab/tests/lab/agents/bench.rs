@@ -8,12 +8,12 @@ use std::rc::Rc;
 use tercet::agent::Agent;
 use tercet::agent::batcher::{Batcher, BatcherLimits, BatcherSettings, RetentionSettings};
 use tercet::agent::boot::boot;
-use tercet::agent::commands::{
+use tercet::agent::rings::commands::{
     BatcherReply, BatcherRequest, ConnectionId, LinkState, LogCommand, LogEvent, PeerIdentity, PeerMessage,
     PeerMessageBody, PublishFrame, SenderCommand,
 };
-use tercet::agent::control::Control;
-use tercet::agent::ring::WakeHandle;
+use tercet::agent::rings::control::Control;
+use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::rings::{
     ConductorRings, DeliveryNotice, DeliveryRings, DispatcherRings, LogWriterRings, ReaderRings,
     ReceiverRings, SenderRings, make_rings,
@@ -502,7 +502,7 @@ impl Bench {
         let last_sequence = Sequence(sequence);
         let chunk = PublishFrame {
             id_bytes: None,
-            rows: tercet::agent::commands::Rows::None,
+            rows: tercet::agent::rings::commands::Rows::None,
             connection: CLIENT,
             limited: None,
             producer_id,

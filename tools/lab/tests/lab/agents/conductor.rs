@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use tercet::agent::Agent;
-use tercet::agent::access::Access;
 use tercet::agent::batcher::Pins;
 use tercet::agent::conductor::{Conductor, ConductorSettings};
-use tercet::agent::control::Control;
-use tercet::agent::ring::WakeHandle;
+use tercet::agent::connections::access::Access;
+use tercet::agent::rings::control::Control;
 use tercet::agent::rings::make_rings;
+use tercet::agent::rings::ring::WakeHandle;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, StartId};
 use tercet::log::KnownAddresses;

@@ -1,7 +1,7 @@
 //! A leader's answers to consumers.
 
 use tercet::agent::batcher::BatcherLimits;
-use tercet::agent::commands::{AdvanceFrame, BatcherReply, BatcherRequest, PublishFrame};
+use tercet::agent::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, PublishFrame};
 use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use tercet::entry::{EntryKind, EventParts, POSITION_ATTRIBUTE, encode_event};
 use tercet::protocol::client::{
@@ -249,7 +249,7 @@ pub fn request(
 ) -> BatcherRequest {
     let outputs = PublishFrame {
         id_bytes: None,
-        rows: tercet::agent::commands::Rows::None,
+        rows: tercet::agent::rings::commands::Rows::None,
         limited: None,
         connection: CLIENT,
         producer_id,

@@ -2,10 +2,10 @@
 //! sockets are full, and committed entries may be missing from the window.
 
 use tercet::agent::Agent;
-use tercet::agent::commands::{ColdReadError, ColdReadReply, ColdReadRequest, Found, NewClient};
+use tercet::agent::connections::greeter::ServerInfo;
 use tercet::agent::delivery::{Delivery, DeliveryLimits};
-use tercet::agent::greeter::ServerInfo;
-use tercet::agent::ring::WakeHandle;
+use tercet::agent::rings::commands::{ColdReadError, ColdReadReply, ColdReadRequest, Found, NewClient};
+use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::rings::{BatcherRings, ConductorRings, DeliveryNotice, ReaderRings, make_rings};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{ClusterId, Epoch, GroupId, Offset, ProducerId, Sequence};
@@ -59,7 +59,7 @@ impl Harness {
             node_id: n(1),
             group: GROUP,
             durability: Durability::Disk,
-            access: tercet::agent::access::Access::default(),
+            access: tercet::agent::connections::access::Access::default(),
         };
         let agent = Delivery::new(PipeNet, server_info, limits, rings.delivery, &counters);
         let (conductor, batcher, reader) = (rings.conductor, rings.batcher, rings.reader);

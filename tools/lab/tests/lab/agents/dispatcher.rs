@@ -1,11 +1,11 @@
 //! The dispatcher. The test plays the clients and the batcher.
 
 use tercet::agent::Agent;
-use tercet::agent::commands::{BatcherReply, BatcherRequest, NewClient};
+use tercet::agent::connections::greeter::{Credits, ServerInfo};
 use tercet::agent::dispatcher::{Dispatcher, DispatcherLimits};
-use tercet::agent::greeter::{Credits, ServerInfo};
-use tercet::agent::ring::WakeHandle;
+use tercet::agent::rings::commands::{BatcherReply, BatcherRequest, NewClient};
 use tercet::agent::rings::make_rings;
+use tercet::agent::rings::ring::WakeHandle;
 use tercet::base::ids::{ClusterId, Epoch, GroupId, Offset, ProducerId, Sequence};
 use tercet::entry::{Durability, EventParts, encode_event};
 use tercet::metrics::Counters;
@@ -25,7 +25,7 @@ fn server_info() -> ServerInfo {
         node_id: n(1),
         group: GroupId(0),
         durability: Durability::Disk,
-        access: tercet::agent::access::Access::default(),
+        access: tercet::agent::connections::access::Access::default(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! How long a follower waits for a silent leader. It waits longer after leaders were repeatedly replaced while alive.
 
-use tercet::agent::commands::{ConductorRequest, DialError, LinkState};
+use tercet::agent::rings::commands::{ConductorRequest, DialError, LinkState};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{EntryId, LogIndex, Term};
 use tercet::raft::Message;

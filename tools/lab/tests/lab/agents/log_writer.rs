@@ -2,10 +2,10 @@
 
 use rustix::io::Errno;
 use tercet::agent::Agent;
-use tercet::agent::commands::{LogCommand, LogEvent};
-use tercet::agent::control::{Control, Fatal};
 use tercet::agent::log_writer::LogWriter;
-use tercet::agent::ring::WakeHandle;
+use tercet::agent::rings::commands::{LogCommand, LogEvent};
+use tercet::agent::rings::control::{Control, Fatal};
+use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::rings::{BatcherRings, NodeRings, ReaderRings, make_rings};
 use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::{LogIndex, Term};

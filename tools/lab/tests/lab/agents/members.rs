@@ -1,7 +1,7 @@
 //! Which incarnation of a peer counts, and changes of members.
 
 use tercet::agent::batcher::BatcherLimits;
-use tercet::agent::commands::{
+use tercet::agent::rings::commands::{
     ConductorNotice, ConductorRequest, Contact, Exclusion, LinkState, PeerIdentity, SenderCommand,
 };
 use tercet::base::ids::{ClusterId, Epoch, Incarnation, LogIndex, ProducerId, Term};

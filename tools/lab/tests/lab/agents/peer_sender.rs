@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use mio::{Events, Poll};
 use tercet::agent::Agent;
-use tercet::agent::commands::{LinkClosed, LinkState, NewPeer, PeerIdentity, SenderCommand};
 use tercet::agent::peer_sender::PeerSender;
-use tercet::agent::ring::WakeHandle;
+use tercet::agent::rings::commands::{LinkClosed, LinkState, NewPeer, PeerIdentity, SenderCommand};
+use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::rings::{NodeRings, make_rings};
 use tercet::base::ids::{GroupId, Incarnation, LogIndex, Term};
 use tercet::base::net::Net;

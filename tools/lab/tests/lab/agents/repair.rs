@@ -2,10 +2,10 @@
 
 use tercet::agent::Agent;
 use tercet::agent::batcher::BatcherLimits;
-use tercet::agent::commands::{LinkState, PeerMessage, PeerMessageBody, SenderCommand};
-use tercet::agent::control::Control;
 use tercet::agent::repair::{RepairAgent, RepairSettings};
-use tercet::agent::ring::WakeHandle;
+use tercet::agent::rings::commands::{LinkState, PeerMessage, PeerMessageBody, SenderCommand};
+use tercet::agent::rings::control::Control;
+use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::rings::{NodeRings, ReceiverRings, SenderRings, make_rings};
 use tercet::base::ids::{EntryId, Incarnation, LogIndex, NodeId, Term};
 use tercet::entry::{Durability, Entry};

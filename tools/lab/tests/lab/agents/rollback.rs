@@ -4,8 +4,10 @@
 use tercet::agent::Agent;
 use tercet::agent::batcher::BatcherLimits;
 use tercet::agent::boot::boot_with;
-use tercet::agent::commands::{ConductorNotice, ConductorRequest, Contact, ContactVerdict, PeerIdentity};
-use tercet::agent::control::Fatal;
+use tercet::agent::rings::commands::{
+    ConductorNotice, ConductorRequest, Contact, ContactVerdict, PeerIdentity,
+};
+use tercet::agent::rings::control::Fatal;
 use tercet::base::clock::{Clock, NS_PER_S};
 use tercet::base::ids::{LogIndex, StartId, Term};
 use tercet::entry::{SealContext, encode_noop};

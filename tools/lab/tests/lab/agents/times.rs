@@ -1,6 +1,6 @@
 //! A leader's answers about times. The test plays the leader's reader, which looks for the events.
 
-use tercet::agent::commands::{BatcherReply, CatchUpPurpose};
+use tercet::agent::rings::commands::{BatcherReply, CatchUpPurpose};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{Offset, Term};
 use tercet::protocol::client::{ClientMessage, ServerMessage};

@@ -7,8 +7,8 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 use self::division::{Division, Report};
-use super::commands::ConnectionId;
-use super::control::CommitTail;
+use crate::agent::rings::commands::ConnectionId;
+use crate::agent::rings::control::CommitTail;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
 use crate::entry::{consumer_of, split_partition};

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::commands::NewPeer;
+use crate::agent::rings::commands::NewPeer;
 use crate::base::ids::{GroupId, Incarnation, StartId};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness, Token};
@@ -123,25 +123,25 @@ impl<S: NetStream> Connection<S> {
 }
 
 /// The one stream of a peer's agent. A new stream from the conductor replaces the old one.
-pub(super) struct PeerStream<N: Net> {
+pub(in super::super) struct PeerStream<N: Net> {
     net: N,
     inbox_bytes: (usize, usize),
-    pub(super) connection: Option<Connection<N::Stream>>,
+    pub connection: Option<Connection<N::Stream>>,
     /// The stream closed and the conductor does not know it yet.
-    pub(super) is_lost: bool,
+    pub is_lost: bool,
     /// The number of streams so far.
-    pub(super) count: u64,
+    pub count: u64,
     /// The peer's incarnation, from the handshake of the last stream. Zero before the first.
-    pub(super) incarnation: Incarnation,
+    pub incarnation: Incarnation,
     /// The peer's start, from the same handshake.
-    pub(super) start: StartId,
+    pub start: StartId,
 }
 
 impl<N: Net> PeerStream<N> {
     const TOKEN: Token = Token(0);
 
     /// `inbox_bytes`: usual and largest size of the inbox.
-    pub(super) const fn new(net: N, inbox_bytes: (usize, usize)) -> Self {
+    pub const fn new(net: N, inbox_bytes: (usize, usize)) -> Self {
         let start = StartId { count: 0, nonce: 0 };
         Self {
             net,
@@ -155,7 +155,7 @@ impl<N: Net> PeerStream<N> {
     }
 
     /// Replaces the old stream. False if the new one could not be registered; it is then closed.
-    pub(super) fn replace(&mut self, new: NewPeer<N::Stream>) -> bool {
+    pub fn replace(&mut self, new: NewPeer<N::Stream>) -> bool {
         self.close();
         self.count += 1;
         (self.incarnation, self.start) = (new.identity.incarnation, new.identity.start);
@@ -169,7 +169,7 @@ impl<N: Net> PeerStream<N> {
         true
     }
 
-    pub(super) fn note(&mut self, readiness: &[Readiness]) {
+    pub fn note(&mut self, readiness: &[Readiness]) {
         if let Some(connection) = &mut self.connection {
             for event in readiness {
                 connection.note(event);
@@ -184,7 +184,7 @@ impl<N: Net> PeerStream<N> {
         }
     }
 
-    pub(super) fn lose(&mut self) {
+    pub fn lose(&mut self) {
         self.close();
         self.is_lost = true;
     }

@@ -24,7 +24,7 @@ const STALL_NS: u64 = 250 * NS_PER_MS;
 /// The uncommitted events of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Uncommitted {
-    pub(super) events: u64,
+    pub events: u64,
     bytes: u64,
     published_ns: Option<u64>,
 }
@@ -54,7 +54,7 @@ pub(super) struct FairShare {
 }
 
 impl FairShare {
-    pub(super) const fn new(limit_min: u64) -> Self {
+    pub const fn new(limit_min: u64) -> Self {
         Self {
             limit_min,
             limit: limit_min,
@@ -70,7 +70,7 @@ impl FairShare {
     }
 
     /// `client` has sent events.
-    pub(super) fn add(&mut self, client: &mut Uncommitted, events: u64, bytes: u64, now_ns: u64) {
+    pub fn add(&mut self, client: &mut Uncommitted, events: u64, bytes: u64, now_ns: u64) {
         if !client.is_active(now_ns) {
             self.publishers += 1;
         }
@@ -84,7 +84,7 @@ impl FairShare {
     }
 
     /// Some events of `client` are committed or refused.
-    pub(super) fn release(&mut self, client: &mut Uncommitted, events: u64, now_ns: u64) {
+    pub fn release(&mut self, client: &mut Uncommitted, events: u64, now_ns: u64) {
         // Their average size is exact enough, and needs no list of events.
         let bytes = match client.events.saturating_sub(events) {
             0 => client.bytes,
@@ -98,12 +98,12 @@ impl FairShare {
     }
 
     /// An event was committed after this time.
-    pub(super) fn note_commit(&mut self, took_ns: u64) {
+    pub fn note_commit(&mut self, took_ns: u64) {
         self.shortest_commit_ns[0] = self.shortest_commit_ns[0].min(took_ns);
     }
 
     /// Whether `client` has to wait for a commit before it sends more.
-    pub(super) fn is_full(&self, client: &Uncommitted, now_ns: u64) -> bool {
+    pub fn is_full(&self, client: &Uncommitted, now_ns: u64) -> bool {
         self.publishers > 1
             && self.bytes >= self.limit
             && client.bytes >= (self.limit / self.publishers).max(self.limit_min / PARTS_MAX)
@@ -111,16 +111,16 @@ impl FairShare {
     }
 
     /// When the limit ends if nothing is committed.
-    pub(super) const fn stall_ns(&self) -> u64 {
+    pub const fn stall_ns(&self) -> u64 {
         self.progress_ns + STALL_NS
     }
 
-    pub(super) const fn is_update_due(&self, now_ns: u64) -> bool {
+    pub const fn is_update_due(&self, now_ns: u64) -> bool {
         now_ns >= self.updated_ns + UPDATE_EVERY_NS
     }
 
     /// Counts the publishers, and adapts the limit to the rate.
-    pub(super) fn update<'c>(&mut self, clients: impl Iterator<Item = &'c Uncommitted>, now_ns: u64) {
+    pub fn update<'c>(&mut self, clients: impl Iterator<Item = &'c Uncommitted>, now_ns: u64) {
         self.start_period(now_ns);
         self.publishers = clients.filter(|client| client.is_active(now_ns)).count() as u64;
         let elapsed_ns = u128::from((now_ns - self.updated_ns).max(1));

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::Workers;
-use crate::agent::commands::ConnectionId;
-use crate::agent::control::CommitTail;
+use crate::agent::rings::commands::ConnectionId;
+use crate::agent::rings::control::CommitTail;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
 use crate::base::prng::Prng;

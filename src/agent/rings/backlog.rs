@@ -60,8 +60,8 @@ impl<T> Backlog<T> {
 #[cfg(test)]
 mod tests {
     use super::Backlog;
-    use crate::agent::ring::ring;
-    use crate::agent::wake::WakeHandle;
+    use crate::agent::rings::ring::ring;
+    use crate::agent::rings::wake::WakeHandle;
     use crate::metrics::Counter;
 
     #[test]

@@ -1,16 +1,27 @@
 //! All rings of a node. `runtime/` and the simulator call [`make_rings`] and give each agent its ends.
 
-use super::archive_rules::CommittedRules;
-use super::commands::{
+pub(super) mod archive_rules;
+pub mod backlog;
+pub mod commands;
+pub mod control;
+pub mod gauge;
+pub mod ring;
+mod terms;
+#[cfg(test)]
+mod tests;
+pub mod wake;
+
+use self::archive_rules::CommittedRules;
+use self::commands::{
     ArchiveNews, ArchiveTask, BatcherReply, BatcherRequest, CatchUpReply, CatchUpRequest, ColdReadReply,
     ColdReadRequest, ConductorNotice, ConductorRequest, LinkClosed, LinkState, LogCommand, LogEvent,
     NewClient, NewPeer, PeerMessage, SenderCommand, WaitingSearch,
 };
-use super::control::CommitTail;
-pub use super::gauge::ConnectionGauge;
-use super::greeter::ClientAddresses;
-use super::ring::{RingReceiver, RingSender, WakeHandle, ring};
-use super::terms::CommittedTerms;
+use self::control::CommitTail;
+pub use self::gauge::ConnectionGauge;
+use self::ring::{RingReceiver, RingSender, WakeHandle, ring};
+use self::terms::CommittedTerms;
+use super::connections::greeter::ClientAddresses;
 use crate::base::ids::{NodeId, Term};
 use crate::entry::Entry;
 use crate::log::CatalogChange;

@@ -8,18 +8,22 @@
 //! Credits limit the answers to a client. A client that does not read its answers is closed. Control connections have
 //! their own ring, so `status` never waits for events.
 
+mod fair_share;
+mod stage_recorder;
+mod workers;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use self::fair_share::{FairShare, Uncommitted};
+use self::stage_recorder::StageRecorder;
+use self::workers::Workers;
 use super::Agent;
-use super::access::{LimitedClient, User};
-use super::clients::Clients;
-use super::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, PublishFrame, Rows};
-use super::fair_share::{FairShare, Uncommitted};
-use super::greeter::{ClientGreeter, Credits, Received, ServerInfo};
+use super::connections::access::{LimitedClient, User};
+use super::connections::clients::Clients;
+use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::DispatcherRings;
-use super::stage_recorder::StageRecorder;
-use super::workers::Workers;
+use super::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, PublishFrame, Rows};
 use crate::base::ids::{GroupId, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
@@ -87,7 +91,7 @@ impl DispatcherCounters {
     }
 }
 
-type Client<S> = super::clients::Client<S, Answers>;
+type Client<S> = super::connections::clients::Client<S, Answers>;
 
 /// What the dispatcher keeps of a client.
 #[derive(Default)]

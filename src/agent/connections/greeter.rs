@@ -5,8 +5,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::access::{Access, User};
-use super::commands::NewClient;
 use super::connection::Connection;
+use crate::agent::rings::commands::NewClient;
 use crate::base::ids::{GroupId, NodeId, Sequence, Term};
 use crate::base::limits::{EVENT_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::base::net::{Net, NetStream, Token};
@@ -48,7 +48,7 @@ impl ClientAddresses {
     }
 
     /// The leader, as messages to clients name it.
-    pub(super) fn leader(&self, term: Term, leader: Option<NodeId>) -> Leader<'static> {
+    pub(in super::super) fn leader(&self, term: Term, leader: Option<NodeId>) -> Leader<'static> {
         let address = leader.map_or_else(String::new, |leader| self.of(leader)).into();
         Leader { term, leader_id: leader, address }
     }
@@ -80,7 +80,7 @@ impl Default for Credits {
 }
 
 /// A message of a client.
-pub(super) struct Received<'c> {
+pub(in super::super) struct Received<'c> {
     pub message: ClientMessage<'c>,
     pub frame: Frame<'c>,
     /// The size of the frame.
@@ -90,7 +90,7 @@ pub(super) struct Received<'c> {
 }
 
 /// The facts for replies, and the leader that this agent knows.
-pub(super) struct ClientGreeter {
+pub(in super::super) struct ClientGreeter {
     server_info: ServerInfo,
     addresses: ClientAddresses,
     credits: Credits,
@@ -101,44 +101,44 @@ pub(super) struct ClientGreeter {
 }
 
 impl ClientGreeter {
-    pub(super) const fn new(server_info: ServerInfo, addresses: ClientAddresses, credits: Credits) -> Self {
+    pub const fn new(server_info: ServerInfo, addresses: ClientAddresses, credits: Credits) -> Self {
         Self { server_info, addresses, credits, leader: None, term: Term::ZERO, access_changes: 0 }
     }
 
-    pub(super) const fn access(&self) -> &Access {
+    pub const fn access(&self) -> &Access {
         &self.server_info.access
     }
 
     /// True once after each change of the allowed clients.
-    pub(super) fn has_access_changed(&mut self) -> bool {
+    pub fn has_access_changed(&mut self) -> bool {
         let changes = self.server_info.access.changes();
         std::mem::replace(&mut self.access_changes, changes) != changes
     }
 
-    pub(super) const fn node_id(&self) -> NodeId {
+    pub const fn node_id(&self) -> NodeId {
         self.server_info.node_id
     }
 
-    pub(super) const fn group(&self) -> GroupId {
+    pub const fn group(&self) -> GroupId {
         self.server_info.group
     }
 
-    pub(super) const fn durability(&self) -> Durability {
+    pub const fn durability(&self) -> Durability {
         self.server_info.durability
     }
 
-    pub(super) fn is_leader(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.leader == Some(self.server_info.node_id)
     }
 
     /// The leader, if it is known and is another node.
-    pub(super) fn other_leader(&self) -> Leader<'static> {
+    pub fn other_leader(&self) -> Leader<'static> {
         let leader = self.leader.filter(|leader| *leader != self.server_info.node_id);
         self.addresses.leader(self.term, leader)
     }
 
     /// The next message of a client. The error is the reason to close the connection.
-    pub(super) fn next_message<'c, S: NetStream>(
+    pub fn next_message<'c, S: NetStream>(
         &self,
         connection: &'c mut Connection<S>,
         user: &mut User,
@@ -199,7 +199,7 @@ impl ClientGreeter {
 
     /// Takes a client over from the conductor. `None` if the socket could not be registered, or the client is no longer allowed;
     /// it is then closed.
-    pub(super) fn accept<N: Net>(
+    pub fn accept<N: Net>(
         &self,
         net: &mut N,
         token: Token,
@@ -237,7 +237,7 @@ impl ClientGreeter {
     }
 
     /// Stores the leader. If it changed, returns the frame that notifies clients.
-    pub(super) fn set_leader(&mut self, term: Term, leader: Option<NodeId>) -> Option<Vec<u8>> {
+    pub fn set_leader(&mut self, term: Term, leader: Option<NodeId>) -> Option<Vec<u8>> {
         if term < self.term || (term == self.term && leader == self.leader) {
             return None;
         }

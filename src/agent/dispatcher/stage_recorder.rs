@@ -21,7 +21,7 @@ pub(super) struct StageRecorder {
 }
 
 impl StageRecorder {
-    pub(super) fn new(counters: &Counters) -> Self {
+    pub fn new(counters: &Counters) -> Self {
         Self {
             stages: NAMES.map(|name| counters.register_histogram(name)),
             total: counters.register_histogram("stage_total"),
@@ -31,7 +31,7 @@ impl StageRecorder {
     }
 
     /// Records an event that was committed at `committed_ns` and is acknowledged now.
-    pub(super) fn record(&mut self, mut times: EventTimes, committed_ns: u64, now_ns: u64) {
+    pub fn record(&mut self, mut times: EventTimes, committed_ns: u64, now_ns: u64) {
         times.stages_ns[STAGES.len() - 1] = now_ns.saturating_sub(committed_ns);
         self.stages.iter().zip(times.stages_ns).for_each(|(stage, ns)| stage.record_ns(ns));
         self.total.record_ns(times.total_ns());
@@ -57,7 +57,7 @@ impl StageRecorder {
     }
 
     /// The slowest events of the last one to two minutes, the slowest first.
-    pub(super) fn slowest(&mut self, now_ns: u64) -> Vec<EventTimes> {
+    pub fn slowest(&mut self, now_ns: u64) -> Vec<EventTimes> {
         self.start_period(now_ns);
         let age = |(times, at_ns): &(EventTimes, u64)| EventTimes {
             age_ns: now_ns.saturating_sub(*at_ns),

@@ -238,7 +238,7 @@ impl User {
     }
 
     /// Why the client may not send this message.
-    pub(super) fn check(&mut self, needed: Permission<'_>) -> Result<(), String> {
+    pub(in super::super) fn check(&mut self, needed: Permission<'_>) -> Result<(), String> {
         if let Some(limited) = &self.limited {
             return limited.find_missing(needed).map_or(Ok(()), Err);
         }
@@ -249,7 +249,7 @@ impl User {
     }
 
     /// Where it connects from.
-    pub(super) fn address(&self) -> &str {
+    pub(in super::super) fn address(&self) -> &str {
         self.label.split(' ').next().unwrap_or_default()
     }
 
@@ -448,7 +448,7 @@ impl Access {
     }
 
     /// Logs a refusal. Equal ones of a machine appear once a minute, with their number.
-    pub(super) fn log_refusal(&self, user: &User, text: &str) {
+    pub(in super::super) fn log_refusal(&self, user: &User, text: &str) {
         let Some(rules) = &self.0 else { return };
         let key = (host_of(&user.label).to_owned(), text.to_owned());
         let mut refusals = rules.refusals.lock();

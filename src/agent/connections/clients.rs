@@ -1,16 +1,16 @@
 //! The table of client connections, of which the dispatcher and delivery each have one.
 
 use super::access::User;
-use super::commands::{ConnectionId, NewClient};
 use super::connection::Connection;
-use super::gauge::ConnectionGauge;
 use super::greeter::ClientGreeter;
+use crate::agent::rings::commands::{ConnectionId, NewClient};
+use crate::agent::rings::gauge::ConnectionGauge;
 use crate::base::ids::{NodeId, Term};
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::protocol::client::{GoodbyeReason, Purpose, ServerMessage};
 
 /// A connection, with the `state` that its agent keeps of it.
-pub(super) struct Client<S, T> {
+pub(in super::super) struct Client<S, T> {
     pub id: ConnectionId,
     pub connection: Connection<S>,
     pub user: User,
@@ -23,7 +23,7 @@ pub(super) struct Client<S, T> {
 }
 
 /// An agent takes a client out of the table to serve it, and then puts it back or closes it.
-pub(super) struct Clients<N: Net, T> {
+pub(in super::super) struct Clients<N: Net, T> {
     net: N,
     greeter: ClientGreeter,
     slots: Vec<Option<Client<N::Stream, T>>>,
