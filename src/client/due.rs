@@ -1,4 +1,4 @@
-//! Due times, and the rows that carry them. `agent/batcher/due.rs` describes the whole way of a timer.
+//! Due times, and the rows that carry them. `agent/batcher/tables/timers.rs` describes the whole way of a timer.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

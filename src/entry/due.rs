@@ -1,4 +1,4 @@
-//! Rows with a due time, and delayed events, which wait as such rows. `agent/batcher/due.rs` describes the whole way of a timer.
+//! Rows with a due time, and delayed events, which wait as such rows. `agent/batcher/tables/timers.rs` describes the whole way of a timer.
 
 use super::advance::POSITION_ATTRIBUTE;
 use super::attributes::{AttributesView, ID_ATTRIBUTE};

@@ -1,4 +1,4 @@
-//! The due times of rows, in the order of each clock. `batcher/due.rs` describes the whole way of a timer.
+//! The due times of rows, in the order of each clock. `batcher/tables/timers.rs` describes the whole way of a timer.
 
 use std::borrow::Borrow;
 use std::ops::Bound;

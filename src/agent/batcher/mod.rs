@@ -18,77 +18,59 @@
 //! The state belongs to parts with private fields, which `docs/CODE_STRUCTURE.md` lists. The methods of [`Batcher`] connect
 //! them.
 
-mod archive;
-mod backup;
-mod checkpoint_schedule;
-mod checkpoints;
+mod checkpoint;
 mod commit;
 mod context;
-mod disk_watch;
 mod divergence;
-mod due;
-mod gauges;
-mod leader_watch;
-mod leadership;
+mod election;
 mod log_tail;
 mod member_changes;
 mod members;
 mod peers;
-mod pipeline;
 mod publishing;
 mod ready;
 mod receive;
-mod receive_checkpoint;
 mod recent_chains;
-mod repair;
 mod requests;
 mod retention;
 mod run_service;
-mod send_checkpoint;
 mod service;
 mod settings;
-mod shared_retention;
-mod stages;
-mod standby;
 mod start;
+mod status;
 mod tables;
-mod timers;
-mod times;
-mod topic_lists;
-mod transfer;
 mod upkeep;
-mod waiting;
 
-pub use checkpoint_schedule::SEGMENTS_BESIDE_TRIM_MAX;
 pub use log_tail::LogPosition;
 pub(super) use members::recovery_advice;
 pub use members::{Configurations, Own, Pins, memberships_of};
 pub use recent_chains::RecentChains;
+pub use retention::checkpoint_schedule::SEGMENTS_BESIDE_TRIM_MAX;
 pub use settings::{BatcherLimits, BatcherSettings};
 pub use start::BatcherStart;
-pub use times::WriteTimes;
+pub use status::write_times::WriteTimes;
 
 pub use crate::protocol::peer::RetentionSettings;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use self::checkpoint::receive::CheckpointReceiver;
 use self::context::Context;
-use self::disk_watch::{DiskWatch, owes_old_entries};
-use self::gauges::Gauges;
-use self::leader_watch::LeaderWatch;
+use self::election::disk_watch::{DiskWatch, owes_old_entries};
+use self::election::leader_watch::LeaderWatch;
+use self::election::raft_timeouts::Timers;
+use self::election::transfer::LeadershipTransfer;
 use self::log_tail::LogTail;
 use self::members::Members;
 use self::peers::{Peer, Peers};
 use self::publishing::Publishing;
-use self::receive_checkpoint::CheckpointReceiver;
-use self::retention::Retention;
+use self::retention::log_start::Retention;
+use self::retention::voter_settings::{VoterSettings, judge_voter};
 use self::service::Services;
-use self::shared_retention::{VoterSettings, judge_voter};
-use self::stages::FlushClock;
-use self::timers::Timers;
-use self::times::WindowEnd;
-use self::transfer::LeadershipTransfer;
+use self::status::gauges::Gauges;
+use self::status::stages::FlushClock;
+use self::status::write_times::WindowEnd;
 use super::Agent;
 use super::rings::commands::{LogEvent, SenderCommand};
 use crate::base::clock::{Clock, NS_PER_S};
@@ -111,14 +93,14 @@ pub struct Batcher<C> {
     checkpoint_receiver: CheckpointReceiver,
     /// The state for a client that makes a backup.
     backup_checkpoint: Option<Arc<Vec<u8>>>,
-    encoder: checkpoints::Encoder,
+    encoder: checkpoint::encode::Encoder,
     /// Clients that wait for the end of a time window, in the order of the log.
     window_ends: VecDeque<WindowEnd>,
     write_times: WriteTimes,
-    waiting_times: waiting::WaitingTimes,
+    waiting_times: status::waiting::WaitingTimes,
     retention: Retention,
-    archiving: archive::Archiving,
-    list_copies: topic_lists::ListCopies,
+    archiving: retention::archive::Archiving,
+    list_copies: retention::topic_lists::ListCopies,
     upkeep: upkeep::Upkeep,
     disk_watch: DiskWatch,
     leader_watch: LeaderWatch,
@@ -132,7 +114,7 @@ pub struct Batcher<C> {
     /// As leader: when the next row is due.
     next_due_ns: Option<u64>,
     gauges: Gauges,
-    standby_gauges: standby::StandbyGauges,
+    standby_gauges: status::standby::StandbyGauges,
 }
 
 impl<C: Clock> Agent for Batcher<C> {

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use super::context::Context;
-use super::gauges::Gauges;
 use super::members::halt_core;
+use super::retention::voter_settings::show_settings;
 use super::settings::BatcherCounters;
-use super::shared_retention::show_settings;
-use super::stages::FlushClock;
+use super::status::gauges::Gauges;
+use super::status::stages::FlushClock;
 use super::{
     Batcher, BatcherSettings, CheckpointReceiver, Configurations, DiskWatch, LeaderWatch, LeadershipTransfer,
     LogPosition, LogTail, Members, Peers, Publishing, RecentChains, Retention, Services, Timers, WriteTimes,
@@ -101,9 +101,9 @@ impl<C: Clock> Batcher<C> {
             next_due_ns: None,
             window_ends: VecDeque::new(),
             write_times: start.write_times,
-            waiting_times: super::waiting::WaitingTimes::default(),
+            waiting_times: super::status::waiting::WaitingTimes::default(),
             retention: Retention::recover(start.log_start, start.marks, start.needs_checkpoint),
-            archiving: super::archive::Archiving::new(rules, counters),
+            archiving: super::retention::archive::Archiving::new(rules, counters),
             list_copies: Default::default(),
             upkeep: super::upkeep::Upkeep::new(counters),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),
@@ -113,7 +113,7 @@ impl<C: Clock> Batcher<C> {
             transfer: LeadershipTransfer::default(),
             services: ServiceKind::ALL.map(|kind| Services::new(kind, settings.limits.service, counters)),
             gauges: Gauges::new(counters),
-            standby_gauges: super::standby::StandbyGauges::new(counters),
+            standby_gauges: super::status::standby::StandbyGauges::new(counters),
             cx: Context {
                 raft,
                 log,

@@ -3,8 +3,9 @@
 
 mod commit;
 mod consumers;
-mod due;
+mod expiries;
 mod ids;
+mod pipeline;
 mod positions;
 mod producers;
 mod programs;
@@ -19,7 +20,8 @@ use std::collections::BTreeMap;
 pub use queries::Query;
 pub use waiters::WaitingRequest;
 
-use self::due::DueRows;
+use self::expiries::DueRows;
+use self::pipeline::Pipeline;
 use self::positions::OpenPositions;
 use self::programs::Programs;
 use self::queries::Queries;
@@ -28,9 +30,8 @@ use self::states::States;
 use self::waiters::{Waiter, Waiters};
 use super::context::Context;
 use super::log_tail::LogPosition;
-use super::pipeline::Pipeline;
 use super::settings::BatcherSettings;
-use super::stages::BatchClock;
+use super::status::stages::BatchClock;
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, LogCommand, PublishFrame, ReplyTo, Rows};
 use crate::agent::rings::control::Fatal;
 use crate::base::clock::Clock;

@@ -25,7 +25,7 @@ use self::local::LocalService;
 use super::context::Context;
 use super::members::Members;
 use super::peers::Peers;
-use super::retention::Retention;
+use super::retention::log_start::Retention;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ReplyTo, SenderCommand};
 use crate::agent::service::{BatcherServiceRings, Question, ServiceLimits};

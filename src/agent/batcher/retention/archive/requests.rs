@@ -38,7 +38,7 @@ fn describe_permissions(limited: Option<&LimitedClient>, topic: &str) -> Archive
 
 impl<C: Clock> Batcher<C> {
     /// `features` are those of the client.
-    pub(in super::super) fn ask_archive(
+    pub(in super::super::super) fn ask_archive(
         &mut self,
         reply_to: ReplyTo,
         question: ArchiveQuestion<'_>,
@@ -221,7 +221,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// An administrator changes the rules. The reply follows their commit.
-    pub(in super::super) fn change_archive(
+    pub(in super::super::super) fn change_archive(
         &mut self,
         reply_to: ReplyTo,
         change: ArchiveChange<'_>,

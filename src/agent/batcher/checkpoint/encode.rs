@@ -1,7 +1,7 @@
 //! Encodes the applied state, for this node's files, a peer or a backup. A table with a million ids would hold up heartbeats, so
 //! it is encoded in pieces. Nobody waits for this node's own checkpoint, so a pause follows each piece of that.
 
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::LogCommand;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, GroupId};
@@ -32,20 +32,20 @@ struct Draft {
 }
 
 #[derive(Default)]
-pub(super) struct Encoder {
+pub(in super::super) struct Encoder {
     draft: Option<Draft>,
     /// A finished copy, where it ends, and since when it waits.
     copy: Option<(CheckpointRequest, LogBase, u64)>,
 }
 
 impl Encoder {
-    pub(super) fn deadline_ns(&self) -> Option<u64> {
+    pub fn deadline_ns(&self) -> Option<u64> {
         self.draft.as_ref().map(|draft| draft.next_piece_ns)
     }
 }
 
 impl<C: Clock> Batcher<C> {
-    pub(super) fn encode_checkpoints(&mut self) -> usize {
+    pub(in super::super) fn encode_checkpoints(&mut self) -> usize {
         self.encoder.copy.take_if(|(.., since_ns)| self.cx.now_ns > *since_ns + COPY_AGE_NS_MAX);
         self.hurry_if_space_is_short();
         // After a failure to apply an entry the state is incomplete.

@@ -9,12 +9,12 @@
 //!    of a majority, so one wrong clock fires nothing.
 //! 4. The leader asks its tables for the due rows. They answer when they have applied all events that the leader had taken by then.
 //! 5. The leader skips the rows that a client has changed since the question. For each other row that is due, it appends the delete
-//!    and the delayed event in one entry (`publishing/due.rs`).
+//!    and the delayed event in one entry (`publishing/expiries.rs`).
 //!
 //! If an election loses that entry, the row still exists, and the next leader finds it. If the entry is committed, the row is gone.
 //! The tables can't write the delete themselves: they lag behind the log, so they could delete a lock that was just renewed.
 
-use super::{Batcher, Peer};
+use crate::agent::batcher::{Batcher, Peer};
 use crate::agent::rings::commands::{PublishFrame, Rows};
 use crate::agent::service::Question;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
@@ -62,7 +62,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Call this before the requests of publishers, which could take all capacity.
-    pub(super) fn expire_rows(&mut self) -> usize {
+    pub(in super::super) fn expire_rows(&mut self) -> usize {
         self.next_due_ns = None;
         let first_due = self.first_due();
         if first_due == ClockTimes::NONE && !self.publishing.awaits_due_rows() {
@@ -112,7 +112,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Whether the log needs an entry that only moves its time on.
-    pub(super) fn needs_time_for_rows(&self) -> bool {
+    pub(in super::super) fn needs_time_for_rows(&self) -> bool {
         let quiet_ns = self.cx.log.quiet_ns(self.cx.now_ns);
         // A node that has just started knows only the time of the last entry.
         let is_new = |peer: &Peer| peer.link.is_some() && peer.linked_ns + quiet_ns > self.cx.now_ns;

@@ -1,7 +1,7 @@
 //! Logging each leader change once, with its reason. When elections repeatedly replace leaders that are alive, this node
 //! waits longer before it gives up a silent leader (decision 0004).
 
-use super::context::Context;
+use crate::agent::batcher::context::Context;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{NodeId, Term};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo, SearchedConsumer, WaitingSearch};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
@@ -26,7 +26,12 @@ pub struct WaitingTimes {
 
 impl<C: Clock> Batcher<C> {
     /// As leader. `limited` learns only of its own consumers.
-    pub(super) fn find_waiting(&mut self, reply_to: ReplyTo, names: &str, limited: Option<&LimitedClient>) {
+    pub(in super::super) fn find_waiting(
+        &mut self,
+        reply_to: ReplyTo,
+        names: &str,
+        limited: Option<&LimitedClient>,
+    ) {
         if !self.cx.raft.is_leader() {
             return self.cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
         }
@@ -63,7 +68,7 @@ impl<C: Clock> Batcher<C> {
         self.waiting_times.next_ns = if is_sent { u64::MAX } else { 0 };
     }
 
-    pub(super) fn receive_searches(&mut self) -> usize {
+    pub(in super::super) fn receive_searches(&mut self) -> usize {
         let mut work = 0;
         while let Some(search) = self.cx.rings.searches.1.pop() {
             work += 1;

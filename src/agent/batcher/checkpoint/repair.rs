@@ -1,6 +1,6 @@
 //! Answering peers that repair damaged entries (`agent/repair`). Any node answers, in any role and term.
 
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::agent::repair::{ANSWER_BYTES, clip_answer};
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, SenderCommand};
 use crate::base::clock::Clock;
@@ -11,7 +11,7 @@ use crate::protocol::peer::{CopyState, RepairMessage};
 
 impl<C: Clock> Batcher<C> {
     /// A peer requests entries. A reply belongs to this node's own repair, which is over.
-    pub(super) fn receive_repair_message(&mut self, slot: usize, message: RepairMessage) {
+    pub(in super::super) fn receive_repair_message(&mut self, slot: usize, message: RepairMessage) {
         let RepairMessage::Fetch { question, first, last } = message else { return };
         if self.peers[slot].is_reading_for_repair {
             // The peer will retry.
@@ -34,7 +34,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The reader has fetched entries for a peer's repair, or cannot read them.
-    pub(super) fn forward_for_repair(
+    pub(in super::super) fn forward_for_repair(
         &mut self,
         slot: usize,
         reply: CatchUpReply,

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::Batcher;
 use super::leader_watch::NO_LEADER_AFTER_NS;
-use super::peers::Peer;
-use super::service::Services;
-use super::timers::Patience;
+use super::raft_timeouts::Patience;
 use super::transfer::Step;
+use crate::agent::batcher::Batcher;
+use crate::agent::batcher::peers::Peer;
+use crate::agent::batcher::service::Services;
 use crate::agent::rings::DeliveryNotice;
 use crate::agent::rings::commands::{BatcherReply, DialError, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
@@ -20,7 +20,7 @@ const ELECTION_NS_USUAL: u64 = 50 * NS_PER_MS;
 
 impl<C: Clock> Batcher<C> {
     /// How long the timers wait that the core sets now.
-    pub(super) fn patience(&self) -> Patience {
+    pub(in super::super) fn patience(&self) -> Patience {
         let term = self.cx.raft.term();
         if self.cx.raft.is_leader() && self.cx.raft.term_at(self.cx.raft.commit_index()) != Some(term) {
             // The first replies come after a round trip, and some of them after a flush.
@@ -34,7 +34,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The core has another leader, no leader, or another term. Clients of every node are notified.
-    pub(super) fn announce_leader(&mut self, term: Term, leader: Option<NodeId>) {
+    pub(in super::super) fn announce_leader(&mut self, term: Term, leader: Option<NodeId>) {
         // Log messages contain the role and the term.
         self.update_gauges_now();
         self.services.iter_mut().for_each(Services::update_soon);
@@ -70,7 +70,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The dispatcher divides the work of consumers only if each member could continue that.
-    pub(super) fn announce_old_node(&mut self) {
+    pub(in super::super) fn announce_old_node(&mut self) {
         let is_old = |peer: &&Peer| peer.lacks_workers && self.cx.raft.membership().contains(peer.id());
         let old = self.peers.iter().find(is_old).map(Peer::id);
         if std::mem::replace(&mut self.cx.announced_old_node, old) != old {
@@ -80,7 +80,7 @@ impl<C: Clock> Batcher<C> {
 
     /// Subscribers leave a node that knows no leader. While a follower's disk has stalled, it soon gets no new entries, so they
     /// must leave it too.
-    pub(super) fn notify_subscribers(&mut self) {
+    pub(in super::super) fn notify_subscribers(&mut self) {
         let (term, leader) = self.cx.announced_leader;
         let leader = leader.filter(|_| self.cx.raft.is_leader() || !self.disk_watch.is_stalled());
         // If the ring is full, subscribers learn of the leader by the next change, or by their own query.
@@ -88,7 +88,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Notifies clients and the log if there is no leader for a while.
-    pub(super) fn watch_leadership(&mut self) {
+    pub(in super::super) fn watch_leadership(&mut self) {
         if self.announcement_due_ns.is_some_and(|due_ns| due_ns <= self.cx.now_ns) {
             self.notify_clients();
         }
@@ -198,7 +198,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// A client requests that node `target` becomes the leader.
-    pub(super) fn transfer(&mut self, reply_to: ReplyTo, target: NodeId) {
+    pub(in super::super) fn transfer(&mut self, reply_to: ReplyTo, target: NodeId) {
         let outcome = if !self.cx.raft.is_leader() {
             TransferOutcome::NotLeader(self.cx.other_leader())
         } else if !self.cx.raft.membership().is_voter(target) {
@@ -215,7 +215,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Starts or finishes the requested transfer.
-    pub(super) fn advance_transfer(&mut self) {
+    pub(in super::super) fn advance_transfer(&mut self) {
         if self.cx.control.is_draining() && self.transfer.begin_last() {
             self.transfer.finish(TransferOutcome::TimedOut, &mut self.cx);
             let working = self.working_successors();

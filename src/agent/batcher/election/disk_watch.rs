@@ -10,10 +10,10 @@
 //!
 //! A disk that refuses to grow the log, because it is full for example, counts as stalled at once.
 
-use super::context::Context;
-use super::log_tail::LogTail;
-use super::members::Members;
-use super::peers::Peers;
+use crate::agent::batcher::context::Context;
+use crate::agent::batcher::log_tail::LogTail;
+use crate::agent::batcher::members::Members;
+use crate::agent::batcher::peers::Peers;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::LogIndex;
 use crate::log::{DiskErrorKind, DiskProgress};

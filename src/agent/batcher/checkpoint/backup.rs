@@ -1,6 +1,6 @@
 //! Copies of the log and of the state for `tercet backup`. Every node makes them, in any role.
 
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::agent::repair::clip_answer;
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpReply, CatchUpRequest, ReplyTo};
 use crate::base::clock::Clock;
@@ -10,7 +10,7 @@ use crate::log::ReadError;
 use crate::protocol::client::{COPY_BYTES_MAX, CopyKind, ServerMessage};
 
 impl<C: Clock> Batcher<C> {
-    pub(super) fn copy(&mut self, reply_to: ReplyTo, what: CopyKind, from: u64) {
+    pub(in super::super) fn copy(&mut self, reply_to: ReplyTo, what: CopyKind, from: u64) {
         match what {
             CopyKind::Log => self.read_for_backup(reply_to, LogIndex(from.max(1))),
             CopyKind::Checkpoint => self.copy_checkpoint(reply_to, from as usize),
@@ -32,7 +32,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(super) fn forward_for_backup(&mut self, reply_to: ReplyTo, reply: CatchUpReply) {
+    pub(in super::super) fn forward_for_backup(&mut self, reply_to: ReplyTo, reply: CatchUpReply) {
         match reply.entries {
             Ok(mut entries) => {
                 if !entries.is_empty() {

@@ -1,6 +1,6 @@
 //! What operators watch: values for `tercet status` and `/metrics` that no other agent or counter has.
 
-use super::{Batcher, Peer};
+use crate::agent::batcher::{Batcher, Peer};
 use crate::agent::counter_set::counter_set;
 use crate::agent::rings::commands::{DialError, SenderCommand};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
@@ -108,7 +108,7 @@ impl Gauges {
 }
 
 impl<C: Clock> Batcher<C> {
-    pub(super) fn note_received(&mut self, slot: usize, message: &Message) {
+    pub(in super::super) fn note_received(&mut self, slot: usize, message: &Message) {
         if let Message::Append { term, commit, .. } = *message {
             self.gauges.leader_commit = (term, commit);
         }
@@ -131,7 +131,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(super) fn update_gauges(&mut self) {
+    pub(in super::super) fn update_gauges(&mut self) {
         if self.cx.now_ns >= self.gauges.next_update_ns {
             self.update_gauges_now();
             if self.cx.now_ns >= self.gauges.next_clock_ns {
@@ -163,7 +163,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The commit index of the current leader, if it has sent one.
-    pub(super) fn known_commit(&self) -> Option<LogIndex> {
+    pub(in super::super) fn known_commit(&self) -> Option<LogIndex> {
         let raft = &self.cx.raft;
         match self.gauges.leader_commit {
             _ if raft.is_leader() => Some(self.cx.log.applied().index),
@@ -172,7 +172,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(super) fn update_gauges_now(&mut self) {
+    pub(in super::super) fn update_gauges_now(&mut self) {
         self.gauges.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
         self.announce_old_node();
         self.check_disks_of_voters();
@@ -213,7 +213,7 @@ impl<C: Clock> Batcher<C> {
         (0..self.peers.len()).for_each(|slot| self.update_peer_gauges(slot));
     }
 
-    pub(super) fn update_id_gauges(&self) {
+    pub(in super::super) fn update_id_gauges(&self) {
         let (ids, forgotten_ns) = self.publishing.producers().remembered_ids();
         let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
         self.gauges.counters.ids.set(ids as u64);

@@ -21,7 +21,7 @@ fn outlasts_log(rules: &ArchiveRules, filter: &str, retention: &RetentionSetting
 
 impl<C: Clock> Batcher<C> {
     /// As leader: the log may begin at this offset, as far as the archive is concerned.
-    pub(in super::super) fn find_archive_bound(&self) -> Offset {
+    pub(in super::super::super) fn find_archive_bound(&self) -> Offset {
         let newest = &self.members.configurations().newest().archive;
         let log_start = self.retention.log_start().offset;
         // A change that removes a rule can be lost.
@@ -40,7 +40,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// As leader: the first event that a consumer still has to read from the log, or a member to archive.
-    pub(in super::super) fn find_needed_offset(&self) -> Offset {
+    pub(in super::super::super) fn find_needed_offset(&self) -> Offset {
         let producers = self.publishing.producers();
         let rules = &self.archiving.rules;
         if rules.rules.is_empty() {
@@ -60,7 +60,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// As leader: why this member must stay for now.
-    pub(in super::super) fn obstacle_to_removal(&self, node: NodeId) -> Option<String> {
+    pub(in super::super::super) fn obstacle_to_removal(&self, node: NodeId) -> Option<String> {
         let membership = self.cx.raft.membership();
         let remaining = || membership.voters().iter().copied().filter(|voter| *voter != node);
         let quorum = remaining().count() / 2 + 1;

@@ -1,7 +1,7 @@
 //! Connects the tables with requests of clients: reads, rows and their conditions.
 
-use super::publishing::Query;
-use super::{Batcher, Publishing};
+use crate::agent::batcher::publishing::Query;
+use crate::agent::batcher::{Batcher, Publishing};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
@@ -18,12 +18,12 @@ use crate::tables::ClientRead;
 
 impl<C: Clock> Batcher<C> {
     /// Why this leader has no tables yet.
-    pub(super) fn obstacle_to_tables(&self) -> Option<(RequestErrorCode, String)> {
+    pub(in super::super) fn obstacle_to_tables(&self) -> Option<(RequestErrorCode, String)> {
         let obstacle = self.members.obstacle_to("tables", TABLES_SINCE, &self.peers, &self.cx);
         obstacle.filter(|_| self.cx.raft.is_leader())
     }
 
-    pub(super) fn obstacle_to_valid_rows(
+    pub(in super::super) fn obstacle_to_valid_rows(
         &mut self,
         frame: &PublishFrame,
     ) -> Option<(RequestErrorCode, String)> {
@@ -31,7 +31,10 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader refuses the rows of a frame.
-    pub(super) fn obstacle_to_rows(&mut self, frame: &PublishFrame) -> Option<(PublishErrorCode, String)> {
+    pub(in super::super) fn obstacle_to_rows(
+        &mut self,
+        frame: &PublishFrame,
+    ) -> Option<(PublishErrorCode, String)> {
         match frame.rows {
             Rows::None => None,
             Rows::BadKey => Some((
@@ -46,7 +49,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(super) fn take_condition(&mut self, frame: PublishFrame, if_offset: Offset) {
+    pub(in super::super) fn take_condition(&mut self, frame: PublishFrame, if_offset: Offset) {
         let is_valid = frame.rows != Rows::None && frame.id_bytes.is_none();
         let invalid =
             || (PublishErrorCode::Malformed, "only a row without an id can have a condition".to_owned());
@@ -57,7 +60,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Passes questions and answers between the conditions and the tables.
-    pub(super) fn check_conditions(&mut self) -> usize {
+    pub(in super::super) fn check_conditions(&mut self) -> usize {
         let Self { services, publishing, cx, .. } = self;
         let tables = &mut services[Tables as usize];
         tables.take_versions().for_each(|reply| publishing.note_version(reply.number, reply.answer));
@@ -70,7 +73,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Without an offset, the answer includes all that was acknowledged before.
-    pub(super) fn read_table(
+    pub(in super::super) fn read_table(
         &mut self,
         reply_to: ReplyTo,
         offset: Option<Offset>,
@@ -100,7 +103,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// A quorum has confirmed this leader.
-    pub(super) fn read_current_table(&mut self, reply_to: ReplyTo, read: Box<ClientRead>) {
+    pub(in super::super) fn read_current_table(&mut self, reply_to: ReplyTo, read: Box<ClientRead>) {
         if read.request().kind == ReadKind::Owners {
             self.list_owners(reply_to, &read.request(), None, true);
         } else {

@@ -1,4 +1,4 @@
-//! The leader deletes the rows that are due, and adds their delayed events. `batcher/due.rs` describes the whole way of a timer.
+//! The leader deletes the rows that are due, and adds their delayed events. `batcher/tables/timers.rs` describes the whole way of a timer.
 
 use std::collections::BTreeSet;
 

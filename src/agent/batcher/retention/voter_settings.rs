@@ -1,7 +1,7 @@
 //! The retention settings in force: for each setting the largest value among this node and the connected voters. So the
 //! settings file of one node never deletes what another one keeps.
 
-use super::peers::PeerRetention;
+use crate::agent::batcher::peers::PeerRetention;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{NodeId, StartId};
 use crate::base::units::{duration_text, size_text};

@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use super::checkpoint_schedule::CheckpointSchedule;
-use super::context::Context;
-use super::log_tail::LogTail;
-use super::shared_retention::describe_differences;
+use super::voter_settings::describe_differences;
+use crate::agent::batcher::context::Context;
+use crate::agent::batcher::log_tail::LogTail;
 use crate::agent::rings::commands::LogCommand;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId, Offset};

@@ -34,12 +34,12 @@ impl<C: Clock> Batcher<C> {
             .map_or(NEVER, |filter| self.archiving.rules.find_start(filter, offset))
     }
 
-    pub(in super::super) fn is_archived_for(&self, consumer: &str, position: Offset) -> bool {
+    pub(in super::super::super) fn is_archived_for(&self, consumer: &str, position: Offset) -> bool {
         self.find_archive_start(consumer, position) == position
     }
 
     /// What a consumer passes, or for a shared one, these of its partitions together.
-    pub(in super::super) fn find_passing(&self, consumer: &str, partitions: u64) -> Passing {
+    pub(in super::super::super) fn find_passing(&self, consumer: &str, partitions: u64) -> Passing {
         let find = |name: &str| self.publishing.producers().find(name)?.consumer;
         if let Some(state) = find(consumer) {
             return state.passing;
@@ -49,7 +49,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// How many offsets a consumer at this position can't read any more. Those that it passes don't count.
-    pub(in super::super) fn count_deleted_unread(&self, consumer: &str, position: Offset) -> u64 {
+    pub(in super::super::super) fn count_deleted_unread(&self, consumer: &str, position: Offset) -> u64 {
         let log_start = self.retention.log_start().offset;
         if position >= log_start {
             return 0;
@@ -62,7 +62,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// A client of release 0.3 takes the log's start for the earliest event. Such a reset must not skip unread events of the archive.
-    pub(in super::super) fn correct_old_reset(
+    pub(in super::super::super) fn correct_old_reset(
         &self,
         consumer: &str,
         reset_to: Offset,
@@ -99,7 +99,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Gives a consumer a position from which it passes missing events.
-    pub(in super::super) fn place_consumer(
+    pub(in super::super::super) fn place_consumer(
         &mut self,
         reply_to: ReplyTo,
         open: OpenProducer<'_>,

@@ -1,8 +1,8 @@
 //! Transfer of leadership: when an operator requests it, before this node stops, and when it refuses new clients.
 
-use super::context::Context;
-use super::peers::Peers;
-use super::timers::Timers;
+use super::raft_timeouts::Timers;
+use crate::agent::batcher::context::Context;
+use crate::agent::batcher::peers::Peers;
 use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::SenderCommand;
 use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
@@ -16,7 +16,7 @@ use crate::protocol::peer::{Report, StandbyReport};
 
 const PEER_COUNTERS: [&str; 5] = [IS_STANDBY, IS_KNOWN, CAN_BE_RESTORED, EVENTS_BEHIND, BEHIND_US];
 
-pub(super) struct StandbyGauges {
+pub(in super::super) struct StandbyGauges {
     is_standby: Counter,
     is_unrestorable: Counter,
     /// The [`PEER_COUNTERS`] of each peer that has been a standby node since the start.
@@ -24,7 +24,7 @@ pub(super) struct StandbyGauges {
 }
 
 impl StandbyGauges {
-    pub(super) fn new(counters: &Counters) -> Self {
+    pub fn new(counters: &Counters) -> Self {
         Self {
             is_standby: counters.register(names::IS_STANDBY),
             is_unrestorable: counters.register(names::IS_UNRESTORABLE),
@@ -34,7 +34,7 @@ impl StandbyGauges {
 }
 
 impl<C: Clock> Batcher<C> {
-    pub(super) fn is_standby(&self) -> bool {
+    pub(in super::super) fn is_standby(&self) -> bool {
         self.cx.raft.membership().is_standby(self.cx.settings.node_id)
     }
 
@@ -56,7 +56,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The leader gets a report with each acknowledgement. The other voters get one each second, because they can lead next.
-    pub(super) fn report_to_leader(&mut self) {
+    pub(in super::super) fn report_to_leader(&mut self) {
         if let Some(slot) = self.cx.raft.leader().and_then(|leader| self.peers.slot_of(leader)) {
             self.send_standby_report(slot);
         }
@@ -69,7 +69,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(super) fn update_standby_gauges(&mut self) {
+    pub(in super::super) fn update_standby_gauges(&mut self) {
         let own = self.standby_report();
         let gauges = &mut self.standby_gauges;
         gauges.is_standby.set(own.is_some().into());

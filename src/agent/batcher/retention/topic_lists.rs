@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::{ArchiveTask, SenderCommand};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{NodeId, Offset};
@@ -17,7 +17,7 @@ use crate::protocol::peer::Report;
 const COPY_PAUSE_NS_MAX: u64 = NS_PER_S;
 
 #[derive(Default)]
-pub(super) struct ListCopies {
+pub(in super::super) struct ListCopies {
     /// The end of the list that this node lacks.
     wanted: Option<Place>,
     /// The peer that was asked last.
@@ -36,14 +36,14 @@ struct Served {
 }
 
 impl ListCopies {
-    pub(super) fn is_copying(&self, peer: NodeId, now_ns: u64) -> bool {
+    pub fn is_copying(&self, peer: NodeId, now_ns: u64) -> bool {
         let Some(served) = self.served.get(&peer) else { return false };
         let has_all = served.start.is_some_and(|start| start.offset == Offset(1));
         !has_all && now_ns < served.sent_ns + COPY_PAUSE_NS_MAX
     }
 
     /// The peer can catch up with the log before its first request for a list arrives.
-    pub(super) fn note_checkpoint(&mut self, peer: NodeId, now_ns: u64) {
+    pub fn note_checkpoint(&mut self, peer: NodeId, now_ns: u64) {
         self.served.insert(peer, Served { start: None, sent_ns: now_ns });
     }
 }
@@ -61,12 +61,13 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Call this every second.
-    pub(super) fn tick_list_copies(&mut self) {
+    pub(in super::super) fn tick_list_copies(&mut self) {
         let copies = &mut self.list_copies;
         if copies.wanted.is_none() || std::mem::take(&mut copies.has_progressed) {
             return;
         }
-        let linked = || self.peers.iter().filter(|peer| peer.link.is_some()).map(super::Peer::id);
+        let linked =
+            || self.peers.iter().filter(|peer| peer.link.is_some()).map(crate::agent::batcher::Peer::id);
         copies.source = linked().filter(|peer| Some(*peer) > copies.source).min().or_else(|| linked().min());
         self.request_list();
     }
@@ -93,7 +94,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Takes a message of a peer about topic lists. Returns any other one.
-    pub(super) fn receive_for_lists(&mut self, peer: NodeId, report: Report) -> Option<Report> {
+    pub(in super::super) fn receive_for_lists(&mut self, peer: NodeId, report: Report) -> Option<Report> {
         let task = match report {
             Report::FetchTopicList(end) => ArchiveTask::CopyList { peer, end },
             Report::TopicList(list) if self.list_copies.wanted != Some(list.end) => return None,

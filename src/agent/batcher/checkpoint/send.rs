@@ -3,7 +3,7 @@
 //! The peer gets the state, and then the log from where it is to start. Entries that the state contains already are stored
 //! there and not applied again. A peer that cannot fetch the log as fast as it is trimmed gets only the state.
 
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::base::clock::Clock;
 use crate::base::ids::EntryId;
 use crate::entry::{LogBase, LogStart};
@@ -13,7 +13,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 impl<C: Clock> Batcher<C> {
     /// As leader: sends each connected peer what its window allows.
-    pub(super) fn send_to_peers(&mut self) -> usize {
+    pub(in super::super) fn send_to_peers(&mut self) -> usize {
         let mut work = 0;
         if self.cx.raft.is_leader() {
             for slot in 0..self.peers.len() {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::Batcher;
-use super::log_tail::LogPosition;
-use super::members::Configurations;
+use crate::agent::batcher::Batcher;
+use crate::agent::batcher::log_tail::LogPosition;
+use crate::agent::batcher::members::Configurations;
 use crate::agent::rings::commands::{Installation, LogCommand};
 use crate::base::clock::Clock;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset};
@@ -58,7 +58,12 @@ impl CheckpointReceiver {
 }
 
 impl<C: Clock> Batcher<C> {
-    pub(super) fn receive_checkpoint(&mut self, from: NodeId, chunk: CheckpointChunk, bytes: &[u8]) {
+    pub(in super::super) fn receive_checkpoint(
+        &mut self,
+        from: NodeId,
+        chunk: CheckpointChunk,
+        bytes: &[u8],
+    ) {
         let Some(image) = self.checkpoint_receiver.add(from, chunk, bytes) else { return };
         for id in [chunk.base.id, chunk.id] {
             let differs = self.cx.raft.term_at(id.index).is_some_and(|term| term != id.term);
@@ -129,7 +134,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The core has dropped its log, and continues after `id` with the checkpoint that was just received.
-    pub(super) fn install_checkpoint(&mut self, id: EntryId, generation: u64) {
+    pub(in super::super) fn install_checkpoint(&mut self, id: EntryId, generation: u64) {
         let Some(received) = self.checkpoint_receiver.received.take() else {
             return self
                 .cx

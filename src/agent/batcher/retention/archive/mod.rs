@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use self::changes::Place;
 use self::stale_reads::StaleReads;
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::agent::counter_set::counter_set;
 use crate::agent::rings::commands::{
     ArchiveAsker, ArchiveNews, ArchiveQuery, ArchiveTask, LogCommand, SenderCommand,
@@ -46,7 +46,7 @@ counter_set!(ArchiveCounters {
     is_failing = names::ARCHIVE_IS_FAILING,
 });
 
-pub(super) struct Archiving {
+pub(in super::super) struct Archiving {
     /// The committed ones.
     rules: Arc<ArchiveRules>,
     /// The last report of this node's reader.
@@ -63,7 +63,7 @@ pub(super) struct Archiving {
 }
 
 impl Archiving {
-    pub(super) fn new(rules: Arc<ArchiveRules>, counters: &Counters) -> Self {
+    pub fn new(rules: Arc<ArchiveRules>, counters: &Counters) -> Self {
         Self {
             stale_reads: StaleReads::new(&rules, counters),
             rules,
@@ -76,14 +76,14 @@ impl Archiving {
         }
     }
 
-    pub(super) fn warn_of_stale_reads(&mut self, has_leader: bool, now_ns: u64) {
+    pub fn warn_of_stale_reads(&mut self, has_leader: bool, now_ns: u64) {
         if let Some(warning) = self.stale_reads.take_warning(has_leader, now_ns) {
             tracing::warn!("{warning}");
         }
     }
 
     /// Whether a restore from this node would have all kept events.
-    pub(super) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.rules.rules.is_empty() || self.own.as_ref().is_some_and(|own| own.count_missing() == 0)
     }
 }
@@ -96,7 +96,7 @@ impl<C: Clock> Batcher<C> {
 
     /// Call this when a configuration is committed, before the other agents learn of that. `written_unix_ns` is the time of its
     /// entry; `None`: it is from a checkpoint.
-    pub(super) fn follow_archive_rules(&mut self, written_unix_ns: Option<u64>) {
+    pub(in super::super) fn follow_archive_rules(&mut self, written_unix_ns: Option<u64>) {
         let rules = self.members.configurations().committed().archive;
         if rules != self.archiving.rules {
             self.cx.rings.archive_rules.set(&rules);
@@ -111,7 +111,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Lets the reader look for work, and report. Call this every second.
-    pub(super) fn tick_archive(&mut self) {
+    pub(in super::super) fn tick_archive(&mut self) {
         let Archiving { rules, counters, step_ns, .. } = &mut self.archiving;
         if rules.index == LogIndex::ZERO {
             return;
@@ -133,7 +133,7 @@ impl<C: Clock> Batcher<C> {
         let _ = self.cx.rings.archive.0.push(tick);
     }
 
-    pub(super) fn receive_archive_news(&mut self) -> usize {
+    pub(in super::super) fn receive_archive_news(&mut self) -> usize {
         let mut work = 0;
         while let Some(news) = self.cx.rings.archive.1.pop() {
             work += 1;
@@ -187,7 +187,7 @@ impl<C: Clock> Batcher<C> {
         counters.files.set(report.files);
         counters.bytes.set(report.bytes);
         counters.missing.set(report.count_missing());
-        for peer in Vec::from_iter(self.peers.iter().map(super::Peer::id)) {
+        for peer in Vec::from_iter(self.peers.iter().map(crate::agent::batcher::Peer::id)) {
             self.send_report(peer, Report::Archive(Box::new(report.clone())));
         }
         self.archiving.aged =
@@ -197,7 +197,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Takes a message of a peer about the archive. Returns any other one.
-    pub(super) fn receive_for_archive(&mut self, from: NodeId, report: Report) -> Option<Report> {
+    pub(in super::super) fn receive_for_archive(&mut self, from: NodeId, report: Report) -> Option<Report> {
         // If the ring is full, the sender repeats its request.
         let _ = self.cx.rings.archive.0.push(match report {
             Report::ArchivePiece(piece) => ArchiveTask::Piece(piece),
@@ -214,7 +214,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// What a member has now, unless it has restarted since, is silent, or doesn't know each rule.
-    pub(super) fn report_of(&self, node: NodeId) -> Option<&ArchiveReport> {
+    pub(in super::super) fn report_of(&self, node: NodeId) -> Option<&ArchiveReport> {
         let report = if node == self.cx.settings.node_id {
             self.archiving.own.as_ref()?
         } else {
@@ -266,7 +266,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Whether the log needs an entry that only moves its time on.
-    pub(super) fn needs_time_for_archive(&self) -> bool {
+    pub(in super::super) fn needs_time_for_archive(&self) -> bool {
         self.archiving.step_ns.is_some_and(|step_ns| self.cx.log.quiet_ns(self.cx.now_ns) > step_ns)
     }
 
@@ -333,7 +333,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// As leader: appends rules without the events that are too old, if there are any, or with a history. True: it has done so.
-    pub(super) fn age_archive(&mut self) -> bool {
+    pub(in super::super) fn age_archive(&mut self) -> bool {
         let is_ageing_due = self.is_ageing_due();
         if !(is_ageing_due || self.needs_history()) || !self.publishing.has_capacity(&self.cx) {
             return false;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Batcher;
+use crate::agent::batcher::Batcher;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, CatchUpPurpose, CatchUpRequest, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
@@ -30,7 +30,7 @@ pub struct WindowEnd {
 
 impl<C: Clock> Batcher<C> {
     /// Finds the first event that a leader wrote at this time or later, in this node's log. Every node does this, in any role.
-    pub(super) fn find_time(&mut self, reply_to: ReplyTo, unix_ns: u64) {
+    pub(in super::super) fn find_time(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         let (upto, last_offset) = self.cx.log.readable();
         let purpose = CatchUpPurpose::Time { reply_to, unix_ns, next_offset: last_offset.next() };
         let peer = self.cx.settings.node_id;
@@ -40,7 +40,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    pub(super) fn answer_time(
+    pub(in super::super) fn answer_time(
         &mut self,
         reply_to: ReplyTo,
         next_offset: Offset,
@@ -61,7 +61,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// As leader: finds the same event, once no other one can take its place.
-    pub(super) fn find_window_end(&mut self, reply_to: ReplyTo, unix_ns: u64) {
+    pub(in super::super) fn find_window_end(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         let ReplyTo { connection, request_id } = reply_to;
         if !self.cx.raft.is_leader() {
             return self.cx.reply(BatcherReply::NotLeader { connection });
@@ -79,7 +79,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Answers the requests whose entries are committed and readable.
-    pub(super) fn answer_window_ends(&mut self) {
+    pub(in super::super) fn answer_window_ends(&mut self) {
         let is_leader = self.cx.raft.is_leader();
         let (readable, _) = self.cx.log.readable();
         while let Some(end) = self.window_ends.pop_front_if(|end| !is_leader || end.after <= readable) {
@@ -91,7 +91,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// As leader: tells how far consumers are behind. `limited` gets only its own ones.
-    pub(super) fn describe_consumers(
+    pub(in super::super) fn describe_consumers(
         &mut self,
         ReplyTo { connection, request_id }: ReplyTo,
         name: &str,

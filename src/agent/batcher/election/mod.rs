@@ -1,0 +1,7 @@
+//! Who leads. The Raft core counts the votes; these files give it its timeouts, and decide when a leader gives up leadership.
+
+pub(super) mod disk_watch;
+pub(super) mod leader_watch;
+mod leadership;
+pub(super) mod raft_timeouts;
+pub(super) mod transfer;
