@@ -1,11 +1,13 @@
 //! The `tercet` command line. Results go to stdout; logs and progress go to stderr.
 
 mod args;
+mod bench;
 mod commands;
 mod events;
 mod health;
 pub mod local;
 mod terminal;
+mod web;
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;

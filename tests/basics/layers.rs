@@ -209,9 +209,9 @@ fn circles_and_imported_commands_are_found() {
         ("src/cli/events.rs", "use super::commands::top::draw;\n// crate::cli::commands::web::Web"),
         ("src/cli/commands/mod.rs", "use self::top::draw;"),
         ("src/cli/commands/top.rs", ""),
-        ("src/cli/commands/web/mod.rs", "use super::top;"),
-        ("src/cli/commands/web/read.rs", "use super::query;\nuse crate::cli::events;"),
-        ("src/cli/commands/web/query.rs", ""),
+        ("src/cli/web/mod.rs", "use super::top;"),
+        ("src/cli/web/read.rs", "use super::query;\nuse crate::cli::events;"),
+        ("src/cli/web/query.rs", ""),
     ];
     let sources = sources.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
     assert_eq!(find_circles(&sources), ["a::x -> a::y -> a::x", "a::y -> a::x -> a::y"]);

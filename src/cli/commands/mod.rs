@@ -1,7 +1,6 @@
 //! The commands. Each has its arguments beside it, and imports no other command.
 
 mod backup;
-mod bench;
 mod certs;
 mod config;
 mod consumer;
@@ -26,14 +25,12 @@ mod timer;
 mod top;
 mod topic;
 mod transfer;
-mod web;
 
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
 use self::backup::{BackupOptions, RestoreOptions};
-use self::bench::args::BenchOptions;
 use self::certs::CertsOptions;
 use self::config::ConfigCommand;
 use self::consumer::ConsumerCommand;
@@ -58,9 +55,10 @@ use self::timer::TimerCommand;
 use self::top::TopOptions;
 use self::topic::TopicCommand;
 use self::transfer::TransferOptions;
-use self::web::WebOptions;
 use super::ExtendNode;
+use super::bench::args::BenchOptions;
 use super::terminal::exit::Outcome;
+use super::web::WebOptions;
 use crate::log::Disk;
 
 /// A replicated, durable event log: stores events in the same order on several nodes.
@@ -183,7 +181,7 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Ids(options) => ids::run(&options),
         Command::Status(options) => status::run(&options),
         Command::Top(options) => top::run(&options),
-        Command::Web(options) => web::run(&options),
+        Command::Web(options) => super::web::run(&options),
         Command::Kafka(options) => kafka::run(&options),
         Command::Transfer(options) => transfer::run(&options),
         Command::Member { command } => member::run(&command),
@@ -193,7 +191,7 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Backup(options) => backup::run_backup(&options),
         Command::Restore(options) => backup::run_restore(&options),
         Command::Certs(options) => certs::run(&options),
-        Command::Bench(options) => bench::run(&options),
+        Command::Bench(options) => super::bench::run(&options),
         Command::Completions { shell } => manual::print_completions(shell),
         Command::Man { dir } => manual::write_pages(&dir),
         Command::Doctor(options) => doctor::run(&options),

@@ -72,7 +72,7 @@ mod tests {
     use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 
     use super::{intervals, percentiles};
-    use crate::cli::commands::bench::run::tests::run;
+    use crate::cli::bench::run::tests::run;
 
     #[test]
     fn percentile_file_has_the_format_of_hdrhistogram() {
