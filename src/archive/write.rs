@@ -3,10 +3,10 @@
 
 use super::catalog::Proof;
 use super::file::{FileHeader, FileName, FileWriter};
+use super::log_times::{DraftTimes, Moment, Timeline};
 use super::runs::{visit_entry, visit_runs};
 use super::sieve::find_forgotten;
 use super::step::{LogSource, Step, Stop, Syncing};
-use super::times::{DraftTimes, Moment, Timeline};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::Span;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use super::admin::times::WindowEnd;
+use super::admin::write_times::WindowEnd;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::system::unix_ns;

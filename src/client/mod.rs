@@ -21,7 +21,7 @@
 mod admin;
 mod cluster;
 mod consumer;
-mod due;
+mod due_time;
 mod end;
 mod error;
 mod exit;
@@ -47,14 +47,14 @@ pub(crate) use self::admin::erasures::HiddenErasures;
 pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
 pub use self::admin::members::{Member, MemberStep, Members, Producer};
 pub use self::admin::status::{NodeStatus, PeerStatus, StandbyProgress};
-#[cfg(feature = "cli")]
-pub(crate) use self::admin::times::WindowEnd;
 pub use self::admin::topics::TopicStatus;
+#[cfg(feature = "cli")]
+pub(crate) use self::admin::write_times::WindowEnd;
 pub use self::cluster::Cluster;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
-pub use self::due::{Due, DueTime, Timing};
+pub use self::due_time::{Due, DueTime, Timing};
 #[cfg(feature = "cli")]
-pub(crate) use self::due::{UNNAMED_PREFIX, check_timer_name, explain_direct_write, later_table};
+pub(crate) use self::due_time::{UNNAMED_PREFIX, check_timer_name, explain_direct_write, later_table};
 #[cfg(feature = "cli")]
 pub(crate) use self::end::End;
 pub use self::error::Error;

@@ -24,7 +24,6 @@ mod attributes;
 mod batch;
 mod configuration;
 mod dead_letter;
-mod due;
 mod error;
 mod event;
 mod events;
@@ -35,6 +34,7 @@ mod owned;
 mod partition;
 mod probe;
 mod row;
+mod row_time;
 mod seal;
 mod service_state;
 mod topic_counts;
@@ -53,10 +53,6 @@ pub use configuration::{
     Member, MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
 };
 pub use dead_letter::{DEAD_LETTER_SUFFIX, LETTER_OFFSET_ATTRIBUTE};
-pub use due::{
-    ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes,
-    encode_delayed, find_key_of_timer, find_target, is_time_attribute, matches_prefix, strip_later,
-};
 pub use error::EntryError;
 pub use event::{
     EVENT_BYTES_MIN, EventParts, EventView, check_event, checked_events, encode_event, encoded_event_bytes,
@@ -75,6 +71,10 @@ pub use partition::{
 };
 pub use probe::{Probe, probe};
 pub use row::{DEAD_LETTER_ATTRIBUTE, DueClock, RETRY_SUFFIX, ROW_ATTRIBUTE, RowChange, check_key};
+pub use row_time::{
+    ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes,
+    encode_delayed, find_key_of_timer, find_target, is_time_attribute, matches_prefix, strip_later,
+};
 pub use seal::{
     SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,
     encode_noop, encode_open_producer, encode_state_part, encode_trim,

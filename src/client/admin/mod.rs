@@ -10,9 +10,9 @@ pub(super) mod erasures;
 pub(super) mod latency;
 pub(super) mod members;
 pub(super) mod status;
-pub(super) mod times;
 pub(super) mod topics;
 pub(super) mod transfer;
+pub(super) mod write_times;
 
 use std::time::Duration;
 

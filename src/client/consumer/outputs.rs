@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
-use crate::client::due::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write};
+use crate::client::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
 use crate::client::subscriber::StoredEvent;

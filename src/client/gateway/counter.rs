@@ -3,7 +3,7 @@
 use crate::base::ids::{ClusterId, Offset};
 use crate::client::admin::Admin;
 use crate::client::admin::archive::unless_old;
-use crate::client::admin::times::judge_offset;
+use crate::client::admin::write_times::judge_offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};

@@ -14,7 +14,7 @@ use crate::base::limits::ID_BYTES_MAX;
 use crate::client::admin::explain_old_node;
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
-use crate::client::due::{Timing, disarm_copy, warn_of_direct_write};
+use crate::client::due_time::{Timing, disarm_copy, warn_of_direct_write};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};

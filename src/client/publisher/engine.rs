@@ -11,7 +11,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Sequence;
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
-use crate::client::due::Timing;
+use crate::client::due_time::Timing;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::Links;

@@ -25,7 +25,7 @@ use self::event::AckRange;
 pub use self::event::{Ack, Event};
 pub use self::shared::SharedPublisher;
 use super::cluster::Cluster;
-use super::due::{Due, Timing};
+use super::due_time::{Due, Timing};
 use super::error::Error;
 use super::links::Waker;
 use super::wait::{Client, sealed::Wait};

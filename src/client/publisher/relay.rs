@@ -3,7 +3,7 @@
 use super::outbox::{FRAME_BYTES, FRAME_EVENTS};
 use super::{Event, Publisher};
 use crate::client::cluster::Cluster;
-use crate::client::due::Timing;
+use crate::client::due_time::Timing;
 use crate::client::error::Error;
 
 impl Cluster {

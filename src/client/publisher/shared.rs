@@ -12,7 +12,7 @@ use super::waiters::Waiters;
 use super::worker::State;
 use crate::base::ids::Sequence;
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
-use crate::client::due::{Due, Timing};
+use crate::client::due_time::{Due, Timing};
 use crate::client::error::Error;
 use crate::client::system::spin_until;
 

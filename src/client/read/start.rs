@@ -6,7 +6,7 @@ use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::client::admin::Admin;
 use crate::client::admin::archive::Reader;
-use crate::client::admin::times::explain_deleted_time;
+use crate::client::admin::write_times::explain_deleted_time;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::subscriber::Subscriber;

@@ -2,9 +2,9 @@
 //! too, so it can run the real client (decision 0025).
 
 mod os;
+mod poll_timeout;
 pub(super) mod process;
 mod spin;
-mod timer;
 
 use std::fmt::Debug;
 use std::io;

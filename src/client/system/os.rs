@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use mio::Interest;
 use mio::unix::SourceFd;
 
-use super::timer::{TIMER_BELOW, Timer};
+use super::poll_timeout::{TIMER_BELOW, Timer};
 use super::{Poll, Stream, System, Wakeup, ns, spin_until, unix_ns};
 use crate::base::clock::Clock;
 use crate::base::net::{Net, Readiness, Token};

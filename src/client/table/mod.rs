@@ -20,7 +20,7 @@ pub(super) use self::state::{State, StateOfEvent};
 pub use self::timers::{Timer, Timers};
 pub use self::watch::{Change, Watcher};
 use super::cluster::Cluster;
-use super::due::{DueTime, Timing, check_timer_name, later_table};
+use super::due_time::{DueTime, Timing, check_timer_name, later_table};
 use super::error::{Error, ROW_VALUE};
 use super::publisher::{Event, Publisher, SharedPublisher};
 use crate::base::ids::{COUNTER_MAX, Offset};

@@ -6,7 +6,7 @@ use super::{Row, check_key};
 use crate::base::ids::Offset;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
-use crate::client::due::DueTime;
+use crate::client::due_time::DueTime;
 use crate::client::error::Error;
 use crate::protocol::client::{
     ClientMessage, DuePlace, ListPage, Owner, Page, QueryOutcome, ReadKind, RequestErrorCode, RowDue, RowRef,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::pool::TablePool;
 use super::{Row, Table};
 use crate::client::cluster::Cluster;
-use crate::client::due::{DueTime, check_timer_name, later_table};
+use crate::client::due_time::{DueTime, check_timer_name, later_table};
 use crate::client::error::Error;
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{DueClock, LATER_PREFIX, parse_event};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::read::Pages;
 use super::{Row, Table};
 use crate::base::ids::Offset;
-use crate::client::due::DueTime;
+use crate::client::due_time::DueTime;
 use crate::client::error::Error;
 use crate::client::links::Waker;
 use crate::client::subscriber::{StartAt, StoredEvent, Subscriber};

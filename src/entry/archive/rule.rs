@@ -6,8 +6,8 @@
 
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::layout::layout;
-use crate::entry::due::matches_prefix;
 use crate::entry::names::validate_topic;
+use crate::entry::row_time::matches_prefix;
 
 /// The age of a rule that never deletes.
 pub const FOREVER_NS: u64 = u64::MAX;

@@ -3,7 +3,7 @@
 //! A timer must outlive its leader and the log's retention. So it is a row of the tables, with a due time. A delayed event waits in the
 //! table `tercet.later.TOPIC`; a lock or any other row that expires takes the same way, without an event.
 //!
-//! 1. The client publishes a put with its time in an attribute (`client/due.rs`, `entry/due.rs`).
+//! 1. The client publishes a put with its time in an attribute (`client/due_time.rs`, `entry/row_time.rs`).
 //! 2. The tables of each node keep such rows in the order of their times, and report the earliest time (`tables/due_index.rs`).
 //! 3. The leader compares that time with its two clocks (this file). A duration counts in log time. A time of day needs the wall clocks
 //!    of a majority, so one wrong clock fires nothing.
