@@ -73,7 +73,8 @@ fn events_cause_no_allocations() {
     let mut subscriber = cluster.subscribe(StartAt::Earliest, "topic").expect("a node");
     // Buffers and tables grow at first.
     run(20, &mut publisher, &mut subscriber);
-    let (rounds, before) = (50, ALLOCATIONS.load(Ordering::Relaxed));
+    let rounds = 50;
+    let before = ALLOCATIONS.load(Ordering::Relaxed);
     run(rounds, &mut publisher, &mut subscriber);
     let per_event = (ALLOCATIONS.load(Ordering::Relaxed) - before) as f64 / (rounds * ROUND) as f64;
     println!("{per_event:.3} allocations per event, in three nodes and two clients");

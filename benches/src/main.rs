@@ -81,9 +81,11 @@ fn encode_events() -> Round {
 
 /// The dispatcher.
 fn parse_frame() -> Round {
-    let (mut events, mut frame) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut frame = Vec::new();
     events_of(0, &mut events);
-    let (producer_id, epoch) = (PRODUCER.id, PRODUCER.epoch);
+    let producer_id = PRODUCER.id;
+    let epoch = PRODUCER.epoch;
     let publish = Publish { producer_id, epoch, event_count: EVENTS as u16, bytes: &events };
     ClientMessage::Publish(publish).encode(GroupId(0), &mut frame);
     Box::new(move |_| {
@@ -97,7 +99,8 @@ fn parse_frame() -> Round {
 
 /// The leader's batcher.
 fn fill_batch() -> Round {
-    let (mut batch, mut events) = (BatchAccumulator::new(BatchLimits::default()), Vec::new());
+    let mut batch = BatchAccumulator::new(BatchLimits::default());
+    let mut events = Vec::new();
     events_of(0, &mut events);
     let context = context_after(None);
     Box::new(move |_| {
@@ -115,12 +118,14 @@ fn check_entry() -> Round {
 
 /// The producers' table of the leader: before the entry is appended, and after it is committed.
 fn deduplicate() -> Round {
-    let (log, mut producers) = (log(), Producers::new());
+    let log = log();
+    let mut producers = Producers::new();
     for entry in &log[..2] {
         producers.apply(&entry.view()).expect("a valid log");
     }
     Box::new(move |round| {
-        let (entry, first) = (log[2 + round].view(), first_sequence(round));
+        let entry = log[2 + round].view();
+        let first = first_sequence(round);
         assert_eq!(producers.classify(PRODUCER.id, PRODUCER.epoch, first), Admit::Append);
         producers.stage(PRODUCER.id, first, EVENTS as u64);
         producers.note_appended(&entry).expect("a valid entry");

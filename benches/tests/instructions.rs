@@ -49,7 +49,9 @@ fn count_one(name: &str, profile: &Path) -> u64 {
 
 /// The instructions of the benchmarks' program, without checksums and shared libraries.
 fn own_instructions(profile: &str) -> u64 {
-    let (mut is_own, mut is_checksum, mut sum) = (false, false, 0);
+    let mut is_own = false;
+    let mut is_checksum = false;
+    let mut sum = 0;
     let mut lines = profile.lines();
     while let Some(line) = lines.next() {
         if let Some(object) = line.strip_prefix("ob=") {

@@ -203,7 +203,9 @@ pub fn boot_with<D: Disk + Clone>(
     accept_loss: bool,
     joining: Option<&Configuration>,
 ) -> Result<Booted<D>, BootError> {
-    let (boot_id, mount, nonce) = (disk.boot_id(), disk.mount_number(data_dir), disk.random());
+    let boot_id = disk.boot_id();
+    let mount = disk.mount_number(data_dir);
+    let nonce = disk.random();
     let (mut store, mut recovered, mut rebuild) = open_as_told(disk, data_dir, options, accept_loss)?;
     let unusable = |what: &str| BootError::Unusable(format!("{}: {what}", data_dir.display()));
     if let Some(failure) = rebuild.failure {
@@ -310,7 +312,8 @@ fn next_life(
         stored.unconfirmed_tail = None;
         if std::mem::take(&mut stored.rolled_back) {
             // The node may have voted in the terms just after its stored one and forgotten it.
-            (stored.term, stored.voted_for) = (Term(before.term.0 + TERMS_SKIPPED), None);
+            stored.term = Term(before.term.0 + TERMS_SKIPPED);
+            stored.voted_for = None;
         }
     } else if durability == Durability::Memory && may_have_lost_cache(recovered, boot_id, mount) {
         let unconfirmed = recovered.unconfirmed_tail.map_or(Term::ZERO, |unconfirmed| unconfirmed.term);

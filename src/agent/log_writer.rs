@@ -176,7 +176,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         control: Control,
         counters: &Counters,
     ) -> Self {
-        let (generation, flushed) = (store.generation(), store.flushed_index());
+        let generation = store.generation();
+        let flushed = store.flushed_index();
         if durability == Durability::Memory {
             store.leave_syncs_to_reader();
         }
@@ -373,7 +374,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
     /// Takes commands for one write. Returns how many, and the newest hard state. Stops when the system refuses a file.
     fn take_commands(&mut self, now_ns: u64) -> Result<(usize, Option<(u64, StoredHardState)>), LogError> {
         let mut hard_state = None;
-        let (mut commands, mut bytes) = (0, 0);
+        let mut commands = 0;
+        let mut bytes = 0;
         if let Some(held) = self.take_held(now_ns)? {
             bytes += self.carry_out(held, now_ns)?;
             commands += 1;
@@ -489,7 +491,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
 
     fn truncate(&mut self, first_removed: LogIndex, generation: u64) -> Result<(), LogError> {
         self.store.truncate_from(first_removed, generation)?;
-        let (kept, Progress { written, flushed, .. }) = (first_removed.prev(), self.reported);
+        let kept = first_removed.prev();
+        let Progress { written, flushed, .. } = self.reported;
         self.reported = Progress { generation, written: written.min(kept), flushed: flushed.min(kept) };
         Ok(())
     }

@@ -297,7 +297,9 @@ mod tests {
     /// Each file has its offsets, which are also its times, and the index of its rules.
     fn catalog(files: &[(u64, u64, u64)], rules: &ArchiveRules) -> Catalog {
         let file = |&(first, next, index): &(u64, u64, u64)| {
-            let (first_offset, next_offset, oldest_rules) = (Offset(first), Offset(next), LogIndex(index));
+            let first_offset = Offset(first);
+            let next_offset = Offset(next);
+            let oldest_rules = LogIndex(index);
             let header = FileHeader { first_offset, next_offset, oldest_rules, ..FileHeader::default() };
             let header = FileHeader { first_time_ns: first, last_time_ns: next, ..header };
             File::new(FileName { header, clean_index: oldest_rules, clock_lag_ns: None }, Proof::Holds)
@@ -360,8 +362,8 @@ mod tests {
 
     #[test]
     fn merges_and_ages_follow_the_times() {
-        let (rules, limits) =
-            (rules(&[(1, 1)]), ArchiveLimits { merge_count: 2, ..ArchiveLimits::default() });
+        let rules = rules(&[(1, 1)]);
+        let limits = ArchiveLimits { merge_count: 2, ..ArchiveLimits::default() };
         let catalog = catalog(&[(1, 100, 1), (100, 150, 1), (160, 170, 1), (170, 180, 1)], &rules);
         let find_merge =
             |before| catalog.find_merge(Offset(before), &rules, &limits).map(|parts| parts[0].span);

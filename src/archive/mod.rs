@@ -212,11 +212,10 @@ impl<D: Disk> Archive<D> {
         }
         let mut has_changed = false;
         for file in &mut self.catalog.files {
-            let (Proof::Pending(next), FileHeader { proof_index, proof_chain, .. }) =
-                (file.proof, file.header)
-            else {
+            let Proof::Pending(next) = file.proof else {
                 continue;
             };
+            let FileHeader { proof_index, proof_chain, .. } = file.header;
             let chain = match log.read_from_index(proof_index, proof_index, 1) {
                 Err(ReadError::Trimmed { .. }) => None,
                 entries => entries?.first().map(crate::entry::Entry::chain),

@@ -33,7 +33,8 @@ pub fn visit_entry<'a>(
     mut take: impl FnMut(Archived<'a>),
 ) {
     let Ok(events) = entry.events() else { return };
-    let (index, written_unix_ns) = (entry.header().index, entry.header().timestamp_unix_ns);
+    let index = entry.header().index;
+    let written_unix_ns = entry.header().timestamp_unix_ns;
     for (offset, event) in events.iter().filter(|(offset, event)| is_wanted(*offset, event)) {
         let producer = events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
         take(Archived { index, written_unix_ns, offset, producer, event });

@@ -34,7 +34,8 @@ impl Budget {
 
     /// More than the whole budget is granted when nothing else is used. `None`: the time is over.
     pub fn wait_for(&self, bytes: usize, timeout: Duration) -> Option<Share> {
-        let (deadline, budget) = (Instant::now() + timeout, &self.0);
+        let deadline = Instant::now() + timeout;
+        let budget = &self.0;
         let _turn = budget.turn.try_lock_until(deadline)?;
         let is_full = |used: &mut usize| *used > 0 && *used + bytes > budget.bytes_max;
         let mut used = budget.used.lock();
@@ -58,7 +59,8 @@ impl Share {
         if bytes > self.bytes && new > self.budget.bytes_max {
             return false;
         }
-        (*used, self.bytes) = (new, bytes);
+        *used = new;
+        self.bytes = bytes;
         true
     }
 
@@ -66,7 +68,8 @@ impl Share {
     pub fn grow_to(&mut self, bytes: usize) {
         let mut used = self.budget.used.lock();
         let added = bytes.saturating_sub(self.bytes).min(self.budget.bytes_max.saturating_sub(*used));
-        (*used, self.bytes) = (*used + added, self.bytes + added);
+        *used += added;
+        self.bytes += added;
     }
 }
 

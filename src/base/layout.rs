@@ -111,7 +111,8 @@ impl Layout {
     }
 
     pub const fn bytes(&self) -> usize {
-        let (mut bytes, mut at) = (self.start() + if self.magic.is_empty() { 0 } else { 4 }, 0);
+        let mut bytes = self.start() + if self.magic.is_empty() { 0 } else { 4 };
+        let mut at = 0;
         while at < self.fields.len() {
             bytes += self.fields[at].bytes + self.fields[at].reserved_bytes;
             at += 1;
@@ -194,7 +195,8 @@ macro_rules! layout {
             pub const BYTES: usize = Self::LAYOUT.bytes();
 
             pub fn encode(&self) -> [u8; Self::BYTES] {
-                let (mut bytes, mut _at) = ([0; Self::BYTES], Self::LAYOUT.start());
+                let mut bytes = [0; Self::BYTES];
+                let mut _at = Self::LAYOUT.start();
                 $(
                     let end = _at + <$type as $crate::base::layout::Stored>::BYTES;
                     $crate::base::layout::Stored::write(&self.$field, &mut bytes[_at..end]);

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn equal_seeds_give_equal_numbers() {
-        let (mut a, mut b) = (Prng::new(7), Prng::new(7));
+        let mut a = Prng::new(7);
+        let mut b = Prng::new(7);
         for _ in 0..1000 {
             assert_eq!(a.next_u64(), b.next_u64());
             assert!(a.below(10) < 10);

@@ -97,7 +97,8 @@ fn is_wide(text: &[u8], newline: &[u8]) -> bool {
     if newlines.peek().is_some() && newlines.all(|char| char == newline) && !chars().any(has_zeros_only) {
         return true;
     }
-    let (groups, width) = (text.len() / 4, newline.len());
+    let groups = text.len() / 4;
+    let width = newline.len();
     let mut zeros = [0; 4];
     for (at, _) in text[..groups * 4].iter().enumerate().filter(|(_, byte)| **byte == 0) {
         zeros[at % 4] += 1;

@@ -16,7 +16,8 @@ pub fn spawn_without_signals<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
     let builder = Builder::new().name(name.to_owned());
-    let (mut blocked, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
+    let mut blocked = MaybeUninit::uninit();
+    let mut before = MaybeUninit::uninit();
     // SAFETY: `sigfillset` and `pthread_sigmask` fill the two sets. With these arguments, none of the calls can fail.
     unsafe {
         libc::sigfillset(blocked.as_mut_ptr());

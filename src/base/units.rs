@@ -140,7 +140,9 @@ pub fn show_bytes(bytes: u64) -> String {
 #[must_use]
 pub fn age_text(age: Duration) -> String {
     let seconds = age.as_secs();
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
+    let days = seconds / 86_400;
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3_600 => format!("{minutes}m {}s", seconds % 60),
@@ -153,16 +155,21 @@ pub fn age_text(age: Duration) -> String {
 pub fn utc_text(time: SystemTime) -> String {
     let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     // The calendar repeats after 400 years.
-    let (mut year, mut day) = (1970 + seconds / 86_400 / 146_097 * 400, seconds / 86_400 % 146_097);
+    let mut year = 1970 + seconds / 86_400 / 146_097 * 400;
+    let mut day = seconds / 86_400 % 146_097;
     let mut month = 1;
     loop {
         let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
         let days = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month - 1];
         if day < days {
-            let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+            let hour = seconds / 3600 % 24;
+            let minute = seconds / 60 % 60;
+            let second = seconds % 60;
             return format!("{year}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}Z", day + 1);
         }
-        (year, month, day) = (year + u64::from(month == 12), month % 12 + 1, day - days);
+        year += u64::from(month == 12);
+        month = month % 12 + 1;
+        day -= days;
     }
 }
 

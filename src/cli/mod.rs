@@ -78,10 +78,11 @@ fn find_text_taken_for_help(words: &[OsString]) -> Option<&OsString> {
     let is_flag = |word: &&OsString| *word == "-h" || *word == "--help";
     let word = words.iter().find(|word| is_flag(word) || word.as_encoded_bytes().starts_with(b"-h"))?;
     let others = words.iter().filter(|word| !is_flag(word));
-    let (root, parsed) =
-        (Arguments::command(), Arguments::command().ignore_errors(true).try_get_matches_from(others));
+    let root = Arguments::command();
+    let parsed = Arguments::command().ignore_errors(true).try_get_matches_from(others);
     let has_text = parsed.is_ok_and(|matches| {
-        let (mut command, mut matches) = (&root, &matches);
+        let mut command = &root;
+        let mut matches = &matches;
         while let Some(inner) =
             matches.subcommand().and_then(|(name, inner)| Some((command.find_subcommand(name)?, inner)))
         {

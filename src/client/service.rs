@@ -78,7 +78,9 @@ impl ServiceClient {
     /// the answer has more than 1 MiB, or the service has panicked at it. Or the node has failed during the query; that error
     /// is temporary.
     pub fn query(&mut self, request: impl AsRef<[u8]>, offset: Option<u64>) -> Result<Vec<u8>, Error> {
-        let (request, started, timeout) = (request.as_ref(), Instant::now(), self.admin.timeout);
+        let request = request.as_ref();
+        let started = Instant::now();
+        let timeout = self.admin.timeout;
         self.admin.links().check_process()?;
         if request.len() > QUERY_BYTES_MAX {
             let text = format!("the query has {} bytes, the limit is {QUERY_BYTES_MAX}", request.len());
@@ -177,13 +179,16 @@ impl Question for Round<'_> {
             let text = explain_old_node("services", SERVICES_SINCE, links.node_of(link).unwrap_or(NodeId(0)));
             return self.refusals.push((link.server(), Error::NeedsUpgrade { text }));
         }
-        let (request_id, Self { name, offset, request, .. }) = (links.next_request_id(), &*self);
+        let request_id = links.next_request_id();
+        let Self { name, offset, request, .. } = &*self;
         // Its answer shows that the node had not failed before.
         links.send(link, &ClientMessage::Ping { request_id });
         links.send(link, &ClientMessage::Query { request_id, name, offset: *offset, request });
         links.flush(link);
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
-        (self.sent, self.has_arrived, self.sent_at) = (Some((link, request_id)), false, Instant::now());
+        self.sent = Some((link, request_id));
+        self.has_arrived = false;
+        self.sent_at = Instant::now();
     }
 }
 
@@ -199,7 +204,8 @@ impl Round<'_> {
             }
             QueryOutcome::NotYet { offset } => {
                 self.behind = self.behind.max(links.node_of(link).map(|node| (offset, node)));
-                (*self.server, self.not_before_ns) = (link.server() + 1, links.now_ns() + RETRY_NS);
+                *self.server = link.server() + 1;
+                self.not_before_ns = links.now_ns() + RETRY_NS;
             }
         }
     }

@@ -18,7 +18,9 @@ impl Settings {
         };
         let mut out = write_rows(TOP_ROWS);
         for node in &self.nodes {
-            let (id, client, peer) = (node.id, &node.client, &node.peer);
+            let id = node.id;
+            let client = &node.client;
+            let peer = &node.peer;
             out += &format!("\n[[nodes]]\nid = {id}\nclient = \"{client}\"\npeer = \"{peer}\"\n");
         }
         for section in SECTIONS {

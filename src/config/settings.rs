@@ -108,7 +108,8 @@ impl Settings {
     /// Whether this node listens for more than its own machine.
     #[must_use]
     pub fn is_reachable_from_other_machines(&self) -> bool {
-        let (own, listen) = (self.own(), &self.listen);
+        let own = self.own();
+        let listen = &self.listen;
         let client = listen.client.unwrap_or_else(|| own.client.to_listen());
         let peer = listen.peer.unwrap_or_else(|| own.peer.to_listen());
         [client, peer].iter().any(|address| !address.ip().is_loopback())

@@ -32,7 +32,8 @@ impl Sources {
     /// # Errors
     /// [`ConfigError::Invalid`] if a value is not UTF-8.
     pub fn from_environment(file: Option<PathBuf>) -> Result<Self, ConfigError> {
-        let (mut environment, mut unknown) = (Vec::new(), Vec::new());
+        let mut environment = Vec::new();
+        let mut unknown = Vec::new();
         for (name, value) in std::env::vars_os() {
             let name = name.to_string_lossy().into_owned();
             if !name.starts_with(VARIABLE_PREFIX) || OTHER_VARIABLES.contains(&name.as_str()) {

@@ -68,7 +68,8 @@ peer = "127.0.0.1:9101"           # for the other nodes
 #[test]
 fn example_file_follows_from_the_table() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (file, page) = (root.join("src/config/example.toml"), root.join("docs/REFERENCE.md"));
+    let file = root.join("src/config/example.toml");
+    let page = root.join("docs/REFERENCE.md");
     let text = fs::read_to_string(&page).unwrap();
     let (before, rest) = text.split_once("```toml\n").unwrap();
     let (documented, after) = rest.split_once("```").unwrap();
@@ -236,7 +237,8 @@ fn cluster_id_never_changes() {
     assert_ne!(other("demo", "", &ids[..2]), plain);
     assert_ne!(other("ab", "c", &ids), other("a", "bc", &ids), "the end of the name matters");
 
-    let (first, mut second) = (parse(&documented_file()), parse(&documented_file()));
+    let first = parse(&documented_file());
+    let mut second = parse(&documented_file());
     second.node_id = NodeId(2);
     second.data_dir = PathBuf::from("elsewhere");
     assert_eq!(first.cluster_id(), plain);

@@ -76,7 +76,8 @@ fn check_tls_cert(settings: &Settings, _: &RawValue) -> Result<(), String> {
 
 /// The HTTP port must differ from the other two of this node.
 fn check_http_port(settings: &Settings, _: &RawValue) -> Result<(), String> {
-    let (own, listen) = (settings.own(), &settings.listen);
+    let own = settings.own();
+    let listen = &settings.listen;
     let ports = [
         ("clients", listen.client.map_or(own.client.port(), |client| client.port())),
         ("nodes", listen.peer.map_or(own.peer.port(), |peer| peer.port())),

@@ -164,12 +164,14 @@ impl BatchAccumulator {
     /// Adds more events of the same producer, as many as fit. `parse_event` must have accepted them. Returns their bytes.
     pub fn push_more(&mut self, encoded_events: &[u8]) -> usize {
         let space = self.limits.bytes_max.saturating_sub(self.entry_bytes());
-        let (mut count, mut bytes) = (self.event_count, 0);
+        let mut count = self.event_count;
+        let mut bytes = 0;
         while count < self.limits.events_max
             && let Some(next) = declared_bytes(&encoded_events[bytes..])
             && bytes + next <= space
         {
-            (count, bytes) = (count + 1, bytes + next);
+            count += 1;
+            bytes += next;
         }
         self.append(&encoded_events[..bytes]);
         bytes

@@ -184,10 +184,12 @@ pub fn raw_events(mut bytes: &[u8]) -> impl Iterator<Item = (&RawEvent, &[u8])> 
 
 /// Gives consecutive sequences to the events of `bytes`, which [`parse_event`] accepted. Returns their number.
 pub fn set_sequences(bytes: &mut [u8], first: Sequence) -> usize {
-    let (mut at, mut count) = (0, 0);
+    let mut at = 0;
+    let mut count = 0;
     while let Ok((raw, _)) = RawEvent::mut_from_prefix(&mut bytes[at..]) {
         raw.sequence = U64::new(first.0 + count as u64);
-        (at, count) = (at + raw.event_bytes(), count + 1);
+        at += raw.event_bytes();
+        count += 1;
     }
     count
 }

@@ -47,7 +47,8 @@ mod tests {
     use crate::entry::{EventParts, encode_event, next_checked};
 
     fn partition(offset: u64, attributes: &[(&str, &[u8])]) -> usize {
-        let (sequence, mut bytes) = (Sequence(1), Vec::new());
+        let sequence = Sequence(1);
+        let mut bytes = Vec::new();
         let parts =
             EventParts { sequence, timestamp_unix_ns: 0, priority: 0, topic: "t", attributes, body: b"" };
         encode_event(&mut bytes, &parts).unwrap();

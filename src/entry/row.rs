@@ -61,7 +61,9 @@ impl<'a> RowChange<'a> {
         attributes: impl IntoIterator<Item = (&'a str, &'a [u8])>,
         body: &'a [u8],
     ) -> Option<Self> {
-        let (mut mark, mut key, mut time) = (None, None, None);
+        let mut mark = None;
+        let mut key = None;
+        let mut time = None;
         for (name, value) in attributes {
             match name {
                 ROW_ATTRIBUTE => mark = mark.or(Some(value)),
@@ -112,7 +114,8 @@ mod tests {
             let attributes = attributes.iter().map(|(name, value)| (*name, value.as_bytes()));
             RowChange::find(topic, attributes, b"v").map(|row| (row.key, row.value.is_some()))
         };
-        let (put, key) = (("tercet.row", "put t"), ("key", "k"));
+        let put = ("tercet.row", "put t");
+        let key = ("key", "k");
         assert_eq!(find("t", &[key, put, ("key", "other")]), Some((&b"k"[..], true)));
         assert_eq!(find("t", &[("tercet.row", "delete t"), put, key]), Some((&b"k"[..], false)));
         assert_eq!(find("t", &[put]), Some((&b""[..], true)));

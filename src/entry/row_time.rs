@@ -133,7 +133,9 @@ pub fn encode_delayed(
     of_row: AttributesView<'_>,
     (priority, timestamp_unix_ns): (u8, u64),
 ) -> Option<Vec<u8>> {
-    let (topic, attributes, mut out) = (find_target(table)?, &delayed_attributes(of_row), Vec::new());
+    let topic = find_target(table)?;
+    let attributes = &delayed_attributes(of_row);
+    let mut out = Vec::new();
     let parts =
         EventParts { sequence: Sequence(1), timestamp_unix_ns, priority, topic, attributes, body: &[] };
     encode_event(&mut out, &parts).expect("it is a part of a valid event");

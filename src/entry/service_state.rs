@@ -43,9 +43,11 @@ impl StatePart {
 
     pub(super) fn decode_body(body: &[u8]) -> Result<(Self, &[u8]), EntryError> {
         let mut reader = ByteReader::new(body);
-        let (part, bytes) = (Self::parse(&mut reader)?, reader.rest());
+        let part = Self::parse(&mut reader)?;
+        let bytes = reader.rest();
         if bytes.len() > STATE_PART_BYTES_MAX {
-            let (what, limit) = ("a part of a state", STATE_PART_BYTES_MAX);
+            let what = "a part of a state";
+            let limit = STATE_PART_BYTES_MAX;
             return Err(EntryError::TooLarge { what, bytes: bytes.len(), limit });
         }
         Ok((part, bytes))

@@ -188,7 +188,8 @@ proptest! {
                     prop_assert_eq!(batch.entry_bytes(), before);
                 }
             }
-            let (expected_bytes, count) = (batch.entry_bytes(), batch.event_count());
+            let expected_bytes = batch.entry_bytes();
+            let count = batch.event_count();
             prop_assert!(count <= events_max);
             prop_assert!(expected_bytes <= ENTRY_BYTES_MAX);
             prop_assert!(expected_bytes <= bytes_max || count == 1);
@@ -222,7 +223,8 @@ fn outputs_of_a_consumer_stay_in_one_entry() {
     let limits = BatchLimits { events_max: 2, bytes_max: 300, ..BatchLimits::default() };
     let mut batch = BatchAccumulator::new(limits);
     let events: Vec<u8> = (1..=64).flat_map(|sequence| encoded(&event(sequence))).collect();
-    let (p, q) = (producer(1, "p"), producer(2, "q"));
+    let p = producer(1, "p");
+    let q = producer(2, "q");
     batch.push(0, q, &encoded(&event(1))).unwrap();
     assert_eq!(batch.push_together(0, p, &events, 64), Err(EntryError::BatchFull));
     assert_eq!(batch.seal(&context()).header().event_count, 1);

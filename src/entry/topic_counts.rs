@@ -29,14 +29,18 @@ layout! {
 impl TopicRow {
     /// Decodes rows with their topics.
     pub fn parse_all(bytes: &[u8]) -> Result<Vec<(&str, Self)>, EntryError> {
-        let (mut reader, mut rows) = (ByteReader::new(bytes), Vec::with_capacity(bytes.len() / Self::BYTES));
+        let mut reader = ByteReader::new(bytes);
+        let mut rows = Vec::with_capacity(bytes.len() / Self::BYTES);
         while reader.left() > 0 {
             // A search reads millions of rows, so this avoids the general checks of `parse`.
-            let (events, first, last) = (reader.u64()?, reader.u64()?, reader.u64()?);
+            let events = reader.u64()?;
+            let first = reader.u64()?;
+            let last = reader.u64()?;
             if !(1..=COUNTER_MAX).contains(&events) || !(1..=last).contains(&first) || last > COUNTER_MAX {
                 return Err(EntryError::Malformed("the numbers of a topic"));
             }
-            let (first_offset, last_offset) = (Offset(first), Offset(last));
+            let first_offset = Offset(first);
+            let last_offset = Offset(last);
             let row = Self { events, first_offset, last_offset, last_written_unix_ns: reader.u64()? };
             let topic_bytes = reader.u8()?;
             let topic = std::str::from_utf8(reader.take(topic_bytes.into())?);
@@ -128,7 +132,8 @@ impl TopicCounts {
                 TopicRow { events: 1, first_offset: offset, last_offset: offset, last_written_unix_ns };
             // Neighbours often have the same topic, and need only one lookup.
             while let Some((offset, _)) = topics.next_if(|(_, next)| *next == topic) {
-                (row.events, row.last_offset) = (row.events + 1, offset);
+                row.events += 1;
+                row.last_offset = offset;
             }
             self.add_row(topic, row);
         }
@@ -187,7 +192,8 @@ impl ArchivedTopics {
     pub fn visit<'a>(rows: &'a [u8], mut take: impl FnMut(&'a str, TopicRow, u64)) -> Result<(), EntryError> {
         let mut reader = ByteReader::new(rows);
         while reader.left() > 0 {
-            let (row, bytes) = (TopicRow::parse(&mut reader)?, reader.u64()?);
+            let row = TopicRow::parse(&mut reader)?;
+            let bytes = reader.u64()?;
             take(read_name(&mut reader)?, row, bytes);
         }
         Ok(())

@@ -77,7 +77,8 @@ impl<'a> EntryView<'a> {
     /// Decodes and checks the batch in an entry of kind [`EntryKind::Events`].
     pub fn events(&self) -> Result<EventsView<'a>, EntryError> {
         self.expect(EntryKind::Events)?;
-        let (base_offset, event_count) = (self.header.base_offset, self.header.event_count);
+        let base_offset = self.header.base_offset;
+        let event_count = self.header.event_count;
         if self.is_checked
             && let Some(events) =
                 EventsView::assume_checked(base_offset, event_count, self.body(), self.summary)

@@ -217,7 +217,8 @@ pub(super) fn close(mut stream: &TcpStream, limits: &Limits) -> io::Result<()> {
     stream.shutdown(Shutdown::Write)?;
     // Many clients send the whole body before they read. A port with one request for each connection takes no bodies.
     let limit = if limits.idle_timeout.is_some() { limits.timeout } else { LINGER };
-    let (deadline, mut unused) = (Instant::now() + limit, [0; 4096]);
+    let deadline = Instant::now() + limit;
+    let mut unused = [0; 4096];
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {

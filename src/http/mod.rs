@@ -93,7 +93,8 @@ impl HttpServer {
         let listener = TcpListener::from(OwnedFd::from(bind_listener(listen)?));
         let (is_crowded, is_stopping) = Default::default();
         let port = Arc::new(Port { limits, open: Mutex::default(), is_crowded, is_stopping });
-        let (own, answer) = (Arc::clone(&port), Arc::new(answer) as Arc<Answer>);
+        let own = Arc::clone(&port);
+        let answer = Arc::new(answer) as Arc<Answer>;
         let thread = std::thread::Builder::new()
             .name("http".to_owned())
             .spawn(move || own.accept_all(&listener, &answer))
@@ -195,10 +196,12 @@ impl Port {
         stream.set_nodelay(true)?;
         // Finds clients whose machine has gone, also while they have nothing to send or to take.
         socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-        let (has_request, is_refused) = (AtomicBool::new(false), AtomicBool::new(!has_space));
+        let has_request = AtomicBool::new(false);
+        let is_refused = AtomicBool::new(!has_space);
         let connection = Arc::new(Connection { stream: Arc::new(stream), has_request, is_refused });
         self.open.lock().push_back(Arc::clone(&connection));
-        let (port, own) = (Arc::clone(self), Arc::clone(&connection));
+        let port = Arc::clone(self);
+        let own = Arc::clone(&connection);
         let serve = move || {
             // The client has gone, or was too slow.
             let _ = if has_space { port.serve(&own, &*answer) } else { port.refuse(&own, TOO_MANY) };
@@ -224,7 +227,8 @@ impl Port {
 
     /// Answers the requests of a connection.
     fn serve(&self, connection: &Connection, answer: &Answer) -> io::Result<()> {
-        let (stream, limits) = (&connection.stream, &self.limits);
+        let stream = &connection.stream;
+        let limits = &self.limits;
         let incoming = Arc::new(Incoming::new(Reader::new(Arc::clone(stream))));
         let mut is_first = true;
         loop {

@@ -79,7 +79,8 @@ impl Reader {
     }
 
     fn next_request(&mut self, limits: &Limits, is_crowded: &AtomicBool) -> io::Result<Head> {
-        let (mut since, mut has_begun) = (Instant::now(), self.start < self.buffer.len());
+        let mut since = Instant::now();
+        let mut has_begun = self.start < self.buffer.len();
         loop {
             let received = &self.buffer[self.start..];
             match parse(received) {
@@ -100,7 +101,10 @@ impl Reader {
             }
             match self.fill_within(timeout.min(CROWDED_TIMEOUT))? {
                 Some(0) => return Ok(Head::None),
-                Some(_) if !has_begun => (since, has_begun) = (Instant::now(), true),
+                Some(_) if !has_begun => {
+                    since = Instant::now();
+                    has_begun = true;
+                }
                 _ => {}
             }
         }

@@ -156,7 +156,8 @@ fn percent_decode(text: &str) -> Option<String> {
 }
 
 fn decode_bytes(text: &str) -> Option<Vec<u8>> {
-    let (mut decoded, mut bytes) = (Vec::with_capacity(text.len()), text.bytes());
+    let mut decoded = Vec::with_capacity(text.len());
+    let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {
         let mut digit = || char::from(bytes.next()?).to_digit(16);
         decoded.push(if byte == b'%' { (16 * digit()? + digit()?) as u8 } else { byte });

@@ -143,7 +143,8 @@ mod tests {
     fn changes_are_written_and_read_again() {
         let dir = tempfile::tempdir().unwrap();
         let known = KnownAddresses::read(&RealDisk, dir.path());
-        let (node_2, ip) = ("node-2:9101".parse().unwrap(), "10.0.0.9:9101".parse().unwrap());
+        let node_2 = "node-2:9101".parse().unwrap();
+        let ip = "10.0.0.9:9101".parse().unwrap();
         assert_eq!(known.of(&node_2), []);
         known.write_changes(&RealDisk, dir.path()).unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing has changed");

@@ -168,7 +168,8 @@ impl Checkpoint {
                 && entry.view().configuration().is_ok()
         });
         let configuration = configuration.ok_or(Damaged("invalid configuration"))?;
-        let (id, producers) = (EntryId::new(term, index), reader.rest().to_vec());
+        let id = EntryId::new(term, index);
+        let producers = reader.rest().to_vec();
         Ok(Self { cluster_id, group, id, chain, next_offset, log_time_ns, configuration, producers })
     }
 
@@ -202,7 +203,8 @@ impl ImageWriter {
     }
 
     pub fn append<T>(&mut self, put: impl FnOnce(&mut Vec<u8>) -> T) -> T {
-        let (start, result) = (self.bytes.len(), put(&mut self.bytes));
+        let start = self.bytes.len();
+        let result = put(&mut self.bytes);
         self.crc.update(&self.bytes[start..]);
         result
     }
@@ -347,7 +349,8 @@ impl StoredCheckpoint {
         let HeaderFound::Good(first_segment) = SegmentHeader::decode(&header.first_segment) else {
             return Err(Damaged("invalid header of the first segment"));
         };
-        let (runs, image) = (reader.take(header.run_count as usize * TermRun::BYTES)?, reader.rest());
+        let runs = reader.take(header.run_count as usize * TermRun::BYTES)?;
+        let image = reader.rest();
         if crc32(runs) != header.runs_crc || image.len() as u64 != header.image_bytes {
             return Err(Damaged("wrong checksum of the terms, or wrong length of the image"));
         }

@@ -58,7 +58,8 @@ impl LostRun {
 
 impl std::fmt::Display for LostRun {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (file, position) = (self.file.display(), self.position);
+        let file = self.file.display();
+        let position = self.position;
         write!(f, "{file} at byte {position}: entries {} to {}: {}", self.first, self.last, self.what)
     }
 }

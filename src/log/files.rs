@@ -32,7 +32,8 @@ impl<D: Disk> Files<D> {
         (hard_state, stored): (HardStateFile<D::File>, StoredHardState),
         lock: Lock,
     ) -> Self {
-        let (directory, progress) = (Arc::new(directory), DiskProgress::default());
+        let directory = Arc::new(directory);
+        let progress = DiskProgress::default();
         Self {
             disk,
             group_dir,

@@ -28,7 +28,8 @@ impl Growth {
         let factor = if is_disk_quick && self.fast_until_ns().is_none() { QUICK_DISK_FACTOR } else { 1 };
         let added_ns = bytes.saturating_mul(NS_PER_S) / self.limit_bytes_per_s / factor;
         let ahead_ns = self.caught_up_ns.saturating_sub(now_ns).saturating_add(added_ns);
-        (self.caught_up_ns, self.now_ns) = (now_ns + ahead_ns.min(BURST_NS + PAUSE_NS), now_ns);
+        self.caught_up_ns = now_ns + ahead_ns.min(BURST_NS + PAUSE_NS);
+        self.now_ns = now_ns;
     }
 
     /// While the log grows fast: when that ends without more entries.
@@ -60,7 +61,8 @@ mod tests {
     fn quick_disk_has_a_higher_limit_until_it_pauses() {
         // Each phase has its rate in multiples of the limit, whether the disk is quick, and its length in ms.
         let is_fast_after = |phases: &[(u64, bool, u64)]| {
-            let (mut growth, mut now_ns) = (Growth::new(LIMIT), 0);
+            let mut growth = Growth::new(LIMIT);
+            let mut now_ns = 0;
             for &(rate, is_disk_quick, ms) in phases {
                 for _ in 0..ms {
                     now_ns += NS_PER_MS;

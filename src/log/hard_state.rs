@@ -202,7 +202,8 @@ impl StoredHardState {
             true => StoredStart::parse(reader).map(|StoredStart { count, nonce }| StartId { count, nonce }),
             false => Ok(StartId::default()),
         };
-        let (start, mut pins) = (read_start(&mut reader)?, BTreeMap::new());
+        let start = read_start(&mut reader)?;
+        let mut pins = BTreeMap::new();
         for _ in 0..slot.pin_count {
             let Member { node_id, incarnation } = Member::parse(&mut reader)?;
             pins.insert(node_id, Pin { incarnation, start: read_start(&mut reader)? });

@@ -117,7 +117,8 @@ impl<D: Disk> Heads<'_, D> {
     }
 
     fn rebuild_one(&self, heads: &mut [Head], at: usize) -> Result<PathBuf, LogError> {
-        let (seq, path) = (heads[at].seq, heads[at].path.clone());
+        let seq = heads[at].seq;
+        let path = heads[at].path.clone();
         let corrupt =
             |position, what| LogError::from(Corruption::new(&path, position, LogIndex::ZERO, None, what));
         let was_lost = heads[at].header.is_none();
@@ -154,7 +155,8 @@ impl<D: Disk> Heads<'_, D> {
             file.write_at(&[IoSlice::new(slots)], BLOCK_BYTES)?;
         }
         file.sync_data()?;
-        (heads[at].header, heads[at].slot) = (Some(header), Some(slot));
+        heads[at].header = Some(header);
+        heads[at].slot = Some(slot);
         Ok(path)
     }
 

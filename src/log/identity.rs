@@ -57,7 +57,8 @@ impl Identity {
     }
 
     fn decode(bytes: &[u8], file: &Path) -> Result<Self, IdentityError> {
-        let (read, file) = (Self::parse(&mut ByteReader::new(bytes)), file.to_owned());
+        let read = Self::parse(&mut ByteReader::new(bytes));
+        let file = file.to_owned();
         match (read, bytes.len()) {
             (Ok(identity), Self::BYTES) => Ok(identity),
             (Err(LayoutError::UnknownVersion(version)), Self::BYTES) => {
@@ -214,7 +215,8 @@ fn find_unfinished<D: Disk>(
     may_have_old: bool,
 ) -> Result<Vec<PathBuf>, FormatError> {
     let is_unfinished = disk.exists(&data_dir.join(IDENTITY_TEMPORARY))?;
-    let (mut unfinished, mut others) = (Vec::new(), Vec::new());
+    let mut unfinished = Vec::new();
+    let mut others = Vec::new();
     for name in disk.list(data_dir)? {
         let path = data_dir.join(&name);
         match name.as_str() {

@@ -125,7 +125,8 @@ impl Slot {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let WatermarkSlot { flags, number, flushed_index, end_position, chain, commit_hint, next_seq } =
             WatermarkSlot::parse(&mut ByteReader::new(bytes)).ok()?;
-        let (is_sealed, clean) = (flags & FLAG_SEALED != 0, flags & FLAG_CLEAN != 0);
+        let is_sealed = flags & FLAG_SEALED != 0;
+        let clean = flags & FLAG_CLEAN != 0;
         let is_valid = is_sealed || next_seq == 0;
         let next_seq = is_sealed.then_some(next_seq);
         is_valid.then_some(Self { number, flushed_index, end_position, chain, commit_hint, next_seq, clean })

@@ -202,7 +202,9 @@ impl<F: DiskFile> LogReader<F> {
         mut take: impl FnMut(&EntryView<'_>) -> bool,
     ) -> Result<LogIndex, ReadError> {
         self.populated = Span::default();
-        let (mut next, mut left, mut is_skipped) = (first, bytes_max.max(1), false);
+        let mut next = first;
+        let mut left = bytes_max.max(1);
+        let mut is_skipped = false;
         while next <= upto && left > 0 {
             let Some(at) = self.view_of(|segment| segment.base_index() <= next) else {
                 match self.first_index() {
@@ -242,7 +244,8 @@ impl<F: DiskFile> LogReader<F> {
     /// An entry on the way is damaged or unreadable.
     pub fn read_from_time(&mut self, unix_ns: u64, upto: LogIndex) -> Result<Option<Entry>, ReadError> {
         self.populated = Span::default();
-        let (mut older, mut others) = (0, self.views.len());
+        let mut older = 0;
+        let mut others = self.views.len();
         while older < others {
             let middle = usize::midpoint(older, others);
             match self.find_time_in(middle, 0, upto)? {
@@ -396,7 +399,8 @@ impl<F: DiskFile> LogReader<F> {
     /// at once.
     fn window(&mut self, at: usize, tail: Tail, need: u64, want: u64) -> Result<&[u8], ReadError> {
         let segment = &self.views[at].segment;
-        let (seq, position) = (segment.seq(), tail.end_position);
+        let seq = segment.seq();
+        let position = tail.end_position;
         let left = segment.published().end_position.saturating_sub(position);
         let need = need.min(left);
         let want = want.max(need).min(left);

@@ -39,7 +39,8 @@ pub struct CutReport {
 
 impl std::fmt::Display for CutReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (file, last) = (self.file.display(), self.last);
+        let file = self.file.display();
+        let last = self.last;
         write!(f, "{file} at byte {}: the log ends with {last}", self.position)?;
         match self.unconfirmed {
             Some(unconfirmed) => write!(f, "; this node may have acknowledged entries up to {unconfirmed}"),
@@ -138,7 +139,8 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
     ) -> Result<Survey<D::File>, LogError> {
         let mut report = RecoveryReport::default();
         let set = self.open_set(&mut report)?;
-        let (live, checkpoint) = (&set.live, set.checkpoints.newest.as_ref());
+        let live = &set.live;
+        let checkpoint = set.checkpoints.newest.as_ref();
         report.segments = live.len();
         report.superseded = set.superseded.len();
         report.watermark = live.last().map_or(LogIndex::ZERO, |last| last.slot.flushed_index);
@@ -336,7 +338,8 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
 /// Separates the segments of the log from those that later ones fully supersede.
 #[allow(clippy::type_complexity)]
 fn supersede<F: DiskFile>(files: Vec<Live<F>>) -> (Vec<Live<F>>, Vec<Arc<Segment<F>>>) {
-    let (mut live, mut superseded): (Vec<Live<F>>, Vec<_>) = (Vec::new(), Vec::new());
+    let mut live: Vec<Live<F>> = Vec::new();
+    let mut superseded: Vec<_> = Vec::new();
     for file in files {
         while live.last().is_some_and(|last| last.segment.base_index() >= file.segment.base_index()) {
             superseded.extend(live.pop().map(|live| live.segment));
@@ -438,7 +441,7 @@ impl<'v> Walk<'v> {
 
     /// Starts the scan at the first segment that is read.
     fn start_at<F: DiskFile>(&mut self, first: Option<&Live<F>>) {
-        let (Some(first), Some(_)) = (first, &self.checkpoint) else { return };
+        let Some(first) = first.filter(|_| self.checkpoint.is_some()) else { return };
         self.tail = Tail::before(first.segment.header());
         if self.shown_after == LogIndex::ZERO {
             self.runs = TermRuns::after(self.tail.id);
@@ -493,11 +496,13 @@ impl<'v> Walk<'v> {
     }
 
     fn check_watermark<F: DiskFile>(&self, live: &Live<F>) -> Result<(), LogError> {
-        let (slot, tail) = (&live.slot, &self.tail);
+        let slot = &live.slot;
+        let tail = &self.tail;
         if tail.id.index == slot.flushed_index
             && (tail.chain, tail.end_position) != (slot.chain, slot.end_position)
         {
-            let (at, index) = (Slot::position_of(slot.number), slot.flushed_index);
+            let at = Slot::position_of(slot.number);
+            let index = slot.flushed_index;
             let what = format!("the watermark does not match the entry at index {index}");
             return Err(Corruption::new(live.segment.path(), at, index, Some(index), what).into());
         }
@@ -564,7 +569,8 @@ impl<'v> Walk<'v> {
         what: String,
     ) -> Result<(), LogError> {
         let position = self.tail.end_position;
-        let (mut found, mut unconfirmed) = (found, None);
+        let mut found = found;
+        let mut unconfirmed = None;
         let recycled = segment.header().recycled;
         let ends_here = found == Found::Blank || (recycled && found.may_be_left_over());
         let closed_here = expected.slot.clean && position == expected.slot.end_position && ends_here;
@@ -581,7 +587,8 @@ impl<'v> Walk<'v> {
         match decide_entry(expected.standing, found) {
             Verdict::Take | Verdict::End => {}
             Verdict::Cut => {
-                let (file, last) = (segment.path().to_owned(), self.tail.id);
+                let file = segment.path().to_owned();
+                let last = self.tail.id;
                 self.report.cut = Some(CutReport { file, position, last, unconfirmed, found });
             }
             Verdict::Corrupt => {

@@ -263,7 +263,8 @@ impl<D: Disk> LogRepair<D> {
             Some(LostRun { last, end_position: Some(end), .. }) => (last.next(), *end),
             _ => (segment.base_index(), ENTRIES_POSITION),
         };
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while next <= last && (bytes < bytes_max || entries.is_empty()) {
             let entry = match scanner.read(position)? {
                 Contents::Entry(view) if view.header().index == next => Entry::decode(view.bytes()),
@@ -321,7 +322,8 @@ fn grown(header: &SegmentHeader, repairs: &[(&LostRun, &Vec<Entry>)]) -> Option<
 
 /// Checks that a copy contains exactly the lost entries.
 pub fn check_copy(run: &LostRun, copy: &[Entry]) -> Result<(), Mismatch> {
-    let (mut index, mut chain) = (run.first, run.chain_before);
+    let mut index = run.first;
+    let mut chain = run.chain_before;
     for entry in copy {
         let header = entry.header();
         if header.index != index || index > run.last {
@@ -330,7 +332,8 @@ pub fn check_copy(run: &LostRun, copy: &[Entry]) -> Result<(), Mismatch> {
         if header.prev_chain != chain {
             return Err(Mismatch::Chain);
         }
-        (index, chain) = (index.next(), entry.chain());
+        index = index.next();
+        chain = entry.chain();
     }
     if index != run.last.next() {
         return Err(Mismatch::Range);

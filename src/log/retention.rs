@@ -134,7 +134,9 @@ impl<F: DiskFile> Checkpoints<F> {
 
     /// Drops all requests.
     pub fn cancel(&mut self) {
-        (self.stage, self.waiting, self.newest) = (None, None, None);
+        self.stage = None;
+        self.waiting = None;
+        self.newest = None;
     }
 
     /// Step 1, for a log that starts with the segment `first`. Returns the file with all that precedes the image.
@@ -193,7 +195,8 @@ impl<F: DiskFile> Checkpoints<F> {
     }
 
     pub fn note_written(&mut self, request: CheckpointRequest, file: F, written: CheckpointFile) {
-        (self.newest, self.stage) = (Some(request), Some(Stage::Written(file, written)));
+        self.newest = Some(request);
+        self.stage = Some(Stage::Written(file, written));
     }
 
     /// Then the next request begins.

@@ -270,7 +270,8 @@ impl<F: DiskFile> Spares<F> {
         let names = files.list()?;
         self.reserve.collect(files, &names)?;
         for name in names {
-            let (Some(seq), path) = (parse_free_name(&name), files.path(&name)) else { continue };
+            let Some(seq) = parse_free_name(&name) else { continue };
+            let path = files.path(&name);
             if self.wants_more(files) && is_trimmed_segment(files, &path, seq)? {
                 self.free.push(path);
             } else {

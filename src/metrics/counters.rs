@@ -206,7 +206,8 @@ mod tests {
     #[test]
     fn snapshot_is_sorted_by_name() {
         let counters = Counters::new();
-        let (stalls, peak) = (counters.register("ring_stalls"), counters.register("peak"));
+        let stalls = counters.register("ring_stalls");
+        let peak = counters.register("peak");
         let peers: Vec<Counter> = [10, 2].map(|peer| counters.register_instance("sent", peer)).into();
         stalls.add(4);
         stalls.increment();
@@ -239,7 +240,8 @@ mod tests {
     #[test]
     fn histograms_are_read_by_name() {
         let counters = Counters::new();
-        let (flush, _batch) = (counters.register_histogram("flush"), counters.register_histogram("batch"));
+        let flush = counters.register_histogram("flush");
+        let _batch = counters.register_histogram("batch");
         flush.record_ns(9);
         let ping = counters.register_histogram_instance("ping", 2);
         ping.record_ns(3);

@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn quantiles_agree_with_a_sorted_list() {
-        let (mut recorder, mut prng) = (LatencyRecorder::new(), Prng::new(11));
+        let mut recorder = LatencyRecorder::new();
+        let mut prng = Prng::new(11);
         let mut exact: Vec<u64> = (0..20_000).map(|_| prng.between(1, 50_000_000)).collect();
         exact.iter().for_each(|ns| recorder.record_ns(*ns));
         exact.sort_unstable();

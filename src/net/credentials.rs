@@ -261,7 +261,8 @@ fn configure(
     authorities: &Authorities,
     provider: &Arc<CryptoProvider>,
 ) -> Result<(ClientConfig, ServerConfig), Box<dyn std::error::Error>> {
-    let (key, roots) = (Arc::new(SingleCertAndKey::from(key)), Arc::new(authorities.roots.clone()));
+    let key = Arc::new(SingleCertAndKey::from(key));
+    let roots = Arc::new(authorities.roots.clone());
     let mut client = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(Arc::clone(&roots))
@@ -281,7 +282,8 @@ fn configure(
 pub fn read_server_config(file: &Path) -> Result<ServerConfig, CredentialsError> {
     let pem = separate_sections(&read_files(&file.to_owned().into())?[0]);
     let provider = provider();
-    let (key, mut chain) = (read_key(file, &pem, &provider)?, read_certificates(file, &pem)?);
+    let key = read_key(file, &pem, &provider)?;
+    let mut chain = read_certificates(file, &pem)?;
     let place = chain.iter().position(|certificate| fits(&*key, certificate));
     let place = place
         .ok_or_else(|| CredentialsError::new(file, "its private key belongs to none of its certificates"))?;

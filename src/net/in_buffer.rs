@@ -141,7 +141,8 @@ impl InBuffer {
         assert!(count <= self.len(), "{count} bytes consumed, but only {} are unread", self.len());
         self.start += count;
         if self.is_empty() {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
             if self.capacity_bytes() > self.usual_bytes {
                 // The next read allocates the usual size.
                 self.buffer = None;
@@ -184,8 +185,8 @@ impl InBuffer {
             if self.end == self.capacity_bytes() {
                 self.compact();
             }
-            let (end, space) =
-                (self.end, (self.capacity_bytes() - self.end).min(budget_bytes - outcome.bytes));
+            let end = self.end;
+            let space = (self.capacity_bytes() - self.end).min(budget_bytes - outcome.bytes);
             let Some(memory) = self.own_memory().filter(|_| space > 0) else { break };
             match stream.read(&mut memory[end..end + space]) {
                 Ok(0) => {
@@ -231,7 +232,9 @@ impl InBuffer {
     fn move_to_new_memory(&mut self, bytes: usize) {
         let mut memory = vec![0; bytes];
         memory[..self.len()].copy_from_slice(self.unread());
-        (self.start, self.end, self.buffer) = (0, self.len(), Some(Arc::new(memory)));
+        self.end = self.len();
+        self.start = 0;
+        self.buffer = Some(Arc::new(memory));
     }
 
     /// Leaves shared memory to the next read: by then the others have usually released it.
@@ -239,7 +242,8 @@ impl InBuffer {
         let unread = self.start..self.end;
         if let Some(memory) = self.own_memory() {
             memory.copy_within(unread, 0);
-            (self.start, self.end) = (0, self.len());
+            self.end = self.len();
+            self.start = 0;
         }
     }
 }

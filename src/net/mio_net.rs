@@ -230,7 +230,10 @@ impl MioStream {
     }
 
     fn continue_exchange(&mut self) -> io::Result<bool> {
-        let (Some(exchange), Some(poll)) = (&mut self.exchange, &mut self.registration) else {
+        let Some(exchange) = &mut self.exchange else {
+            return Err(io::ErrorKind::NotConnected.into());
+        };
+        let Some(poll) = &mut self.registration else {
             return Err(io::ErrorKind::NotConnected.into());
         };
         // This look comes first, because a client closes the TCP connection right after its last step.

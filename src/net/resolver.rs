@@ -107,7 +107,8 @@ impl Resolver {
 
     fn refresh(&mut self) -> io::Result<()> {
         if self.lookup.is_none() && self.is_outdated {
-            let (look_up, name) = (self.look_up, self.address.to_string());
+            let look_up = self.look_up;
+            let name = self.address.to_string();
             self.lookup = Some((Instant::now(), spawn_without_signals("lookup", move || look_up(&name))?));
             self.is_outdated = false;
         }
@@ -142,7 +143,8 @@ mod tests {
         assert!(next(&mut resolver).unwrap().ip().is_loopback());
         assert!(resolver.lookup.is_none() && !resolver.is_outdated);
         resolver.known = vec!["10.0.0.1:1".parse().unwrap(), "10.0.0.2:1".parse().unwrap()];
-        let (first, again) = (next(&mut resolver).unwrap(), next(&mut resolver).unwrap());
+        let first = next(&mut resolver).unwrap();
+        let again = next(&mut resolver).unwrap();
         assert_eq!(first, again, "it may work");
         resolver.note_failure();
         let other = resolver.next_address().expect("old addresses are used meanwhile").unwrap();

@@ -73,14 +73,16 @@ fn connect(server: Credentials, client: Credentials) -> (MioStream, MioStream) {
 
 /// Streams of a node and a client.
 fn pair() -> (MioStream, MioStream) {
-    let (authority, dir) = (Authority::new(), tempfile::tempdir().unwrap());
+    let authority = Authority::new();
+    let dir = tempfile::tempdir().unwrap();
     connect(read(authority.node(dir.path(), 1)), read(authority.client(dir.path(), "billing")))
 }
 
 #[test]
 fn both_ends_know_each_other() {
     let (server, client) = pair();
-    let (node, billing) = (client.certificate().unwrap(), server.certificate().unwrap());
+    let node = client.certificate().unwrap();
+    let billing = server.certificate().unwrap();
     assert_eq!(node.names, ["node-1.tercet.internal", ANY_NODE]);
     assert_eq!(billing.names, ["billing.client.tercet.internal"]);
     assert_eq!(billing.fingerprint.len(), "sha256:".len() + 64);
@@ -108,7 +110,8 @@ fn bytes_arrive_in_order_while_keys_are_renewed() {
             hash_provider: suite.common.hash_provider,
             confidentiality_limit: 1000,
         };
-        let (hkdf_provider, aead_alg) = (suite.hkdf_provider, suite.aead_alg);
+        let hkdf_provider = suite.hkdf_provider;
+        let aead_alg = suite.aead_alg;
         SupportedCipherSuite::Tls13(Box::leak(Box::new(Tls13CipherSuite {
             common,
             hkdf_provider,
@@ -118,7 +121,8 @@ fn bytes_arrive_in_order_while_keys_are_renewed() {
     }
     let suites = vec![limited(cipher_suite::TLS13_AES_128_GCM_SHA256)];
     let provider = Arc::new(CryptoProvider { cipher_suites: suites, ..(*provider()).clone() });
-    let (authority, dir) = (Authority::new(), tempfile::tempdir().unwrap());
+    let authority = Authority::new();
+    let dir = tempfile::tempdir().unwrap();
     let read = |file: PathBuf| {
         let files = file.into();
         Credentials::parse(&files, &read_files(&files).unwrap(), &provider).unwrap()
@@ -128,12 +132,13 @@ fn bytes_arrive_in_order_while_keys_are_renewed() {
         connect(read(authority.node(dir.path(), 1)), read(authority.node(dir.path(), 2)));
     let mut queue: OutQueue<Vec<u8>> = OutQueue::new();
     let mut inbox = InBuffer::new(1000, 1 << 20);
-    let (mut sent, mut received) = (0u32, 0u32);
+    let mut sent = 0u32;
+    let mut received = 0u32;
     let started = Instant::now();
     while received < 3_000_000 {
         for _ in 0..100 {
             // Small and large records.
-            let count = if sent % 7 == 0 { 5000 } else { 3 };
+            let count = if sent.is_multiple_of(7) { 5000 } else { 3 };
             queue.push_with(|out| (sent..sent + count).for_each(|n| out.extend(n.to_le_bytes())));
             sent += count;
             queue.flush(&mut client).unwrap();
@@ -182,7 +187,8 @@ fn write_reports_only_what_the_socket_has() {
         reported += count;
     }
     assert!(reported > 0);
-    let (mut received, mut out) = (0, vec![0; 1 << 16]);
+    let mut received = 0;
+    let mut out = vec![0; 1 << 16];
     while received < reported {
         received += retry(|| server.read(&mut out)).unwrap();
     }
@@ -201,8 +207,10 @@ fn refused(server: &Credentials, client: &Credentials, name: &str) -> (Option<Tl
     let (mut listener, address) = listen();
     let mut client = net(Some(client.clone())).connect(address, Some(name)).unwrap();
     let (mut server, _) = retry(|| net(Some(server.clone())).accept(&mut listener)).unwrap();
-    let (mut of_server, mut of_client) = (None, None);
-    let (mut is_connected, started) = (false, Instant::now());
+    let mut of_server = None;
+    let mut of_client = None;
+    let mut is_connected = false;
+    let started = Instant::now();
     while (of_server.is_none() || of_client.is_none()) && started.elapsed() < LIMIT {
         let error =
             |outcome: io::Result<usize>| outcome.err().and_then(|error| TlsError::of(&error).cloned());
@@ -221,7 +229,9 @@ fn refused(server: &Credentials, client: &Credentials, name: &str) -> (Option<Tl
 
 #[test]
 fn both_ends_learn_why_a_certificate_is_refused() {
-    let (authority, other, dir) = (Authority::new(), Authority::new(), tempfile::tempdir().unwrap());
+    let authority = Authority::new();
+    let other = Authority::new();
+    let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let node = read(authority.node(dir, 1));
     let billing = read(authority.client(dir, "billing"));
@@ -257,7 +267,9 @@ fn both_ends_learn_why_a_certificate_is_refused() {
 
 #[test]
 fn ca_counts_after_a_file_without_final_newline() {
-    let (authority, other, dir) = (Authority::new(), Authority::new(), tempfile::tempdir().unwrap());
+    let authority = Authority::new();
+    let other = Authority::new();
+    let dir = tempfile::tempdir().unwrap();
     let file = authority.node(dir.path(), 1);
     let whole = std::fs::read_to_string(&file).unwrap();
     let read_joined = |end: &str| {
@@ -271,7 +283,8 @@ fn ca_counts_after_a_file_without_final_newline() {
 
 #[test]
 fn certificate_ends_with_its_intermediate_ca() {
-    let (root, dir) = (Authority::new(), tempfile::tempdir().unwrap());
+    let root = Authority::new();
+    let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("root.pem");
     std::fs::write(&path, &root.pem).unwrap();
     for end in [2090, 2020] {
@@ -288,7 +301,8 @@ fn certificate_ends_with_its_intermediate_ca() {
 
 #[test]
 fn each_end_notices_that_the_other_does_not_use_tls() {
-    let (authority, dir) = (Authority::new(), tempfile::tempdir().unwrap());
+    let authority = Authority::new();
+    let dir = tempfile::tempdir().unwrap();
     let node = read(authority.node(dir.path(), 1));
     let (mut listener, address) = listen();
     // The length of a hello can look like the start of a TLS record.
@@ -321,10 +335,12 @@ fn each_end_notices_that_the_other_does_not_use_tls() {
 
 #[test]
 fn unusable_files_are_explained() {
-    let (authority, dir) = (Authority::new(), tempfile::tempdir().unwrap());
+    let authority = Authority::new();
+    let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let pem = |node| std::fs::read_to_string(authority.node(dir, node)).unwrap();
-    let (first, second) = (pem(1), pem(2));
+    let first = pem(1);
+    let second = pem(2);
     let section = |pem: &str, number: usize| -> String {
         let starts: Vec<usize> = pem.match_indices("-----BEGIN").map(|(at, _)| at).collect();
         let end = starts.get(number + 1).copied().unwrap_or(pem.len());

@@ -166,7 +166,8 @@ impl Session {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok((0, false)),
             received => received?,
         };
-        let (mut fed, mut taken) = (0, 0);
+        let mut fed = 0;
+        let mut taken = 0;
         while fed < received {
             let step = self.feed(&mut &out[fed..received]).and_then(|count| {
                 fed += count;

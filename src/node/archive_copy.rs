@@ -124,7 +124,8 @@ pub fn find_gaps<D: Disk>(archive: &Archive<D>, end: Offset) -> Vec<Span> {
 /// # Errors
 /// The system refuses to open a file.
 pub fn find_damage<D: Disk>(archive: &mut Archive<D>) -> Result<Vec<String>, NodeFailure> {
-    let (mut next, mut damage) = (Some(Offset::ZERO), Vec::new());
+    let mut next = Some(Offset::ZERO);
+    let mut damage = Vec::new();
     while let Some(offset) = next {
         match archive.scrub(offset) {
             Err(ArchiveError::Damaged(what)) => damage.push(what),
@@ -193,7 +194,8 @@ pub fn write_backup_rules<D: Disk>(
     data_dir: &Path,
     rules: &ArchiveRules,
 ) -> Result<(), NodeFailure> {
-    let (group_dir, mut bytes) = (group_dir(data_dir, GROUP), Vec::new());
+    let group_dir = group_dir(data_dir, GROUP);
+    let mut bytes = Vec::new();
     rules.encode(&mut bytes);
     bytes.put_u32(crc32(&bytes));
     let write = |dir: &Path| {

@@ -105,7 +105,8 @@ impl<D: Disk + Clone> LogCopy<D> {
                 return Err(NodeFailure::Damaged(what.to_owned()));
             }
             let checkpoint = Checkpoint { cluster_id: identity.cluster_id, ..checkpoint };
-            let (image, id) = (checkpoint.encode().into(), checkpoint.id);
+            let image = checkpoint.encode().into();
+            let id = checkpoint.id;
             let runs = TermRuns::after(base.id);
             let order = CheckpointRequest { image, id, log_start: base.log_start(), runs };
             store.install_checkpoint(&order, &base, 1)?;
@@ -437,7 +438,8 @@ fn is_restored<D: Disk>(
     cluster_id: ClusterId,
     last_term: Term,
 ) -> Result<bool, NodeFailure> {
-    let (disk, dir) = (&place.disk, place.dir);
+    let disk = &place.disk;
+    let dir = place.dir;
     let is_same = |found: Identity| (found.cluster_id, found.node_id) == (cluster_id, place.node_id);
     if !Identity::read(disk, dir).is_ok_and(is_same) {
         return Ok(false);
@@ -475,7 +477,8 @@ fn copy_entries<D: Disk + Clone>(
 ) -> Result<LogCopy<D>, NodeFailure> {
     let NewNode { disk, dir, options, node_id, incarnation, .. } = place;
     let identity = Identity { cluster_id, node_id, incarnation };
-    let (mut copy, mut failure) = (None::<LogCopy<D>>, None);
+    let mut copy = None::<LogCopy<D>>;
+    let mut failure = None;
     let mut checkpoint = checkpoint;
     let mut add = |view: &EntryView<'_>| -> Result<(), NodeFailure> {
         let entry = Entry::decode(view.bytes()).map_err(|error| NodeFailure::Damaged(error.to_string()))?;
@@ -491,7 +494,8 @@ fn copy_entries<D: Disk + Clone>(
     let mut next = LogIndex::ZERO;
     let verified = log::verify(source, input, &options, &mut |entry, _| {
         if failure.is_none() && entry.header().index < last.index() {
-            (failure, next) = (add(entry).err(), entry.header().index.next());
+            failure = add(entry).err();
+            next = entry.header().index.next();
         }
     });
     if let Some(failure) = failure {
@@ -571,7 +575,8 @@ mod tests {
         let again = restore();
         assert_eq!((first.was_restored, again.was_restored), (false, true));
         // `restore` writes the final hard state and the marks last.
-        let (path, unused) = (settings.data_dir.join(HARD_STATE_NAME), StoredHardState::default());
+        let path = settings.data_dir.join(HARD_STATE_NAME);
+        let unused = StoredHardState::default();
         std::fs::remove_file(&path).unwrap();
         HardStateFile::create(&RealDisk, &path, &unused).unwrap();
         std::fs::remove_dir(settings.data_dir.join("group-0/marks")).unwrap();

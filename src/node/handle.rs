@@ -201,7 +201,9 @@ struct Shared {
 ///
 /// # let dir = tempfile::tempdir()?;
 /// # let port = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-/// # let (client, peer, dir) = (port(), port(), dir.path().display());
+/// # let client = port();
+/// # let peer = port();
+/// # let dir = dir.path().display();
 /// let settings = Settings::from_toml(&format!(
 ///     "cluster = 'demo'\n\
 ///      node_id = 1\n\

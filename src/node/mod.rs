@@ -232,7 +232,8 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         self.complete(&mut parts.conductor);
         let manager = NodeThreads::start(parts, Control::new())?;
         self.started(manager, Phase::Running);
-        (self.accept_loss, self.reads_all) = (false, false);
+        self.accept_loss = false;
+        self.reads_all = false;
         if self.repair.take().is_some() {
             // The repair worked. If the same damage appears later, it can be repaired again.
             self.last_damage = None;
@@ -355,7 +356,10 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
                     )));
                 }
                 // A normal start does not check old entries.
-                found => (self.last_damage, self.reads_all) = (found, true),
+                found => {
+                    self.last_damage = found;
+                    self.reads_all = true;
+                }
             }
         }
         self.repaired_entries += manager.counters().value("mending_entries_mended").unwrap_or(0);
@@ -365,7 +369,8 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
     }
 
     fn update_gauges(&mut self) {
-        let (Some(manager), Some(gauges)) = (&self.manager, &mut self.gauges) else { return };
+        let Some(manager) = &self.manager else { return };
+        let Some(gauges) = &mut self.gauges else { return };
         gauges.update(|| manager.wake_all());
         // The repair agent has no gauges.
         self.monitor.set_stuck(gauges.is_stuck() && self.repair.is_none());

@@ -160,7 +160,8 @@ impl PointSearch {
 
     pub fn note(&mut self, entry: &EntryView<'_>) {
         let point = Point { header: *entry.header(), chain: entry.chain() };
-        let (index, checkpoints) = (point.header.index, &mut self.checkpoints);
+        let index = point.header.index;
+        let checkpoints = &mut self.checkpoints;
         let needs = self.needs.get_or_insert_with(|| {
             checkpoints.retain(|checkpoint| index > LogIndex(1) && checkpoint.id.index.next() >= index);
             checkpoints.truncate(1);
@@ -171,7 +172,8 @@ impl PointSearch {
             needs.are_met() && checkpoints.iter().all(|checkpoint| checkpoint.id.index <= index);
         // `tercet format` has written the entry of term 0, without a time.
         let is_possible = is_complete && point.header.term > Term::ZERO;
-        (self.oldest, self.last) = (self.oldest.or(Some(point)).filter(|_| is_possible), Some(point));
+        self.oldest = self.oldest.or(Some(point)).filter(|_| is_possible);
+        self.last = Some(point);
         self.is_past |= self.is_exact() || !self.until.includes(&point);
         self.clocks.note_events(entry, !self.is_past);
         if !self.is_past {

@@ -65,7 +65,9 @@ mod tests {
     };
 
     const fn at(index: u64) -> SealContext {
-        let (term, index, base_offset) = (Term(1), LogIndex(index), Offset(1));
+        let term = Term(1);
+        let index = LogIndex(index);
+        let base_offset = Offset(1);
         SealContext { term, index, prev_chain: 0, base_offset, log_time_ns: 0, timestamp_unix_ns: 0 }
     }
 
@@ -80,7 +82,10 @@ mod tests {
 
     #[test]
     fn log_needs_the_start_of_its_service_or_a_later_state() {
-        let (id, next_index, next_offset, next_output) = (ProducerId(5), LogIndex(6), Offset(1), Sequence(1));
+        let id = ProducerId(5);
+        let next_index = LogIndex(6);
+        let next_offset = Offset(1);
+        let next_output = Sequence(1);
         let part = |first_part| {
             let part =
                 StatePart { id, save: 1, next_index, next_offset, next_output, position: 0, first_part };

@@ -26,7 +26,8 @@ impl Raft {
     fn accept_leader(&mut self, from: NodeId, term: Term) -> bool {
         if term < self.term() {
             // Round 0 acknowledges nothing, even if `from` leads again in the newer term by now.
-            let (round, none) = (0, LogIndex::ZERO);
+            let round = 0;
+            let none = LogIndex::ZERO;
             let notice = Message::HeartbeatReply { term: self.term(), round, matched: none, stable: none };
             self.send(from, notice);
             return false;

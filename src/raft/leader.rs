@@ -52,7 +52,8 @@ impl Raft {
     }
 
     pub(super) fn start_round(&mut self) {
-        let (term, commit) = (self.term(), self.commit);
+        let term = self.term();
+        let commit = self.commit;
         let Some(leading) = &mut self.leading else { return };
         leading.round += 1;
         for read in leading.reads.iter_mut().rev().take_while(|read| read.round == 0) {
@@ -180,7 +181,8 @@ impl Raft {
     /// Returns the next message for `peer`: a probe, the entries that fit its window, or only a newer commit index.
     /// `None` if there is nothing to send, or if this node does not lead. Cheap; allocates nothing.
     pub fn next_send(&mut self, peer: NodeId) -> Option<SendPlan> {
-        let (term, commit) = (self.term(), self.commit);
+        let term = self.term();
+        let commit = self.commit;
         let durable = self.hard.is_durable();
         let log = &self.log;
         let progress = self.leading.as_mut()?.peer_mut(peer)?;
@@ -211,7 +213,8 @@ impl Raft {
     /// # Panics
     /// If `last` is beyond the end of the log.
     pub fn sent(&mut self, peer: NodeId, last: LogIndex, bytes: u64) {
-        let (commit, log_last) = (self.commit, self.log.last_index());
+        let commit = self.commit;
+        let log_last = self.log.last_index();
         let Some(leading) = &mut self.leading else { return };
         let round = leading.round;
         let Some(progress) = leading.peer_mut(peer) else { return };

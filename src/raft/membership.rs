@@ -172,7 +172,8 @@ impl<T> InForce<T> {
         while self.index >= first_removed
             && let Some((index, value)) = self.older.pop()
         {
-            (self.index, self.newest) = (index, value);
+            self.index = index;
+            self.newest = value;
         }
         self.index != before
     }

@@ -332,7 +332,8 @@ impl Raft {
         );
         self.out.drop_held();
         self.hard.put(HardState { term, voted_for, ..hard });
-        (self.matched, self.acknowledged) = (LogIndex::ZERO, LogIndex::ZERO);
+        self.matched = LogIndex::ZERO;
+        self.acknowledged = LogIndex::ZERO;
         self.end_pre_vote_campaign();
         self.leader = None;
     }

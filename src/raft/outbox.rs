@@ -44,7 +44,10 @@ impl Outbox {
     pub(super) fn hold(&mut self, version: u64, to: NodeId, message: Message) {
         let slot = message.slot();
         match self.held.iter_mut().find(|held| held.to == to && held.message.slot() == slot) {
-            Some(held) => (held.version, held.message) = (version, message),
+            Some(held) => {
+                held.version = version;
+                held.message = message;
+            }
             None => self.held.push(Held { version, to, message }),
         }
         debug_assert!(self.held.len() <= OUTBOX_MAX);

@@ -70,7 +70,9 @@ impl Raft {
     }
 
     pub(super) fn advance_transfer(&mut self) {
-        let (last, commit, term) = (self.log.last_index(), self.commit, self.term());
+        let last = self.log.last_index();
+        let commit = self.commit;
+        let term = self.term();
         let Some(Leading { peers, transfer: Some(transfer), .. }) = &mut self.leading else { return };
         let target = transfer.target;
         let caught_up = peers.iter().any(|peer| peer.peer() == target && peer.stable() == last);

@@ -73,7 +73,8 @@ impl Raft {
         if self.is_own_incarnation_replaced() {
             return;
         }
-        let (reach, last) = (self.reach(), self.last_id());
+        let reach = self.reach();
+        let last = self.last_id();
         let leader_settles = self.leading.is_some() && is_unknown_tail(tail);
         if last < tail && self.term() <= tail.term && !leader_settles {
             if self.leading.is_some() || !self.is_leader_suspected {
@@ -99,7 +100,8 @@ impl Raft {
         if term <= tail.term || !witnesses.contains(&from) {
             return;
         }
-        let (others, needed) = (witnesses.len(), self.tail_replies_needed());
+        let others = witnesses.len();
+        let needed = self.tail_replies_needed();
         let replies = &mut self.tail_replies;
         let reply = TailReply { reach, last, node: from };
         match replies.iter_mut().find(|known| known.node == from) {

@@ -292,8 +292,8 @@ mod tests {
 
     /// Notifies the batcher, and returns the agents of each of the next turns.
     fn run_turns<const N: usize>(batcher_deadline_ns: Option<u64>) -> [String; N] {
-        let (mut runner, calls) =
-            (Runner::new(IdleStrategy::Spin, true, Control::new()).unwrap(), Calls::default());
+        let mut runner = Runner::new(IdleStrategy::Spin, true, Control::new()).unwrap();
+        let calls = Calls::default();
         let wakes = [(); 3].map(|()| runner.wake().for_one_consumer());
         let agents = [
             ("dispatcher", None, None),

@@ -54,7 +54,8 @@ impl ServiceThread {
         cores: Option<CpuSet>,
     ) -> io::Result<((String, BatcherServiceRings), ReaderServiceRings)> {
         let parker = Parker::new();
-        let (unparker, for_end) = (parker.unparker().clone(), parker.unparker().clone());
+        let unparker = parker.unparker().clone();
+        let for_end = parker.unparker().clone();
         let begin = Arc::<Mutex<Option<Box<dyn FnOnce() + Send>>>>::default();
         let at_first_wake = Arc::clone(&begin);
         let wake = WakeHandle::new(move || {
@@ -62,8 +63,11 @@ impl ServiceThread {
             unparker.unpark();
         });
         let (of_batcher, of_reader, rings) = service_rings([batcher, reader, wake.clone()], commit_tail);
-        let (plan, path, earlier) = (self.plan.clone(), self.marker.clone(), self.thread.lock().take());
-        let (first_wake, own_control) = (wake.clone(), control.clone());
+        let plan = self.plan.clone();
+        let path = self.marker.clone();
+        let earlier = self.thread.lock().take();
+        let first_wake = wake.clone();
+        let own_control = control.clone();
         let run = move || {
             // A pinned thread may have started this one.
             let _ = cores.map(|cores| sched_setaffinity(None, &cores));

@@ -33,7 +33,8 @@ struct InlinePolicy {
 
 impl InlinePolicy {
     fn new(durability: Durability, [node, writer]: [IdleStrategy; 2]) -> Self {
-        let (is_memory, writer_parks) = (durability == Durability::Memory, writer == IdleStrategy::Park);
+        let is_memory = durability == Durability::Memory;
+        let writer_parks = writer == IdleStrategy::Park;
         let spins_alone = node != IdleStrategy::Park && writer_parks;
         Self {
             // During a flush, a busy thread gains more from its other work.
@@ -61,8 +62,8 @@ pub(super) fn share_writer<D: Disk + 'static>(
 
 fn run_node<D: Disk>(shared: &Shared<D>, commands: &WakeHandle, policy: InlinePolicy) {
     let mut wants_to_write = |has_waited: bool| {
-        let (has_commands, may_write) =
-            (commands.take_notification(), if has_waited { policy.when_idle } else { policy.when_busy });
+        let has_commands = commands.take_notification();
+        let may_write = if has_waited { policy.when_idle } else { policy.when_busy };
         if has_commands && !may_write {
             shared.wake_writer();
         }
@@ -91,12 +92,14 @@ impl<D: Disk> Agent for WriterThread<D> {
     }
 
     fn do_work(&mut self, now_ns: u64, _readiness: &[Readiness]) -> usize {
-        let (mut work, mut has_taken_over) = (0, false);
+        let mut work = 0;
+        let mut has_taken_over = false;
         let look_ns = self.shared.watch(
             now_ns,
             |writer| {
                 work = writer.do_work(now_ns, &[]);
-                (self.deadline_ns, self.is_stalled) = (writer.next_deadline_ns(), writer.is_stalled());
+                self.deadline_ns = writer.next_deadline_ns();
+                self.is_stalled = writer.is_stalled();
             },
             |runner| {
                 self.takeovers.increment();

@@ -158,8 +158,10 @@ impl Plan {
         let Some(commands) = self.commands.take() else {
             return self.add_agent(AgentRole::LogWriter, writer);
         };
-        let ((thread, node), (writer_thread, log_writer)) = (self.threads.remove(0), &mut self.threads[0]);
-        let (wake_node, wake) = (node.wake().clone(), self.place[&AgentRole::LogWriter].1.clone());
+        let (thread, node) = self.threads.remove(0);
+        let (writer_thread, log_writer) = &mut self.threads[0];
+        let wake_node = node.wake().clone();
+        let wake = self.place[&AgentRole::LogWriter].1.clone();
         let idle = [thread.idle, writer_thread.idle];
         let (node, agent) =
             share_writer((node, wake_node), (writer, wake.clone()), (commands, idle), counters);
@@ -174,7 +176,8 @@ impl NodeThreads {
         parts: NodeParts<D>,
         control: Control,
     ) -> Result<Self, StartError> {
-        let (threading, peers) = (parts.threading.clone(), parts.conductor.peers());
+        let threading = parts.threading.clone();
+        let peers = parts.conductor.peers();
         let nodes = (&peers[..], parts.conductor.access.is_secure());
         Self::start_with::<D>(&threading, nodes, control, |plan, rings, threads, counters| {
             place_agents(plan, parts, rings, threads, counters)
@@ -187,7 +190,8 @@ impl NodeThreads {
         parts: RepairParts<D>,
         control: Control,
     ) -> Result<Self, StartError> {
-        let (threading, peers) = (parts.threading.clone(), parts.conductor.peers());
+        let threading = parts.threading.clone();
+        let peers = parts.conductor.peers();
         let nodes = (&peers[..], parts.conductor.access.is_secure());
         Self::start_with::<D>(&threading, nodes, control, |plan, rings, threads, counters| {
             place_repair_agents(plan, parts, rings, threads, counters)
@@ -321,7 +325,8 @@ impl Threads {
         mut new_peers: RingSender<BatcherPeerRings>,
         counters: Counters,
     ) -> AddPeer<MioStream> {
-        let (threads, [batcher, conductor]) = (self.clone(), wakes);
+        let threads = self.clone();
+        let [batcher, conductor] = wakes;
         let mut places = self.count..self.count + PEERS_MAX;
         Box::new(move |peer| {
             let place = places.next().ok_or_else(|| io::Error::other("too many nodes have joined"))?;
@@ -433,7 +438,8 @@ fn place_agents<D: Disk + Clone + 'static>(
     let common = CommonParts { conductor, pins, listeners };
     let wakes = [AgentRole::Batcher, AgentRole::Reader].map(|role| plan.wake_handle(role));
     let commit_tail = rings.batcher.commit_tail.clone();
-    let (mut services, mut reads) = ([None, None], [None, None]);
+    let mut services = [None, None];
+    let mut reads = [None, None];
     for (place, service) in parts.services.iter().enumerate() {
         let start = |it: &ServiceThread| {
             it.start(
@@ -451,7 +457,9 @@ fn place_agents<D: Disk + Clone + 'static>(
             let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);
             plan.add_agent(AgentRole::Batcher, batcher.with_services(services));
         })?;
-    let (mut store, durability, mut limits) = (parts.store, parts.durability, ListLimits::default());
+    let mut store = parts.store;
+    let durability = parts.durability;
+    let mut limits = ListLimits::default();
     if threads.settings.idle != IdleStrategy::Park {
         limits = limits.with_short_steps();
         store.slice_writeback();

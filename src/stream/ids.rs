@@ -60,7 +60,8 @@ pub(super) fn rows_of<'a>(
         events.producers().iter().map(|it| is_publisher(it.id).then_some(it.id)).collect();
     raw_events(events.encoded()).zip(events.base_offset().0..).filter_map(move |((raw, bytes), offset)| {
         let producer = publishers[usize::from(raw.producer_slot())]?;
-        let (key, sequence) = (id_key(raw.id(bytes)?), raw.sequence());
+        let key = id_key(raw.id(bytes)?);
+        let sequence = raw.sequence();
         Some(IdRow { key, offset: Offset(offset), producer, sequence, log_time_ns: 0 })
     })
 }
@@ -288,7 +289,8 @@ impl IdTable {
         };
         let loses_own = own.count >= limits.own_max;
         self.rows[own.last as usize].1 = place;
-        (own.last, own.count) = (place, own.count + 1);
+        own.last = place;
+        own.count += 1;
         if is_full {
             let place = if loses_own { own.pop(&self.rows) } else { self.pop_oldest() };
             self.forget(place);
@@ -422,7 +424,8 @@ mod tests {
         let mut random = Prng::new(7);
         for (rows_max, own_max) in [(1, 1), (2, 1), (5, 3), (40, 20), (60, 40)] {
             let limits = IdLimits { rows_max, own_max };
-            let (mut table, mut list) = (IdTable::default(), Vec::<IdRow>::new());
+            let mut table = IdTable::default();
+            let mut list = Vec::<IdRow>::new();
             for offset in 1..3000u64 {
                 let producer = ProducerId(1 + random.below(1 + offset / 100 % 6));
                 let row = row(random.below(100), offset, producer);
@@ -442,7 +445,8 @@ mod tests {
 
     #[test]
     fn checkpoint_ignores_later_ids() {
-        let (mut table, mut offsets) = (IdTable::default(), 1..);
+        let mut table = IdTable::default();
+        let mut offsets = 1..;
         let mut add = |table: &mut IdTable, count| {
             let limits = IdLimits { rows_max: 30, own_max: 20 };
             offsets
@@ -452,7 +456,8 @@ mod tests {
         };
         for _ in 0..3 {
             add(&mut table, 100);
-            let (expected, mut visited) = (Vec::from_iter(table.iter().copied()), Vec::new());
+            let expected = Vec::from_iter(table.iter().copied());
+            let mut visited = Vec::new();
             table.begin_visit();
             while table.visit(4, |row| visited.push(*row)) {
                 add(&mut table, 9);
@@ -464,7 +469,8 @@ mod tests {
 
     #[test]
     fn lower_limit_is_reached_in_steps() {
-        let (mut table, limits) = (IdTable::default(), |rows_max| IdLimits { rows_max, own_max: rows_max });
+        let mut table = IdTable::default();
+        let limits = |rows_max| IdLimits { rows_max, own_max: rows_max };
         (1..=2000).for_each(|id| assert!(table.add(row(id, id, ProducerId(1 + id % 3)), limits(2000))));
         for left in [976, 2, 2] {
             table.forget_surplus(limits(2));

@@ -99,8 +99,10 @@ impl LogState {
         self.index = header.index;
         self.next_offset = header.next_offset();
         if header.kind == EntryKind::BeginTables && self.may_have_tables && self.tables.is_none() {
-            let (id, next_index) = (ProducerId(header.index.0), header.index);
-            let (next_offset, first_part) = (header.base_offset, LogIndex::ZERO);
+            let id = ProducerId(header.index.0);
+            let next_index = header.index;
+            let next_offset = header.base_offset;
+            let first_part = LogIndex::ZERO;
             self.tables = Some(TablesRow { id, next_index, next_offset, first_part, bytes: 0 });
         }
         if let Some(configuration) = configuration {

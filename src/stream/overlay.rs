@@ -166,7 +166,8 @@ impl Overlay {
         committed: Option<&Producer>,
     ) {
         let pending = self.get_or_insert(id, committed);
-        let (epoch, first_sequence) = (pending.epoch, pending.next_sequence);
+        let epoch = pending.epoch;
+        let first_sequence = pending.next_sequence;
         let run = Run { first_sequence, first_offset: Offset::ZERO, count: next.since(first_sequence) };
         pending.staged_skips = 0;
         self.advance(id, epoch, std::iter::once(run), at, committed);

@@ -85,7 +85,8 @@ impl ConsumerState {
     /// Within an epoch, a position never moves back: a late copy of an older request changes nothing.
     const fn advance(&mut self, position: Offset, attempts: u32) {
         if position.0 >= self.position.0 {
-            (self.position, self.attempts) = (position, attempts);
+            self.position = position;
+            self.attempts = attempts;
         }
     }
 }
@@ -490,7 +491,8 @@ impl ProducerTable {
         let producer = self.producers.get_mut(&id);
         let producer = producer.expect("the caller checked that the producer exists");
         self.checksum ^= producer.hash(id);
-        let (place, position) = ((producer.last_active_ns, id), producer.position());
+        let place = (producer.last_active_ns, id);
+        let position = producer.position();
         let attempts = producer.retry_attempts();
         if producer.is_dispensable() {
             self.dispensable[usize::from(producer.is_expired)].remove(&place);
@@ -511,7 +513,8 @@ impl ProducerTable {
         } else if producer.is_expired || producer.last_active_ns != now_ns {
             self.by_activity.remove(&place);
             self.by_activity.insert((now_ns, id));
-            (producer.last_active_ns, producer.is_expired) = (now_ns, false);
+            producer.last_active_ns = now_ns;
+            producer.is_expired = false;
         }
         if producer.is_dispensable() {
             self.dispensable[0].insert((now_ns, id));
@@ -532,7 +535,8 @@ impl ProducerTable {
         self.by_activity.remove(&(last_active_ns, id));
         let producer = self.producers.get_mut(&id).expect("an active producer must be in the table");
         self.checksum ^= producer.hash(id);
-        (producer.runs, producer.is_expired) = (Runs::default(), true);
+        producer.runs = Runs::default();
+        producer.is_expired = true;
         self.checksum ^= producer.hash(id);
         self.dispensable[0].remove(&(last_active_ns, id));
         if producer.is_dispensable() {

@@ -284,7 +284,8 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
     let name = name.ok_or(StateError::Malformed("a producer has an invalid name"))?;
     let mut producer = Producer::new(name, epoch, next_sequence, last_active_ns);
     producer.runs = decode_runs(reader, usize::from(run_count), next_sequence, &table.log_state)?;
-    (producer.is_anonymous, producer.is_expired) = (flags & FLAG_ANONYMOUS != 0, is_expired);
+    producer.is_anonymous = flags & FLAG_ANONYMOUS != 0;
+    producer.is_expired = is_expired;
     if flags & FLAG_CONSUMER != 0 {
         let ConsumerRow { position, attempts } = ConsumerRow::parse(reader)?;
         let service = (flags & FLAG_SERVICE != 0).then(|| SavedState::parse(reader)).transpose()?;
@@ -318,7 +319,8 @@ fn decode_runs(
 ) -> Result<Runs, StateError> {
     const BAD: StateError = StateError::Malformed("a producer has invalid runs");
     let mut runs = Runs::default();
-    let (mut sequence, mut offset) = (None, Offset::ZERO);
+    let mut sequence = None;
+    let mut offset = Offset::ZERO;
     for _ in 0..count {
         let run = Run::parse(reader)?;
         let follows = match sequence {

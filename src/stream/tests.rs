@@ -60,11 +60,13 @@ fn pitfall_38_entry_is_applied_exactly_once() {
     let producers = log.applied_up_to(log.last_index());
     assert_eq!(producers.applied_index(), LogIndex(3));
     for index in [1, 2] {
-        let (mut again, entry) = (producers.clone(), log.entries[index].clone());
+        let mut again = producers.clone();
+        let entry = log.entries[index].clone();
         let twice = std::panic::catch_unwind(move || again.apply(&entry.view()));
         assert!(!matches!(twice, Ok(Ok(_))), "the entry at position {index} must not be applied twice");
     }
-    let (mut gap, mut longer) = (log.applied_up_to(LogIndex(2)), log.clone());
+    let mut gap = log.applied_up_to(LogIndex(2));
+    let mut longer = log.clone();
     let later = longer.batch(&row(p, 4..=4));
     let left_out = std::panic::catch_unwind(move || gap.apply(&later.view()));
     assert!(!matches!(left_out, Ok(Ok(_))), "no entry can be skipped");
@@ -175,7 +177,8 @@ fn duplicate_of_staged_event_waits() {
     let mut wrong = before.clone();
     assert!(std::panic::catch_unwind(move || wrong.note_appended(&entry.view())).is_err());
     other.truncate(LogIndex(3));
-    let (entry, mut wrong) = (other.noop(), before);
+    let entry = other.noop();
+    let mut wrong = before;
     assert!(std::panic::catch_unwind(move || wrong.note_appended(&entry.view())).is_err());
 }
 
@@ -550,7 +553,8 @@ fn invalid_entry_changes_nothing() {
     let mut producers = log.applied_up_to(LogIndex(2));
     let before = producers.clone();
     // An entry with right checksums whose header has a wrong event count.
-    let (bytes, mut header) = (entry.bytes().to_vec(), *entry.header());
+    let bytes = entry.bytes().to_vec();
+    let mut header = *entry.header();
     header.event_count = 2;
     let mut damaged = bytes;
     damaged[64] = 2;
@@ -613,7 +617,8 @@ fn names_belong_to_publishers_or_consumers() {
     let (mut log, id) = log_with_consumer();
     log.open("p");
     let leader = log.leader_at(LogIndex(1));
-    let (epoch, sequence) = (Epoch(1), Sequence(1));
+    let epoch = Epoch(1);
+    let sequence = Sequence(1);
     let classify = |id| [leader.classify(id, epoch, sequence), leader.classify_output(id, epoch, sequence)];
     assert_eq!(classify(id), [Admit::UnknownProducer, Admit::Append]);
     assert_eq!(classify(ProducerId(3)), [Admit::Append, Admit::UnknownProducer]);

@@ -192,7 +192,8 @@ pub(super) const fn consumer(reset_to: u64) -> OpenProducer<'static> {
 
 /// `classify` with plain numbers, for publishers and consumers.
 pub(super) fn classify(producers: &Producers, id: ProducerId, epoch: u32, sequence: u64) -> Admit {
-    let (epoch, sequence) = (Epoch(epoch), Sequence(sequence));
+    let epoch = Epoch(epoch);
+    let sequence = Sequence(sequence);
     match producers.classify(id, epoch, sequence) {
         Admit::UnknownProducer => producers.classify_output(id, epoch, sequence),
         of_publisher => of_publisher,

@@ -125,7 +125,8 @@ impl Model {
                     let known = self.producers.get_mut(&to.id.0).unwrap();
                     assert_eq!(known.epoch, to.epoch.0, "older epochs are refused");
                     move_position(known.consumer.as_mut().unwrap(), to.position.0, to.attempts);
-                    (known.last_active_ns, known.last_index) = (self.log_time_ns, header.index.0);
+                    known.last_active_ns = self.log_time_ns;
+                    known.last_index = header.index.0;
                 }
             }
             EntryKind::Events => {
@@ -142,7 +143,8 @@ impl Model {
                     if let Some(consumer) = &mut known.consumer {
                         move_position(consumer, 10 * event.sequence.0, 0);
                     }
-                    (known.last_active_ns, known.last_index) = (self.log_time_ns, header.index.0);
+                    known.last_active_ns = self.log_time_ns;
+                    known.last_index = header.index.0;
                 }
             }
         }
@@ -159,7 +161,8 @@ impl Model {
 
     fn open(&mut self, open: OpenProducer<'_>, index: u64) {
         let name = NAMES.into_iter().find(|known| *known == open.name).unwrap();
-        let (now_ns, count) = (self.log_time_ns, self.producers.len());
+        let now_ns = self.log_time_ns;
+        let count = self.producers.len();
         let existing = self.producers.values_mut().find(|known| known.name == name);
         if let Some(known) = existing {
             known.epoch += 1;
@@ -167,10 +170,12 @@ impl Model {
             if let (Some(consumer), Some(reset_to)) = (&mut known.consumer, open.consumer) {
                 consumer.is_reset = reset_to.0 > 0;
                 if consumer.is_reset {
-                    (consumer.position, consumer.attempts) = (reset_to, 0);
+                    consumer.position = reset_to;
+                    consumer.attempts = 0;
                 }
             }
-            (known.last_active_ns, known.last_index) = (now_ns, index);
+            known.last_active_ns = now_ns;
+            known.last_index = index;
         } else if count < self.producers_max || self.remembers_names {
             let known = Known {
                 name,
@@ -219,7 +224,8 @@ impl Model {
 
 fn move_position(consumer: &mut ConsumerState, position: u64, attempts: u32) {
     if position >= consumer.position.0 {
-        (consumer.position, consumer.attempts) = (Offset(position), attempts);
+        consumer.position = Offset(position);
+        consumer.attempts = attempts;
     }
 }
 
@@ -301,7 +307,8 @@ impl World {
         }
         let staged = self.staged.iter().filter(|staged| staged.0.0 == *id).count();
         let next = (known.events.len() + staged) as i64 + 1;
-        let (epoch, sequence) = (known.epoch.saturating_sub(epoch_back), (next - back).max(0) as u64);
+        let epoch = known.epoch.saturating_sub(epoch_back);
+        let sequence = (next - back).max(0) as u64;
         let found = classify(&self.leader, ProducerId(*id), epoch, sequence);
         prop_assert_eq!(found, self.expect((&tail, &self.committed()), *id, epoch, sequence));
         if found == Admit::Append {
@@ -429,7 +436,8 @@ impl World {
 
     /// Compares all possible answers with the model.
     fn check(&self) -> Result<(), TestCaseError> {
-        let (tail, committed) = (self.tail(), self.committed());
+        let tail = self.tail();
+        let committed = self.committed();
         for id in 1..=self.log.last_index().0 {
             let epoch = tail.producers.get(&id).map_or(1, |known| known.epoch);
             let written = tail.producers.get(&id).map_or(0, |known| known.events.len()) + self.staged.len();

@@ -281,7 +281,9 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (mut root, mut branches, mut leaf) = (Some(&*self.root), Vec::new(), [].iter());
+        let mut root = Some(&*self.root);
+        let mut branches = Vec::new();
+        let mut leaf = [].iter();
         std::iter::from_fn(move || {
             loop {
                 if let Some(entry) = leaf.next() {
@@ -339,7 +341,9 @@ mod tests {
 
     #[test]
     fn map_and_its_clones_follow_a_model() {
-        let (mut prng, mut map, mut model) = (Prng::new(1), Map::default(), BTreeMap::new());
+        let mut prng = Prng::new(1);
+        let mut map = Map::default();
+        let mut model = BTreeMap::new();
         let mut earlier = (map.clone(), model.clone());
         // It grows to four levels, and becomes empty again.
         for (round, puts_per_million) in [950_000, 50_000, 0, 700_000].into_iter().enumerate() {

@@ -141,7 +141,8 @@ impl Tables {
             self.tables.insert(Arc::clone(&table.name), table);
             return self.set(name, key, value, offset);
         };
-        let (rows, bytes) = (table.rows.len() as u64, table.bytes);
+        let rows = table.rows.len() as u64;
+        let bytes = table.bytes;
         if let Some(version) = table.change(key.into(), value, offset) {
             table.bytes -= self.due.remove(version);
         }
@@ -340,7 +341,9 @@ impl Tables {
     /// Fills empty tables.
     pub fn read_snapshot(&mut self, state: &mut dyn Read) -> io::Result<()> {
         let state = &mut BufReader::with_capacity(64 << 10, state);
-        let (mut version, mut name, mut buffer) = ([0], Vec::new(), Vec::new());
+        let mut version = [0];
+        let mut name = Vec::new();
+        let mut buffer = Vec::new();
         state.read_exact(&mut version)?;
         if !matches!(version, [STATE_VERSION | TIMED_STATE_VERSION]) {
             return Err(io::Error::other("a newer release has saved it"));
@@ -443,7 +446,9 @@ mod tests {
 
     #[test]
     fn pages_and_saved_states_have_the_rows_of_their_time() {
-        let (mut prng, mut tables, mut model) = (Prng::new(1), Tables::default(), BTreeMap::new());
+        let mut prng = Prng::new(1);
+        let mut tables = Tables::default();
+        let mut model = BTreeMap::new();
         let mut saved = None;
         for offset in 1..20_000_u64 {
             // Short and long keys, and some that differ only in zeros at their ends.
@@ -462,7 +467,8 @@ mod tests {
         }
         assert_eq!(list(&tables, b""), model);
         let (copy, size, mut then) = saved.unwrap();
-        let (mut state, mut loaded) = (Vec::new(), Tables::default());
+        let mut state = Vec::new();
+        let mut loaded = Tables::default();
         copy.write_snapshot(&mut state).unwrap();
         loaded.read_snapshot(&mut &state[..]).unwrap();
         assert_eq!((loaded.size(), list(&loaded, b"")), (size, then.clone()));
@@ -477,10 +483,13 @@ mod tests {
 
     /// Calls `then` with the put or delete of the producer `p`.
     fn with_event<T>(row: RowChange<'_>, time: Option<RowTime>, then: impl FnOnce(&EventView<'_>) -> T) -> T {
-        let (mark, time) = (row.mark(), time.map(|time| (time.clock.attribute(), time.to_value("p"))));
+        let mark = row.mark();
+        let time = time.map(|time| (time.clock.attribute(), time.to_value("p")));
         let mut attributes = vec![("key", row.key), ("tercet.row", mark.as_bytes())];
         attributes.extend(time.iter().map(|(name, value)| (*name, value.as_bytes())));
-        let (topic, attributes, body) = (row.table, &attributes[..], row.value.unwrap_or_default());
+        let topic = row.table;
+        let attributes = &attributes[..];
+        let body = row.value.unwrap_or_default();
         let parts =
             EventParts { sequence: Sequence(1), timestamp_unix_ns: 0, priority: 0, topic, attributes, body };
         let mut bytes = Vec::new();
@@ -490,10 +499,8 @@ mod tests {
 
     /// The put is in an entry with the log time 100.
     fn put(tables: &mut Tables, (table, key): (&str, &str), time: Option<(DueClock, u64)>, offset: u64) {
-        let (row, time) = (
-            RowChange::new(table, key.as_bytes(), Some(b"12")),
-            time.map(|(clock, ns)| RowTime { clock, ns }),
-        );
+        let row = RowChange::new(table, key.as_bytes(), Some(b"12"));
+        let time = time.map(|(clock, ns)| RowTime { clock, ns });
         with_event(row, time, |event| tables.apply_event(event, "p", offset, 100));
     }
 
@@ -530,7 +537,8 @@ mod tests {
         put(&mut tables, ("moved", "k"), Some((DueClock::Log, 50)), 4);
         put(&mut tables, ("kept", "k"), Some((DueClock::Log, 0)), 5);
         put(&mut tables, ("kept", "k"), None, 6);
-        let (mut state, mut loaded) = (Vec::new(), Tables::default());
+        let mut state = Vec::new();
+        let mut loaded = Tables::default();
         tables.write_snapshot(&mut state).unwrap();
         loaded.read_snapshot(&mut &state[..]).unwrap();
         assert_eq!((state[0], loaded.size()), (2, tables.size()));

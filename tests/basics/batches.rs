@@ -57,7 +57,8 @@ fn only_the_bad_event_of_a_batch_is_given_up() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);
     publish(&client, "p", "jobs", &["1", "x", "3", "4", "5"]);
-    let (mut consumer, mut calls) = (open(&client), Vec::new());
+    let mut consumer = open(&client);
+    let mut calls = Vec::new();
     let waker = consumer.waker();
     let ended = consumer.run_batch(3, LIMIT, |batch| {
         calls.push(bodies(batch));
@@ -80,7 +81,9 @@ fn halves_find_the_bad_event_of_a_large_batch() {
     let mut jobs = ["1"; 15_000];
     jobs[3456] = "x";
     publish(&client, "p", "jobs", &jobs);
-    let (mut consumer, mut sizes, mut done) = (open(&client).with_attempts(2), Vec::new(), 0);
+    let mut consumer = open(&client).with_attempts(2);
+    let mut sizes = Vec::new();
+    let mut done = 0;
     let waker = consumer.waker();
     let ended = consumer.run_batch(5000, LIMIT, |batch| {
         sizes.push(batch.len());

@@ -345,7 +345,8 @@ fn check_acknowledged(cluster: &TestCluster, log: &[(u64, u64)], lines: &[String
 fn publish_continues_after_leader_crash() {
     let mut cluster = TestCluster::start(3);
     let lines: Vec<String> = (0..6_000).map(|n| format!("event {n}")).collect();
-    let (input, log) = (cluster.path("input"), cluster.path("acks"));
+    let input = cluster.path("input");
+    let log = cluster.path("acks");
     fs::write(&input, lines.join("\n")).unwrap();
     let files = ["--input", input.to_str().unwrap(), "--ack-log", log.to_str().unwrap(), "--json"];
     let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--rate", "2000"];
@@ -363,7 +364,8 @@ fn publish_continues_after_leader_crash() {
 fn rolling_restart_causes_no_errors() {
     let mut cluster = TestCluster::start(3);
     let lines: Vec<String> = (0..24_000).map(|n| format!("event {n}")).collect();
-    let (input, log) = (cluster.path("input"), cluster.path("acks"));
+    let input = cluster.path("input");
+    let log = cluster.path("acks");
     fs::write(&input, lines.join("\n")).unwrap();
     let files = ["--input", input.to_str().unwrap(), "--ack-log", log.to_str().unwrap(), "--json"];
     let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--rate", "4000"];
@@ -386,7 +388,8 @@ fn rolling_restart_causes_no_errors() {
 fn publish_continues_after_crashes_of_all() {
     let mut cluster = TestCluster::start(3);
     let lines: Vec<String> = (0..9_000).map(|n| format!("event {n} {}", "x".repeat(n % 700))).collect();
-    let (input, log) = (cluster.path("input"), cluster.path("acks"));
+    let input = cluster.path("input");
+    let log = cluster.path("acks");
     fs::write(&input, lines.join("\n")).unwrap();
     let files = ["--input", input.to_str().unwrap(), "--ack-log", log.to_str().unwrap(), "--json"];
     let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--rate", "3000"];
@@ -502,7 +505,8 @@ fn transfer_checks_its_target() {
 fn leadership_transfers_cause_no_errors() {
     let cluster = TestCluster::start(3);
     let lines: Vec<String> = (0..12_000).map(|n| format!("event {n}")).collect();
-    let (input, log) = (cluster.path("input"), cluster.path("acks"));
+    let input = cluster.path("input");
+    let log = cluster.path("acks");
     fs::write(&input, lines.join("\n")).unwrap();
     let files = ["--input", input.to_str().unwrap(), "--ack-log", log.to_str().unwrap(), "--json"];
     let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--rate", "4000"];

@@ -49,14 +49,16 @@ pub fn open(client: &Cluster) -> Consumer {
 
 /// Opens the name without asking for work, as release 0.2 does. It stores nothing.
 pub fn replace(cluster: &TestCluster) {
-    let (offer, purpose) = (ProtocolOffer::OURS, Purpose::Publisher);
+    let offer = ProtocolOffer::OURS;
+    let purpose = Purpose::Publisher;
     let mut frames = Vec::new();
     ClientMessage::Hello(ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "old" })
         .encode(GroupId(0), &mut frames);
     ClientMessage::OpenConsumer { request_id: 1, name: "worker", reset_to: Offset::ZERO }
         .encode(GroupId(0), &mut frames);
     let epoch = || client(cluster).consumer_status("worker").expect("a leader").epoch;
-    let (before, mut stream) = (epoch(), TcpStream::connect(cluster.server(0)).expect("a node"));
+    let before = epoch();
+    let mut stream = TcpStream::connect(cluster.server(0)).expect("a node");
     stream.write_all(&frames).expect("a node");
     wait_for("a new epoch", || (epoch() > before).then_some(()));
 }
@@ -161,7 +163,8 @@ fn refused_outputs_are_no_failure() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = start_with_clients(dir.path(), "");
     let with = |name: &str| client(&cluster).with_tls_cert(dir.path().join(name)).expect("a certificate");
-    let (admin, billing) = (with("admin.pem"), with("billing.pem"));
+    let admin = with("admin.pem");
+    let billing = with("billing.pem");
     publish(&admin, "p", "jobs", &["1", "2"]);
     let run = || {
         let mut consumer = billing.consumer("billing/worker", StartAt::Earliest, "jobs").expect("its name");
@@ -189,7 +192,8 @@ fn permission_for_a_name_covers_its_partitions() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = start_with_clients(dir.path(), "producers = ['mailer']");
     let with = |name: &str| client(&cluster).with_tls_cert(dir.path().join(name)).expect("a certificate");
-    let (admin, billing) = (with("admin.pem"), with("billing.pem"));
+    let admin = with("admin.pem");
+    let billing = with("billing.pem");
     publish(&admin, "p", "jobs", &["1"]);
     for name in ["billing", "mailer"] {
         let mut consumer = billing.shared_consumer(name, StartAt::Earliest, "jobs").expect("its name");
@@ -220,7 +224,8 @@ fn consumer_receives_events_of_a_former_publisher_with_its_name() {
         for _ in 0..2 {
             let start = StartAt::Offset(before + 1);
             let mut consumer = with(certificate).consumer(name, start, "jobs").expect("its name");
-            let (waker, mut found) = (consumer.waker(), Vec::new());
+            let waker = consumer.waker();
+            let mut found = Vec::new();
             let ended = consumer.run(|job, outputs| {
                 found.push(String::from_utf8_lossy(job.body).into_owned());
                 for output in ["a", "b"] {

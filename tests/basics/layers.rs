@@ -98,7 +98,9 @@ fn violations(source: &Source) -> Vec<String> {
 /// All paths in a text that begin with `crate`, `super` or `self`. `a::{b, c}` becomes two.
 fn find_paths(text: &str) -> Vec<Vec<&str>> {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
-    let (mut paths, mut open, mut path) = (Vec::new(), Vec::<Vec<&str>>::new(), Vec::new());
+    let mut paths = Vec::new();
+    let mut open = Vec::<Vec<&str>>::new();
+    let mut path = Vec::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let length = rest.find(|c| !is_name(c)).unwrap_or(rest.len());
@@ -155,7 +157,8 @@ fn find_imports(sources: &[Source]) -> BTreeMap<String, BTreeSet<String>> {
 fn find_circles(sources: &[Source]) -> Vec<String> {
     let imports = find_imports(sources);
     let find = |start: &String| {
-        let (mut ways, mut seen) = (VecDeque::from([vec![start.as_str()]]), BTreeSet::new());
+        let mut ways = VecDeque::from([vec![start.as_str()]]);
+        let mut seen = BTreeSet::new();
         while let Some(way) = ways.pop_front() {
             for next in &imports[*way.last()?] {
                 if next == start {

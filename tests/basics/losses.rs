@@ -17,7 +17,9 @@ fn find_error(mut next: impl FnMut() -> Result<Option<u64>, Error>) -> Error {
 #[test]
 fn readers_notice_that_their_events_were_replaced() {
     let mut cluster = TestCluster::start(1);
-    let (client, data, copy) = (client(&cluster), cluster.nodes[0].data_dir.clone(), cluster.path("copy"));
+    let client = client(&cluster);
+    let data = cluster.nodes[0].data_dir.clone();
+    let copy = cluster.path("copy");
     publish(&client, "p", "jobs", &["1"]);
     let mut early = client.subscribe(StartAt::Earliest, "").expect("a node");
     early.next(LIMIT).expect("a node").expect("the first event");

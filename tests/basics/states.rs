@@ -48,8 +48,8 @@ fn full_tables_cause_no_takeover_and_no_dead_letter() {
         outputs.put("totals", job, "lost").and_then(|()| consumer.commit(outputs)).expect("a row");
         wait_for("a refusal", || matches!(consumer.flush(), Err(Error::TablesFull { .. })).then_some(()));
     }
-    let (epoch, stops) =
-        (|| client.consumer_status("adder").expect("a leader").epoch, AtomicBool::new(false));
+    let epoch = || client.consumer_status("adder").expect("a leader").epoch;
+    let stops = AtomicBool::new(false);
     let consumers = [open(&client), open(&client)];
     std::thread::scope(|scope| {
         for mut consumer in consumers {
@@ -160,12 +160,14 @@ fn event_that_can_never_pass_is_rejected_at_once() {
 fn clients_that_retry_forever_wait_through_an_outage() {
     let mut cluster = TestCluster::start(1);
     let client = client(&cluster).with_timeout(Duration::from_millis(100)).with_retry_forever(true);
-    let (mut consumer, mut publisher) = (open(&client), client.publisher("p").expect("a leader"));
+    let mut consumer = open(&client);
+    let mut publisher = client.publisher("p").expect("a leader");
     let shared = client.publisher("shared").expect("a leader").into_shared();
     cluster.nodes[0].kill();
     assert_eq!(consumer.next(Duration::from_millis(300)), Ok(None));
     assert!(client.table("t").and_then(|mut table| table.put("k", "v")).is_err_and(|it| it.is_temporary()));
-    let (waker, job) = (consumer.waker(), Event::new("jobs", "a"));
+    let waker = consumer.waker();
+    let job = Event::new("jobs", "a");
     std::thread::scope(|scope| {
         scope.spawn(|| publisher.publish(job).expect("no error"));
         scope.spawn(|| shared.publish(job).expect("no error"));

@@ -84,7 +84,8 @@ fn each_pitfall_has_a_test() {
 #[test]
 fn documents_are_linked_and_links_work() {
     let mut waiting = vec![root().join("README.md")];
-    let (mut reached, mut broken) = (BTreeSet::new(), Vec::new());
+    let mut reached = BTreeSet::new();
+    let mut broken = Vec::new();
     while let Some(page) = waiting.pop() {
         if !reached.insert(page.clone()) {
             continue;

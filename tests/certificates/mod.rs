@@ -24,14 +24,16 @@ pub struct Authority {
 
 impl Authority {
     pub fn new() -> Self {
-        let (params, key) = (ca_params("test CA"), KeyPair::generate().expect("a key"));
+        let params = ca_params("test CA");
+        let key = KeyPair::generate().expect("a key");
         let pem = params.self_signed(&key).expect("a certificate").pem();
         Self { pem, issuer: Issuer::new(params, key) }
     }
 
     /// An intermediate CA, valid until the end of the year before.
     pub fn intermediate_until(&self, year: i32) -> Self {
-        let (mut params, key) = (ca_params("intermediate CA"), KeyPair::generate().expect("a key"));
+        let mut params = ca_params("intermediate CA");
+        let key = KeyPair::generate().expect("a key");
         params.not_after = date_time_ymd(year, 1, 1);
         let pem = params.signed_by(&key, &self.issuer).expect("a certificate").pem();
         Self { pem, issuer: Issuer::new(params, key) }
@@ -59,7 +61,8 @@ impl Authority {
         let mut params = CertificateParams::new(names).expect("names");
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-        (params.not_before, params.not_after) = (date_time_ymd(2000, 1, 1), date_time_ymd(2100, 1, 1));
+        params.not_before = date_time_ymd(2000, 1, 1);
+        params.not_after = date_time_ymd(2100, 1, 1);
         change(&mut params);
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate").pem();

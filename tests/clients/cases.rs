@@ -56,7 +56,8 @@ pub fn any_bytes_arrive_intact(start: Start) {
     ];
     driver.ok("publisher", ["any bytes"]);
     for (number, (topic, priority, body, attributes)) in (1_u64..).zip(&sent) {
-        let (priority, timestamp) = (priority.to_string(), (1_000_000_007 * number).to_string());
+        let priority = priority.to_string();
+        let timestamp = (1_000_000_007 * number).to_string();
         let mut fields: Vec<&[u8]> = vec![topic.as_bytes(), body, priority.as_bytes(), timestamp.as_bytes()];
         fields.extend(attributes.iter().flat_map(|(name, value)| [name.as_bytes(), value]));
         let command = if number % 2 == 0 { "send" } else { "publish" };
@@ -254,7 +255,8 @@ fn provoke_errors(start: Start, cluster: &TestCluster, name: &str, nobody: &str)
 }
 
 pub fn errors_are_those_of_the_rust_client(start: Start) {
-    let (cluster, nobody) = (TestCluster::start(1), unused_address());
+    let cluster = TestCluster::start(1);
+    let nobody = unused_address();
     let expected = provoke_errors(start_rust, &cluster, "in-rust", &nobody);
     let kinds: Vec<u8> = expected.iter().map(|(kind, _)| *kind).collect();
     assert_eq!(kinds, [3, 3, 1, 1, 1, 1, 3, 3, 3, 3, 3, 3, 3, 3, 3, 2, 5, 5, 5, 5], "{expected:#?}");
@@ -349,7 +351,8 @@ pub fn rows_keep_any_key(start: Start) {
     let mut driver = open_table(start, &cluster, "größe");
     assert_eq!(driver.call("get", ["a", "0"]), Answer::None);
     assert_eq!([driver.ok("list", [""]), driver.ok("tables", NO_FIELDS)], [NO_FIELDS; 2]);
-    let (longest, large) = ("k".repeat(1024), "\0☃".repeat(150_000));
+    let longest = "k".repeat(1024);
+    let large = "\0☃".repeat(150_000);
     // In the order of their keys. Two large values need two pages.
     let rows = [
         ("\0", ""),
@@ -419,7 +422,8 @@ pub fn many_rows_are_deleted(start: Start) {
 
 pub fn full_tables_refuse_puts(start: Start) {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2000);
-    let (mut driver, mut hurried) = (open_table(start, &cluster, "t"), Driver::start(start));
+    let mut driver = open_table(start, &cluster, "t");
+    let mut hurried = Driver::start(start);
     driver.ok("put", ["large", &"x".repeat(1000), ""]);
     hurried.use_cluster(&cluster.servers(), "500", "");
     hurried.ok("table", ["t"]);
@@ -597,8 +601,11 @@ pub fn unanswered_get_stores_nothing(start: Start) {
 
 /// Passes one connection on to a node, except for its events. Returns the number of events in each of their frames.
 fn count_events_of_frames(listener: &TcpListener, node: &str) -> Vec<u16> {
-    let (client, node) = (listener.accept().expect("a client").0, TcpStream::connect(node).expect("a node"));
-    let (mut unread, mut part, mut counts) = (Vec::new(), [0; 4096], Vec::new());
+    let client = listener.accept().expect("a client").0;
+    let node = TcpStream::connect(node).expect("a node");
+    let mut unread = Vec::new();
+    let mut part = [0; 4096];
+    let mut counts = Vec::new();
     std::thread::scope(|scope| {
         scope.spawn(|| std::io::copy(&mut &node, &mut &client));
         while let Ok(bytes @ 1..) = (&client).read(&mut part) {
@@ -620,7 +627,8 @@ pub fn no_delay_sends_each_event_alone(start: Start) {
     // The proxy reads the frames.
     let cluster = TestCluster::start_with(1, |settings| settings.security.tls_cert = None);
     cluster.leader();
-    let (proxy, node) = (TcpListener::bind("127.0.0.1:0").expect("a port"), cluster.servers());
+    let proxy = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let node = cluster.servers();
     let mut driver = Driver::connect(start, &proxy.local_addr().expect("an address").to_string());
     let counts = std::thread::spawn(move || {
         // On a busy machine, the client can leave a connection before it has opened the producer.
@@ -674,14 +682,16 @@ fn wait_until_one_thread_spins(pid: u32) {
 
 pub fn spinning_calls_do_not_sleep(start: Start) {
     let cluster = TestCluster::start(1);
-    let (mut driver, limit) = (Driver::connect(start, &cluster.servers()), LIMIT.as_millis().to_string());
+    let mut driver = Driver::connect(start, &cluster.servers());
+    let limit = LIMIT.as_millis().to_string();
     driver.ok("spin", ["3600000"]);
     driver.ok("publisher", [""]);
     driver.ok("subscriber", ["earliest", "next"]);
     driver.ok("consumer", ["c", "earliest", "begin", "1"]);
     driver.ok("table", ["rows"]);
     assert_eq!(["next", "begin"].map(|command| driver.call(command, ["5"])), [const { Answer::None }; 2]);
-    let (pid, node) = (driver.pid(), &cluster.nodes[0]);
+    let pid = driver.pid();
+    let node = &cluster.nodes[0];
     let mut other = Driver::connect(start_rust, &cluster.servers());
     other.ok("publisher", [""]);
     let calls: [(&str, &[&str]); 4] = [

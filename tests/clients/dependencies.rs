@@ -33,10 +33,13 @@ fn packages(workspace: &str) -> Vec<serde_json::Value> {
 
 #[test]
 fn dependencies_are_from_crates_io_and_have_known_licences() {
-    let (own, clients) = (packages("."), packages("tools/clients"));
+    let own = packages(".");
+    let clients = packages("tools/clients");
     assert!(own.len() > 100 && clients.len() > 20, "{} and {}", own.len(), clients.len());
     for package in own.iter().chain(&clients) {
-        let (name, source, licence) = (&package["name"], &package["source"], &package["license"]);
+        let name = &package["name"];
+        let source = &package["source"];
+        let licence = &package["license"];
         let is_known = source.is_null() || source == "registry+https://github.com/rust-lang/crates.io-index";
         assert!(is_known, "{name} comes from {source}");
         let words = licence.as_str().unwrap_or("none").split([' ', '/', '(', ')']);

@@ -53,7 +53,8 @@ impl Load {
 
     /// Reads a topic until the end. Each of the programs continues at the position of the one before.
     fn subscribe(&self, topic: &str) -> Vec<String> {
-        let (mut found, mut position) = (Vec::new(), "earliest".to_owned());
+        let mut found = Vec::new();
+        let mut position = "earliest".to_owned();
         loop {
             let mut driver = self.connect();
             assert_eq!(driver.insist("subscriber", &[&*position, topic]), Answer::Ok(vec![]));

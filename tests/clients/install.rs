@@ -50,7 +50,8 @@ pub fn installed() -> &'static Path {
 }
 
 fn install() -> PathBuf {
-    let (build_dir, installed) = (target().join("cmake"), target().join("installed"));
+    let build_dir = target().join("cmake");
+    let installed = target().join("installed");
     let source = root().join("tools/clients/c");
     build(Command::new("cmake").arg("-S").arg(source).arg("-B").arg(&build_dir).args(cargo_settings()));
     build(Command::new("cmake").arg("--build").arg(&build_dir));

@@ -52,7 +52,8 @@ pub struct LedgerNode {
 impl LedgerNode {
     pub fn start() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (client, peer) = (unused_address(), unused_address());
+        let client = unused_address();
+        let peer = unused_address();
         let text = format!(
             "cluster = 'test'\nnode_id = 1\ndata_dir = '{}/node'\n[[nodes]]\nid = 1\nclient = '{client}'\npeer = '{peer}'\n",
             dir.path().display()

@@ -49,7 +49,8 @@ fn fingerprint(version: &str) -> String {
 /// Installs the package into a virtual environment, unless nothing has changed. Returns the interpreter.
 fn install(version: &str) -> PathBuf {
     let environment = target().join("python");
-    let (python, installed) = (environment.join("bin/python"), environment.join("installed"));
+    let python = environment.join("bin/python");
+    let installed = environment.join("installed");
     fs::create_dir_all(&environment).expect("a writable directory");
     // Other test processes do the same.
     let lock = File::create(environment.join("lock")).expect("a writable directory");

@@ -20,8 +20,9 @@ const PAGE: &str = "docs/PYTHON.md";
 #[test]
 fn edges_of_python() {
     let mut program = program(&root().join("tests/clients/edges.py"));
-    let (cluster, ledger, trimmed) =
-        (TestCluster::start(1), LedgerNode::start(), TestCluster::start_trimmed());
+    let cluster = TestCluster::start(1);
+    let ledger = LedgerNode::start();
+    let trimmed = TestCluster::start_trimmed();
     program.env("TERCET_SERVERS", cluster.servers()).env("NOBODY", unused_address());
     program.env("TRIMMED", trimmed.servers());
     program.env("NODE_PID", cluster.nodes[0].pid().to_string()).env("LEDGER", &ledger.servers);
@@ -70,7 +71,8 @@ impl Page {
     /// The worker answers while its consumer waits.
     fn check_gevent(&self) {
         fs::write(self.dir.join("shop.py"), code_block(PAGE, "shop.py")).expect("a writable directory");
-        let (mut gunicorn, address) = (program(Path::new("-m")), unused_address());
+        let mut gunicorn = program(Path::new("-m"));
+        let address = unused_address();
         gunicorn
             .args(["gunicorn", "--worker-class", "gevent", "--bind", &address, "shop:app"])
             .current_dir(&self.dir);
@@ -90,8 +92,8 @@ impl Page {
 
     fn check_tables(&self) {
         assert_eq!(self.run("prices.py").text(), "put b'EURUSD' b'1.0843'\n");
-        let (_running, mut publisher) =
-            (self.start("risk.py"), self.client.publisher("trader").expect("a leader"));
+        let _running = self.start("risk.py");
+        let mut publisher = self.client.publisher("trader").expect("a leader");
         for quantity in ["700", "400", "-50"] {
             let order = Event::new("orders", quantity).with_attributes(&[("key", b"alice")]);
             publisher.publish(order).expect("a leader");

@@ -33,7 +33,8 @@ struct Clients {
 
 /// Reads commands until the end of the input.
 pub fn drive() {
-    let (mut clients, mut out) = (Clients::default(), std::io::stdout());
+    let mut clients = Clients::default();
+    let mut out = std::io::stdout();
     // The test framework has written a part of a line.
     out.write_all(b"\nready\n").expect("an open output");
     for line in std::io::stdin().lock().lines() {
@@ -242,7 +243,8 @@ impl Clients {
     }
 
     fn call_table(&mut self, command: &str, fields: &[&[u8]], event: &[Vec<u8>]) -> Result<String, Error> {
-        let (table, stored) = (self.table.as_mut(), |offset| format!("ok {offset}"));
+        let table = self.table.as_mut();
+        let stored = |offset| format!("ok {offset}");
         match (command, fields) {
             ("table", [name]) => self.table = Some(part(self.cluster.as_ref()).table(text(name))?),
             ("tables", []) => {
@@ -271,7 +273,8 @@ impl Clients {
             ("watch", [prefix]) => self.watcher = Some(part(table).watch(prefix)?),
             ("change", [time]) => return part(self.watcher.as_mut()).next(timeout(time)).map(show_change),
             ("state_consumer", [name, filter, is_shared]) => {
-                (self.consumer, self.outputs) = (None, None);
+                self.consumer = None;
+                self.outputs = None;
                 let open = if number(is_shared) == 1 { Table::shared_consumer } else { Table::consumer };
                 self.consumer =
                     Some(open(part(table.as_deref()), text(name), StartAt::Earliest, &[text(filter)])?);
@@ -283,7 +286,8 @@ impl Clients {
 
     fn call_consumer(&mut self, command: &str, fields: &[&[u8]], event: &[Vec<u8>]) -> Result<String, Error> {
         if let ("consumer" | "shared_consumer", [name, start, filter, attempts]) = (command, fields) {
-            (self.consumer, self.outputs) = (None, None);
+            self.consumer = None;
+            self.outputs = None;
             let open = if command == "consumer" { Cluster::consumer } else { Cluster::shared_consumer };
             let opened = open(part(self.cluster.as_ref()), text(name), text(start).parse()?, text(filter))?;
             self.consumer = Some(opened.with_attempts(number(attempts) as u32));

@@ -214,7 +214,8 @@ while True:
         start: impl Fn(&TestCluster) -> Running,
     ) {
         for fault in 0..FAULTS {
-            let (leader, at) = (nodes.leader(), fault / 4 % programs.len());
+            let leader = nodes.leader();
+            let at = fault / 4 % programs.len();
             let freeze = |signal: &dyn Fn(Signal)| {
                 signal(Signal::STOP);
                 sleep(3 * PAUSE);

@@ -529,8 +529,10 @@ impl TestCluster {
         let (mut node, own) = self.new_node(true, change);
         run(&["format", "--join", "--config", node.config()]).expect_code(0);
         node.start();
-        let (client, peer) = (own.client.to_string(), own.peer.to_string());
-        let (servers, id) = (self.servers(), own.id.to_string());
+        let client = own.client.to_string();
+        let peer = own.peer.to_string();
+        let servers = self.servers();
+        let id = own.id.to_string();
         let add =
             ["member", "add", "--servers", &servers, "--node", &id, "--client", &client, "--peer", &peer];
         run(&[&add, options].concat()).expect_code(0);
@@ -605,7 +607,8 @@ impl TestCluster {
     /// One node whose first events retention has deleted.
     pub fn start_trimmed() -> Self {
         let cluster = Self::start_with(1, |settings| {
-            (settings.log.retention_bytes, settings.log.retention_slack_bytes) = (Some(8 << 20), Some(0));
+            settings.log.retention_bytes = Some(8 << 20);
+            settings.log.retention_slack_bytes = Some(0);
         });
         cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
         wait_for("retention", || {
@@ -718,7 +721,8 @@ pub fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a writable directory");
     for file in fs::read_dir(from).expect("a directory") {
         let file = file.expect("an entry");
-        let (path, copy) = (file.path(), to.join(file.file_name()));
+        let path = file.path();
+        let copy = to.join(file.file_name());
         if path.is_dir() {
             copy_dir(&path, &copy);
         } else {

@@ -38,7 +38,9 @@ struct Program {
 
 impl Program {
     fn start(cluster: &TestCluster, name: &'static str, argument: &str) -> Self {
-        let (argument, servers, log) = (argument.to_owned(), cluster.servers(), cluster.path(name));
+        let argument = argument.to_owned();
+        let servers = cluster.servers();
+        let log = cluster.path(name);
         let mut program = Self { name, argument, servers, log, child: None };
         program.restart();
         program
@@ -227,7 +229,9 @@ impl Books {
     fn add(&mut self, event: &StoredEvent<'_>) {
         let body: Value = serde_json::from_slice(event.body).expect("JSON");
         let text = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
-        let (id, product, cents) = (text("id"), text("product"), body["cents"].as_u64().expect("a sum"));
+        let id = text("id");
+        let product = text("product");
+        let cents = body["cents"].as_u64().expect("a sum");
         if event.topic.starts_with("orders.") {
             self.steps.entry(id.clone()).or_default().push(event.topic.to_owned());
         }
@@ -248,7 +252,8 @@ impl Books {
                 self.results.entry(id).or_default().push(event.topic.to_owned());
                 if event.topic == "orders.paid" {
                     let (orders, sum) = self.paid.entry(product).or_default();
-                    (*orders, *sum) = (*orders + 1, *sum + cents);
+                    *orders = *orders + 1;
+                    *sum = *sum + cents;
                 }
             }
             topic => {
@@ -365,11 +370,13 @@ fn disturb_customers(shop: &mut Shop, url: &str) -> Vec<String> {
     let seconds = std::env::var("APPLICATIONS_SECONDS").map_or(0, |text| text.parse().expect("a number"));
     let ends = Arc::new(AtomicBool::new(false));
     let customers = (0..CUSTOMERS).map(|customer| {
-        let (url, ends) = (url.to_owned(), Arc::clone(&ends));
+        let url = url.to_owned();
+        let ends = Arc::clone(&ends);
         std::thread::spawn(move || send_orders(&url, customer, &ends))
     });
     let customers: Vec<_> = customers.collect();
-    let (started, mut step) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut step = 0;
     while step < STEPS || started.elapsed() < Duration::from_secs(seconds) {
         // In each later round, the worker first catches up.
         let pause = if step > 0 && step % STEPS == 0 { 5000 } else { 300 };
@@ -388,13 +395,16 @@ fn disturb_customers(shop: &mut Shop, url: &str) -> Vec<String> {
 #[test]
 fn orders_are_charged_once_while_programs_and_nodes_die() {
     build_examples();
-    let ((payments, provider), address) = (start_provider(), unused_address());
-    let (mut shop, url) = (Shop::start(&address, &payments), format!("http://{address}/orders"));
+    let (payments, provider) = start_provider();
+    let address = unused_address();
+    let mut shop = Shop::start(&address, &payments);
+    let url = format!("http://{address}/orders");
     let orders = disturb_customers(&mut shop, &url);
 
     let client = Cluster::new(&shop.cluster.servers()).expect("addresses").with_timeout(LIMIT);
     let mut events = client.subscribe(StartAt::Earliest, "").expect("a node");
-    let (mut books, mut progress) = (Books::default(), Instant::now());
+    let mut books = Books::default();
+    let mut progress = Instant::now();
     while !books.is_complete(orders.len()) && progress.elapsed() < QUIET {
         shop.restart_programs();
         if books.read_new(&mut events) {

@@ -58,11 +58,14 @@ fn read_all(cluster: &Cluster) -> Vec<String> {
 fn web_handler_survives_a_killed_leader() {
     const EVENTS: usize = 200;
     let mut cluster = TestCluster::start(3);
-    let (client, leader, published) = (client(&cluster), cluster.leader(), AtomicUsize::new(0));
+    let client = client(&cluster);
+    let leader = cluster.leader();
+    let published = AtomicUsize::new(0);
     let publisher = client.publisher("web").expect("a leader").into_shared();
     std::thread::scope(|scope| {
         for thread in 0..8 {
-            let (publisher, published) = (publisher.clone(), &published);
+            let publisher = publisher.clone();
+            let published = &published;
             scope.spawn(move || {
                 for n in 0..EVENTS {
                     publisher.publish(Event::new("t", &format!("{thread} {n}"))).expect("a leader");
@@ -164,7 +167,8 @@ fn restarted_consumer_publishes_the_results_of_one_attempt() {
     loop {
         starts += 1;
         let consumer = client.consumer("scores", StartAt::Earliest, "orders").expect("a leader");
-        let (mut consumer, mut handled) = (consumer.with_attempts(0), 0);
+        let mut consumer = consumer.with_attempts(0);
+        let mut handled = 0;
         // The consumer is dropped by the panic, so it stores nothing at the end.
         let ended = std::panic::catch_unwind(AssertUnwindSafe(move || {
             let waker = consumer.waker();
@@ -210,13 +214,14 @@ fn restart(cluster: &mut TestCluster, position: usize) {
 
 /// Gives one node another address, as the playbook `move-nodes` says.
 fn move_node(cluster: &mut TestCluster, position: usize) {
-    let (client, peer): (SocketAddr, SocketAddr) =
-        (unused_address().parse().expect("an address"), unused_address().parse().expect("an address"));
+    let client: SocketAddr = unused_address().parse().expect("an address");
+    let peer: SocketAddr = unused_address().parse().expect("an address");
     let id = cluster.nodes[position].id;
     for node in &cluster.nodes {
         let mut settings = Settings::from_file(&node.config).expect("valid settings");
         let moved = settings.nodes.iter_mut().find(|listed| listed.id.0 == id).expect("each node is listed");
-        (moved.client, moved.peer) = (client.into(), peer.into());
+        moved.client = client.into();
+        moved.peer = peer.into();
         std::fs::write(&node.config, settings.render()).expect("a writable directory");
     }
     restart(cluster, (position + 1) % 3);
@@ -242,7 +247,8 @@ fn read_until_empty(mut subscriber: Subscriber) -> Vec<String> {
 #[test]
 fn programs_continue_while_all_nodes_move() {
     let mut cluster = TestCluster::start(3);
-    let (client, is_over) = (client(&cluster), AtomicBool::new(false));
+    let client = client(&cluster);
+    let is_over = AtomicBool::new(false);
     let one_node = Cluster::new(&cluster.server(1)).expect("an address").with_timeout(LIMIT);
     let listed = cluster.servers();
     let mut publisher = client.publisher("shop").expect("a leader");
@@ -262,7 +268,8 @@ fn programs_continue_while_all_nodes_move() {
         });
         let read = subscribers.map(|subscriber| scope.spawn(|| read_until_empty(subscriber)));
         let consumed = scope.spawn(|| {
-            let (waker, mut found) = (consumer.waker(), Vec::new());
+            let waker = consumer.waker();
+            let mut found = Vec::new();
             let ended = consumer.run(|order, _| {
                 if order.body.is_empty() {
                     return Ok(waker.wake()?);

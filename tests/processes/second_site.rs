@@ -179,7 +179,8 @@ impl Drill {
 
     /// The orders that the Kafka group has not read yet. It commits them.
     fn read_in_group(&self, ids: [usize; 3]) -> Vec<String> {
-        let (address, log) = (unused_address(), self.dir.path().join("gateway"));
+        let address = unused_address();
+        let log = self.dir.path().join("gateway");
         let mut gateway = tercet();
         gateway.args(["kafka", "--servers", &self.servers(ids), "--listen", &address]);
         let _gateway =
@@ -329,7 +330,8 @@ mod deep {
         assert_eq!(drill.read_in_group(FIRST), early);
 
         // The programs of the first site give up soon after it is lost.
-        let (doomed, is_lost) = (first.clone().with_timeout(Duration::from_secs(3)), AtomicBool::new(false));
+        let doomed = first.clone().with_timeout(Duration::from_secs(3));
+        let is_lost = AtomicBool::new(false);
         let (lost, last_offset) = with_workers(&doomed, || {
             std::thread::scope(|scope| {
                 scope.spawn(|| {
@@ -343,7 +345,8 @@ mod deep {
                 });
                 FIRST.into_iter().for_each(|id| drill.nodes[id] = None);
                 is_lost.store(true, Ordering::Relaxed);
-                let (lost, last_offset) = (Instant::now(), drill.take_over());
+                let lost = Instant::now();
+                let last_offset = drill.take_over();
                 assert!(last_offset > end);
                 println!("restored {mib} MiB on three nodes after {:?}", lost.elapsed());
                 (lost, last_offset)

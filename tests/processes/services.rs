@@ -503,7 +503,8 @@ fn failed_queries_leave_the_service_running() {
 
 #[test]
 fn http_asks_the_service() {
-    let (nodes, address) = (Nodes::start(1, ""), unused_address());
+    let nodes = Nodes::start(1, "");
+    let address = unused_address();
     let _web = spawn(&["web", "--servers", &nodes.servers[0], "--listen", &address]);
     let agent = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build().new_agent();
     let post =
@@ -527,7 +528,8 @@ fn http_asks_the_service() {
 #[test]
 fn name_belongs_to_the_service_until_deleted() {
     let mut nodes = Nodes::start(1, "");
-    let (client, server) = (nodes.client(), nodes.servers[0].clone());
+    let client = nodes.client();
+    let server = nodes.servers[0].clone();
     for error in
         [client.publisher("sum").unwrap_err(), client.consumer("sum", StartAt::Earliest, "in").unwrap_err()]
     {

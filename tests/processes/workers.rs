@@ -25,7 +25,8 @@ fn publish(client: &Cluster, numbers: std::ops::Range<u32>) {
     let mut publisher = client.anonymous_publisher().expect("a leader");
     for number in numbers {
         let key = (number % 200).to_string();
-        let (body, attributes) = (format!("{key} {number}"), [("key", key.as_bytes())]);
+        let body = format!("{key} {number}");
+        let attributes = [("key", key.as_bytes())];
         publisher.send(Event::new("jobs", &body).with_attributes(&attributes)).expect("a leader");
     }
     publisher.close().expect("a leader");
@@ -60,7 +61,8 @@ impl Worker {
         mut consumer: Consumer,
         mut work: impl FnMut(&str) -> Result<(), Box<dyn StdError>> + Send + 'static,
     ) -> Self {
-        let (waker, mut count) = (consumer.waker(), 0);
+        let waker = consumer.waker();
+        let mut count = 0;
         let thread = std::thread::spawn(move || {
             let ended = consumer.run(|job, outputs: &mut Outputs| {
                 work(&text(&job))?;
@@ -89,7 +91,8 @@ fn standby_waits_for_a_slow_event_and_then_continues() {
     let (mut cluster, client) = start(3);
     publish(&client, 0..3);
     let open = || client.consumer("mailer", StartAt::Earliest, "jobs").expect("a leader");
-    let (mut first, mut second) = (open(), open());
+    let mut first = open();
+    let mut second = open();
     let (_, outputs) = first.begin(LIMIT).expect("a leader").expect("a job");
     let leader = cluster.leader();
     cluster.nodes[leader].stop();

@@ -14,7 +14,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::new(&std::env::var("TERCET_SERVERS")?)?;
     let mut events = cluster.consumer_of("archive", StartAt::Earliest, &["orders.*", "invoices"])?;
 
-    let (waker, mut signals) = (events.waker(), Signals::new([SIGTERM, SIGINT])?);
+    let waker = events.waker();
+    let mut signals = Signals::new([SIGTERM, SIGINT])?;
     std::thread::spawn(move || signals.forever().next().map(|_| waker.wake()));
     loop {
         let ended = events.run_batch(100, Duration::from_millis(50), |batch| {

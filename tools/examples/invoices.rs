@@ -28,7 +28,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut payments = cluster.consumer("invoices", StartAt::Earliest, "orders.paid")?;
     let mut last_number = 0;
 
-    let (waker, mut signals) = (payments.waker(), Signals::new([SIGTERM, SIGINT])?);
+    let waker = payments.waker();
+    let mut signals = Signals::new([SIGTERM, SIGINT])?;
     std::thread::spawn(move || signals.forever().next().map(|_| waker.wake()));
     loop {
         let ended = payments.run(|event, outputs| {

@@ -27,7 +27,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let cluster = Cluster::new(&std::env::var("TERCET_SERVERS")?)?.with_timeout(Duration::from_secs(10));
     let mut orders = cluster.shared_consumer("mailer", StartAt::Earliest, "orders.*")?;
 
-    let (waker, mut signals) = (orders.waker(), Signals::new([SIGTERM, SIGINT])?);
+    let waker = orders.waker();
+    let mut signals = Signals::new([SIGTERM, SIGINT])?;
     std::thread::spawn(move || signals.forever().next().map(|_| waker.wake()));
     loop {
         let ended = orders.run(|event, outputs| {

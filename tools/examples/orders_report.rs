@@ -29,7 +29,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut payments = cluster.table(&name)?.consumer(&name, StartAt::Earliest, &["orders.paid"])?;
 
-    let (waker, mut signals) = (payments.waker(), Signals::new([SIGTERM, SIGINT])?);
+    let waker = payments.waker();
+    let mut signals = Signals::new([SIGTERM, SIGINT])?;
     std::thread::spawn(move || signals.forever().next().map(|_| waker.wake()));
     loop {
         let ended = payments.run(|event, outputs| {

@@ -28,7 +28,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut orders = cluster.consumer("orders-worker", StartAt::Earliest, "orders.new")?;
     let mut done = HashSet::new();
 
-    let (waker, mut signals) = (orders.waker(), Signals::new([SIGTERM, SIGINT])?);
+    let waker = orders.waker();
+    let mut signals = Signals::new([SIGTERM, SIGINT])?;
     std::thread::spawn(move || signals.forever().next().map(|_| waker.wake()));
     loop {
         let ended = orders.run(|event, outputs| {

@@ -84,7 +84,8 @@ impl<C: Clock> Batcher<C> {
 
     /// A node has voted twice in a term, so the logs may differ.
     fn stop_for_two_leaders(&self, leader: NodeId, other: NodeId) {
-        let (id, term) = (self.cx.settings.node_id, self.cx.raft.term());
+        let id = self.cx.settings.node_id;
+        let term = self.cx.raft.term();
         self.cx.stop_for_divergence(format!(
             "nodes {leader} and {other} both lead in term {term}: a data directory was rolled back to an older copy, so its \
              node has forgotten a vote; node {id} has changed nothing; keep all data directories, and see the playbook \
@@ -94,7 +95,8 @@ impl<C: Clock> Batcher<C> {
 
     /// The leader lacks an entry that this node knows to be committed.
     pub(super) fn stop_for_lost_commit(&self, leader: NodeId, index: LogIndex) {
-        let (id, commit) = (self.cx.settings.node_id, self.cx.raft.commit_index());
+        let id = self.cx.settings.node_id;
+        let commit = self.cx.raft.commit_index();
         let remedy = match self.members.configurations().newest().durability {
             Durability::Memory => {
                 "a loss was accepted (--accept-loss), so the cluster has less than this node: save what is worth keeping \

@@ -147,7 +147,8 @@ impl LogTail {
             self.last = self.applied;
         } else {
             let entry = self.entries.get(kept).expect("entries that are not applied are in memory");
-            (self.last, self.log_time_ns) = (LogPosition::of(entry), entry.header().log_time_ns);
+            self.last = LogPosition::of(entry);
+            self.log_time_ns = entry.header().log_time_ns;
         }
         self.appended_at_ns = now_ns;
         self.chains.truncate_from(first_removed, self.last.chain);
@@ -161,13 +162,15 @@ impl LogTail {
         chains.push(base.id.index, base.chain);
         *self = Self::new(base.into(), Vec::new(), chains, base.log_time_ns, self.bytes_limit);
         self.appended_at_ns = now_ns;
-        (self.written, self.flushed) = (LogIndex::ZERO, LogIndex::ZERO);
+        self.written = LogIndex::ZERO;
+        self.flushed = LogIndex::ZERO;
     }
 
     /// The log writer has written and flushed this log up to here.
     pub fn set_written(&mut self, written: LogIndex, flushed: LogIndex) {
         self.unwritten_bytes -= self.bytes_between(self.written, written);
-        (self.written, self.flushed) = (written, flushed);
+        self.written = written;
+        self.flushed = flushed;
         self.check();
     }
 

@@ -90,7 +90,8 @@ impl<C: Clock> Batcher<C> {
         if let Some((code, text)) = obstacle.filter(|_| self.cx.raft.is_leader()) {
             return self.cx.refuse(reply_to, code, &text);
         }
-        let (newest, ids_max) = (self.members.configurations().newest(), ids_max.clamp(1, IDS_MAX));
+        let newest = self.members.configurations().newest();
+        let ids_max = ids_max.clamp(1, IDS_MAX);
         let next =
             (newest.ids_max != ids_max).then(|| (Configuration { ids_max, ..newest.clone() }, "is set"));
         let next = self.check_may_change().map(|()| next);

@@ -271,7 +271,8 @@ impl<C: Clock> Batcher<C> {
         if !self.retention.start_check(self.cx.raft.is_transferring(), self.cx.now_ns) {
             return 0;
         }
-        let (is_leader, log_time_ns) = (self.cx.raft.is_leader(), self.cx.log.log_time_ns(self.cx.now_ns));
+        let is_leader = self.cx.raft.is_leader();
+        let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
         self.retention.update_settings(self.voters_retention(), is_leader, log_time_ns, &mut self.cx);
         if !is_leader {
             return 0;

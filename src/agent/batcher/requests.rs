@@ -25,7 +25,8 @@ impl<C: Clock> Batcher<C> {
     /// Takes publishers' requests while there is capacity. The others wait in the ring (rule 4). Requests of control
     /// connections never wait for capacity: a node with a full disk still answers `status`.
     pub(super) fn take_requests(&mut self) -> usize {
-        let (limit, mut work) = (self.cx.settings.limits.requests_limit, 0);
+        let limit = self.cx.settings.limits.requests_limit;
+        let mut work = 0;
         while work < limit && self.cx.reply_backlog.is_empty() {
             let Some(request) = self.cx.rings.control_from_dispatcher.pop() else { break };
             work += 1;
@@ -228,8 +229,8 @@ impl<C: Clock> Batcher<C> {
             Role::Follower => NodeRole::Follower,
             Role::Learner => NodeRole::Learner,
         };
-        let (first_offset, last_offset) =
-            (self.retention.log_start().offset, self.cx.log.applied().last_offset());
+        let first_offset = self.retention.log_start().offset;
+        let last_offset = self.cx.log.applied().last_offset();
         let status = StatusReply {
             request_id,
             node_id: self.cx.settings.node_id,

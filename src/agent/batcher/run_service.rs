@@ -74,7 +74,8 @@ impl<C: Clock> Batcher<C> {
         let may_transfer = !self.transfer.is_requested();
         // Otherwise the two kinds could pass leadership back and forth.
         let (other, view) = self.services_with_view(if kind == Tables { Program } else { Tables });
-        let (worse, other) = (other.find_worse_nodes(&view), other.find_claim(&view));
+        let worse = other.find_worse_nodes(&view);
+        let other = other.find_claim(&view);
         let (services, view) = self.services_with_view(kind);
         let mut report = services.update_local_service(&view);
         let new_service = services.find_new_service(&view);

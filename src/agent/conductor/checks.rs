@@ -78,7 +78,8 @@ pub(super) fn may_lead(
 }
 
 fn refusal_text(settings: &ConductorSettings, hello: &PeerHello, code: RefuseCode) -> String {
-    let (node, from) = (settings.node_id, hello.from);
+    let node = settings.node_id;
+    let from = hello.from;
     match code {
         RefuseCode::WrongCluster => format!(
             "nodes {node} and {from} belong to different clusters; a node joins a cluster with `tercet format --join`; \
@@ -120,7 +121,8 @@ pub(super) fn check_incarnation(
     peer: NodeId,
     identity: PeerIdentity,
 ) -> Result<(), Refusal> {
-    let (known, incarnation) = (known_peer(settings, pins, peer), identity.incarnation);
+    let known = known_peer(settings, pins, peer);
+    let incarnation = identity.incarnation;
     match known {
         _ if may_lead(settings, peer, identity, known) => Ok(()),
         KnownPeer::Pinned(known) if known != incarnation => {

@@ -205,7 +205,8 @@ impl Dial {
         }
         self.backoff_ns = BACKOFF_MIN_NS;
         self.state = State::Waiting { until_ns: now_ns };
-        (self.evidence.lost, self.evidence.refused) = (true, false);
+        self.evidence.lost = true;
+        self.evidence.refused = false;
     }
 
     pub(super) fn connected(&mut self, stream: OpenStream) {
@@ -214,7 +215,8 @@ impl Dial {
         self.outage_warnings = RecentWarnings::default();
         self.backoff_ns = BACKOFF_MIN_NS;
         self.state = State::Connected;
-        (self.evidence.lost, self.evidence.refused) = (false, false);
+        self.evidence.lost = false;
+        self.evidence.refused = false;
     }
 
     /// The dial failed: wait, longer each time. Jitter keeps the nodes from dialling in step.
@@ -332,7 +334,8 @@ impl<N: Net> Conductor<N> {
             Some(TlsError::NotTls) if self.settings.access.allows_plaintext() => {
                 let now_ns = self.now_ns;
                 if let Some(dial) = self.dial_of(peer) {
-                    (dial.is_plaintext, dial.state) = (true, State::Waiting { until_ns: now_ns });
+                    dial.is_plaintext = true;
+                    dial.state = State::Waiting { until_ns: now_ns };
                 }
                 return;
             }
@@ -354,8 +357,8 @@ impl<N: Net> Conductor<N> {
         // May get lost: the next dial sends it again.
         let _ = self.rings.to_batcher.push(ConductorRequest::DialFailed { peer, error });
         let ConductorSettings { configuration, node_id, .. } = &self.settings;
-        let (is_far, now_ns) =
-            (configuration.is_standby(peer) || configuration.is_standby(*node_id), self.now_ns);
+        let is_far = configuration.is_standby(peer) || configuration.is_standby(*node_id);
+        let now_ns = self.now_ns;
         if let Some(dial) = self.dial_of(peer)
             && if is_far {
                 dial.outage_warnings.should_log(text, 0)
@@ -437,7 +440,9 @@ mod tests {
             dial.inbound_opened(OpenStream::default());
             dial
         };
-        let (lost, refused, inbound_closed) = (1, 2, 4);
+        let lost = 1;
+        let refused = 2;
+        let inbound_closed = 4;
         for seen in 0..8 {
             let mut dial = fresh();
             if seen & lost != 0 {

@@ -112,7 +112,8 @@ impl<S: NetStream> Handshake<S> {
         // The system reports when a new connection is writable.
         let mut connection = Connection::new(stream, (HELLO_FRAME_BYTES_MAX, HELLO_FRAME_BYTES_MAX), &[]);
         let is_open = !matches!(stage, Stage::Connecting { .. });
-        (connection.readable, connection.writable) = (is_open, is_open);
+        connection.readable = is_open;
+        connection.writable = is_open;
         Self {
             connection: Some(connection),
             stage,
@@ -228,9 +229,13 @@ impl<N: Net> Conductor<N> {
             return Outcome::Waiting;
         }
         match connection.stream.poll_connected() {
-            Ok(true) => (connection.readable, connection.writable) = (true, true),
+            Ok(true) => {
+                connection.readable = true;
+                connection.writable = true;
+            }
             Ok(false) => {
-                (connection.readable, connection.writable) = (false, false);
+                connection.readable = false;
+                connection.writable = false;
                 return Outcome::Waiting;
             }
             Err(error) => return self.fail_handshake(handshake, &error),
@@ -389,7 +394,8 @@ impl<N: Net> Conductor<N> {
 
     /// Refuses a start while this node's dial is connected to another one.
     fn check_for_copy(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
-        let (peer, start) = (hello.from, hello.start);
+        let peer = hello.from;
+        let start = hello.start;
         let process = Process::of(PeerIdentity::of(hello));
         let dial = self.dials.iter_mut().find(|dial| dial.peer == peer);
         let Some(dial) = dial.filter(|dial| are_rivals(dial.outbound_process(), process)) else {

@@ -264,9 +264,10 @@ impl<N: Net> Conductor<N> {
                     self.continue_handshakes(contact, verdict);
                 }
                 ConductorNotice::Configuration { index, configuration, committed, id_for_clients } => {
-                    (self.settings.committed, self.id_for_clients) = (committed, id_for_clients);
-                    (self.settings.configuration_index, self.settings.configuration) =
-                        (index, *configuration);
+                    self.settings.committed = committed;
+                    self.id_for_clients = id_for_clients;
+                    self.settings.configuration_index = index;
+                    self.settings.configuration = *configuration;
                     self.update_peers();
                 }
             }

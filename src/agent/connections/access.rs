@@ -436,7 +436,8 @@ impl Access {
 
     /// Logs the first use of a certificate on a machine, which helps after a theft.
     pub fn log_use(&self, stream: &impl NetStream) {
-        let (Some(rules), Some(certificate)) = (&self.0, stream.certificate()) else { return };
+        let Some(rules) = &self.0 else { return };
+        let Some(certificate) = stream.certificate() else { return };
         let label = stream.peer_label();
         let mut seen = rules.seen.lock();
         if seen.len() >= SEEN_MAX {
@@ -460,7 +461,8 @@ impl Access {
                     *repeated + 1,
                     user.label
                 );
-                (*repeated, *logged_at) = (0, Instant::now());
+                *repeated = 0;
+                *logged_at = Instant::now();
             }
             None => {
                 tracing::warn!("refused a request from {}: {text}", user.label);

@@ -158,7 +158,8 @@ impl<N: Net> PeerStream<N> {
     pub fn replace(&mut self, new: NewPeer<N::Stream>) -> bool {
         self.close();
         self.count += 1;
-        (self.incarnation, self.start) = (new.identity.incarnation, new.identity.start);
+        self.incarnation = new.identity.incarnation;
+        self.start = new.identity.start;
         let mut stream = new.stream;
         self.is_lost = self.net.register(&mut stream, Self::TOKEN).is_err();
         if self.is_lost {

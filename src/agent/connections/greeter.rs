@@ -241,7 +241,8 @@ impl ClientGreeter {
         if term < self.term || (term == self.term && leader == self.leader) {
             return None;
         }
-        (self.term, self.leader) = (term, leader);
+        self.term = term;
+        self.leader = leader;
         let message = ServerMessage::LeaderUpdate(self.addresses.leader(term, leader));
         let mut frame = Vec::new();
         message.encode(self.server_info.group, &mut frame);

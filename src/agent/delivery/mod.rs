@@ -123,7 +123,8 @@ impl<N: Net> Agent for Delivery<N> {
         }
         self.seen_commit = commit;
         self.deadline_ns = None;
-        let (first, count) = (self.first.take().unwrap_or(0), self.clients.slots());
+        let first = self.first.take().unwrap_or(0);
+        let count = self.clients.slots();
         self.turn_bytes = self.limits.turn_bytes;
         for slot in (first..count).chain(0..first) {
             work += self.serve(slot, now_ns);
@@ -244,7 +245,8 @@ impl<N: Net> Delivery<N> {
     fn handle_frames(&mut self, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> Result<(), String> {
         // One turn's read limits the loop. A subscriber that does not read its answers gets no more.
         while subscriber.connection.outbox.len_bytes() < self.limits.outbox_bytes_limit {
-            let (connection, user) = (&mut subscriber.connection, &mut subscriber.user);
+            let connection = &mut subscriber.connection;
+            let user = &mut subscriber.user;
             let next = self.clients.greeter().next_message(connection, user, Purpose::Subscriber)?;
             let Some(Received { message, frame_bytes, refusal, .. }) = next else { break };
             if let Some(frame) = refusal {
@@ -349,7 +351,8 @@ impl<N: Net> Delivery<N> {
     }
 
     fn queue_entries(&mut self, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> usize {
-        let (mut work, target) = (0, self.target(now_ns));
+        let mut work = 0;
+        let target = self.target(now_ns);
         self.queue_terms(subscriber);
         let outbox = &mut subscriber.connection.outbox;
         // With another filter, the reader decides whether a deleted event matches.
@@ -384,7 +387,8 @@ impl<N: Net> Delivery<N> {
                 &target,
             );
             if self.turn_bytes == 0 {
-                (self.first, self.again) = (Some(subscriber.id.slot + 1), true);
+                self.first = Some(subscriber.id.slot + 1);
+                self.again = true;
                 work += 1;
             }
             self.counters.entries_delivered.add(queued.delivered);
@@ -394,7 +398,8 @@ impl<N: Net> Delivery<N> {
             }
             if queued.is_cold {
                 let asker = (subscriber.id, Asker::Subscription(subscription.id));
-                let (filter, offset) = (subscription.filter(), subscription.next_offset());
+                let filter = subscription.filter();
+                let offset = subscription.next_offset();
                 let wanted = Wanted::Entries {
                     passing: subscription.passing,
                     passes_timers: subscription.passes_timers,

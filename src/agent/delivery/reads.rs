@@ -46,7 +46,8 @@ impl<N: Net> Delivery<N> {
         // Committed entries may not be in this node's files yet, and no event announces when they are.
         let is_stored =
             matches!(wanted, Wanted::Topics(_)) || offset.0 <= self.rings.commit_tail.readable_offset();
-        let (key, bytes_max) = (self.reads.last_key + 1, self.limits.cold_read_bytes);
+        let key = self.reads.last_key + 1;
+        let bytes_max = self.limits.cold_read_bytes;
         if self.reads.open.len() >= self.limits.cold_reads_limit {
             // Otherwise long searches would keep all reads for themselves.
             self.first.get_or_insert(connection.slot);
@@ -80,7 +81,8 @@ impl<N: Net> Delivery<N> {
     }
 
     fn take_entries(&mut self, connection: ConnectionId, id: u32, reply: ColdReadReply) {
-        let (group, log_start) = (self.clients.greeter().group(), self.log_start());
+        let group = self.clients.greeter().group();
+        let log_start = self.log_start();
         let Some(subscriber) = self.clients.find(connection) else { return };
         let Some(place) =
             subscriber.state.subscriptions.iter().position(|s| s.id == id && s.cold == Some(reply.key))

@@ -136,7 +136,9 @@ impl Subscription {
 
     /// The message `subscribed`, unless the client has it.
     pub(super) fn confirm(&mut self, target: &Target) -> Option<ServerMessage<'static>> {
-        let (subscription, commit_index, last_offset) = (self.id, target.commit, target.last_offset);
+        let subscription = self.id;
+        let commit_index = target.commit;
+        let last_offset = target.last_offset;
         let start_offset = self.unconfirmed.take()?;
         Some(ServerMessage::Subscribed { subscription, start_offset, commit_index, last_offset })
     }
@@ -149,7 +151,8 @@ impl Subscription {
     }
 
     const fn note_report(&mut self, last_offset: Offset, now_ns: u64, progress_pause_ns: u64) {
-        (self.reported_offset, self.reported_at_ns) = (last_offset, now_ns);
+        self.reported_offset = last_offset;
+        self.reported_at_ns = now_ns;
         self.progress_pause_ns = progress_pause_ns;
     }
 }
@@ -196,11 +199,13 @@ fn put_matching_events(cursor: &Cursor, entry: &EntryView<'_>, out: &mut Vec<u8>
     while let Some((first_offset, first)) = matches.next() {
         // All events are parts of `left`.
         left = &left[first.encoded.as_ptr().addr() - left.as_ptr().addr()..];
-        let (mut bytes, mut next_offset) = (first.encoded.len(), first_offset.next());
+        let mut bytes = first.encoded.len();
+        let mut next_offset = first_offset.next();
         while let Some((_, event)) = matches
             .next_if(|(offset, event)| *offset == next_offset && event.producer_slot == first.producer_slot)
         {
-            (bytes, next_offset) = (bytes + event.encoded.len(), next_offset.next());
+            bytes += event.encoded.len();
+            next_offset = next_offset.next();
         }
         let run = EventRun {
             index: entry.header().index,
@@ -225,7 +230,8 @@ pub(super) fn queue_frames(
     turn_bytes: &mut usize,
     target: &Target,
 ) -> Queued {
-    let (mut delivered, mut is_cold) = (0, false);
+    let mut delivered = 0;
+    let mut is_cold = false;
     while *turn_bytes > 0
         && (subscription.credit_bytes > 0 || subscription.unconfirmed.is_some())
         && outbox.len_bytes() < outbox_limit

@@ -126,7 +126,8 @@ impl FairShare {
         let elapsed_ns = u128::from((now_ns - self.updated_ns).max(1));
         let rate = u128::from(self.committed_bytes) * u128::from(NS_PER_S) / elapsed_ns;
         self.highest_rate[0] = self.highest_rate[0].max(rate as u64);
-        (self.updated_ns, self.committed_bytes) = (now_ns, 0);
+        self.updated_ns = now_ns;
+        self.committed_bytes = 0;
         // A slow disk would lower its own limit again and again if its commits had to finish in a fixed time.
         let shortest_ns = self.shortest_commit_ns[0].min(self.shortest_commit_ns[1]);
         let shared_ns = if shortest_ns == u64::MAX { SHARED_NS } else { SHARED_NS.max(2 * shortest_ns) };
@@ -185,7 +186,8 @@ mod tests {
         let mut shares = FairShare::new(MIN);
         let [import, other] = clients(&mut shares, [1 << 30, 1]);
         assert!(shares.is_full(&import, 0));
-        let (mut import, now_ns) = (import, ACTIVE_NS);
+        let mut import = import;
+        let now_ns = ACTIVE_NS;
         shares.add(&mut import, 1, 1, now_ns);
         shares.update([&import, &other].into_iter(), now_ns);
         assert!(!shares.is_full(&import, now_ns), "the other one sends nothing any more");

@@ -372,7 +372,8 @@ impl<N: Net> Dispatcher<N> {
 
     /// Queues the message that `put` writes. The acknowledgements that were gathered before it are queued first.
     fn send(&mut self, id: ConnectionId, put: impl FnOnce(GroupId, &mut Vec<u8>)) {
-        let (group, durability) = (self.clients.greeter().group(), self.clients.greeter().durability());
+        let group = self.clients.greeter().group();
+        let durability = self.clients.greeter().durability();
         if let Some(client) = self.client(id) {
             flush_runs(client, group, durability);
             client.connection.outbox.push_with(|out| put(group, out));
@@ -474,7 +475,8 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn close(&mut self, client: Client<N::Stream>) {
-        let (connection, purpose) = (client.id, client.purpose);
+        let connection = client.id;
+        let purpose = client.purpose;
         let Answers { mut uncommitted, mut outputs, consumers, .. } = self.clients.close(client);
         self.shares.release(&mut uncommitted, u64::MAX, self.now_ns);
         self.shares.release(&mut outputs, u64::MAX, self.now_ns);
@@ -490,7 +492,8 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn handle_frames(&mut self, client: &mut Client<N::Stream>) -> Result<usize, String> {
-        let (mut frames, received) = (0, client.connection.inbox.share_unread());
+        let mut frames = 0;
+        let received = client.connection.inbox.share_unread();
         while frames < self.limits.frames_limit && self.may_read(client) {
             let next = self.clients.greeter().next_message(
                 &mut client.connection,
@@ -633,7 +636,9 @@ impl<N: Net> Dispatcher<N> {
         received: Option<&SharedBytes>,
     ) -> Result<PublishFrame, String> {
         let mut at = 0;
-        let (mut previous, mut id_bytes, mut rows) = (None::<Sequence>, None, Rows::None);
+        let mut previous = None::<Sequence>;
+        let mut id_bytes = None;
+        let mut rows = Rows::None;
         for _ in 0..publish.event_count {
             let event = check_event(&publish.bytes[at..])
                 .map_err(|error| format!("invalid event in a publish frame: {error}"))?;

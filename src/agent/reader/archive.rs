@@ -79,7 +79,8 @@ impl<D: Disk> Archiving<D> {
 
     /// The next step follows at once.
     pub const fn hurry(&mut self) {
-        (self.due_ns, self.is_report_due) = (Some(0), true);
+        self.due_ns = Some(0);
+        self.is_report_due = true;
     }
 
     pub const fn note_purge(&mut self, purged: Purged) {
@@ -212,10 +213,12 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
         // In this order: an index is readable only after the log writer has sent the changes before it.
         let tail = &self.rings.commit_tail;
-        let (committed, log_start) = (tail.readable_index().min(tail.commit_hint()), self.log_start());
+        let committed = tail.readable_index().min(tail.commit_hint());
+        let log_start = self.log_start();
         self.apply_segment_changes();
         if let Some(ArchiveTask::Tick { log_time_ns, is_caught_up }) = task {
-            (self.archiving.log_time_ns, self.archiving.is_caught_up) = (log_time_ns, is_caught_up);
+            self.archiving.log_time_ns = log_time_ns;
+            self.archiving.is_caught_up = is_caught_up;
             self.archiving.archive.set_time(log_time_ns, self.clock.unix_ns());
             self.archiving.archive.retry_gaps();
             self.archiving.archive.look_for_added_files(now_ns);
@@ -269,7 +272,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             return self.archiving.note_failure(&error);
         }
         if self.archiving.failure.is_some() && matches!(step, Step::Sync(_) | Step::Idle) {
-            (self.archiving.failure, self.archiving.is_report_due) = (None, true);
+            self.archiving.failure = None;
+            self.archiving.is_report_due = true;
         }
         if !matches!(step, Step::Worked | Step::Behind) {
             self.archiving.pace.rest();
@@ -327,7 +331,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     fn report_archive(&mut self, log_start: Offset) {
         let report = self.describe_archive(log_start);
         let Archiving { archive, log_time_ns, failure, .. } = &mut self.archiving;
-        let (aged, failure) = (archive.find_aged(*log_time_ns), *failure);
+        let aged = archive.find_aged(*log_time_ns);
+        let failure = *failure;
         self.counters.archive_damage.set(archive.damage_count());
         self.counters.archive_unknown_files.set(archive.count_unknown_files());
         let has_just_failed = std::mem::take(&mut self.archiving.has_just_failed);
@@ -341,7 +346,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         if !self.archiving.is_ready && !needs_only_log {
             return Err("this node has not read the rules of its archive yet".to_owned());
         }
-        let (archive, end_ns) = (&mut self.archiving.archive, self.clock.now_ns() + SEARCH_NS);
+        let archive = &mut self.archiving.archive;
+        let end_ns = self.clock.now_ns() + SEARCH_NS;
         let answer = match query {
             ArchiveQuery::Events(request) => {
                 archive.read_piece(*request).map(|piece| ArchiveAnswer::Events { piece })
@@ -413,7 +419,9 @@ fn count_topics<D: Disk>(
     is_wanted: impl Fn(&str) -> bool,
     is_over: impl Fn() -> bool,
 ) -> Result<ArchiveAnswer, ArchiveError> {
-    let (mut topics, mut next_offset, mut rows) = (ArchivedTopics::default(), span.first, Vec::new());
+    let mut topics = ArchivedTopics::default();
+    let mut next_offset = span.first;
+    let mut rows = Vec::new();
     for step in 0..TOPICS_STEPS_MAX {
         if next_offset >= span.next || topics.encoded_bytes() >= TOPICS_BYTES || (step > 0 && is_over()) {
             break;

@@ -185,7 +185,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     /// Applies changes of the segments. Called again after each request, because the log writer may have sent a
     /// segment that the request needs.
     fn apply_segment_changes(&mut self) -> usize {
-        let (mut work, mut has_changed) = (0, false);
+        let mut work = 0;
+        let mut has_changed = false;
         while let Some(change) = self.rings.from_writer.pop() {
             match change {
                 CatalogChange::Sync(task) => (self.run_sync)(task),
@@ -399,8 +400,10 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let log_start = self.log_start();
         self.prepare_archive_for_search();
         let Self { log, lists, archiving, matches, counters, clock, .. } = self;
-        let (end_ns, mut damage) = (clock.now_ns() + SEARCH_NS, Vec::new());
-        let (archive, is_ready) = (&mut archiving.archive, archiving.is_ready);
+        let end_ns = clock.now_ns() + SEARCH_NS;
+        let mut damage = Vec::new();
+        let archive = &mut archiving.archive;
+        let is_ready = archiving.is_ready;
         let mut search = Search {
             log,
             lists,

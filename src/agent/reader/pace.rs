@@ -62,7 +62,8 @@ mod tests {
     /// The MB that the archive handles in one second, if a step takes 0.1 ms.
     fn count_mb(log_mb_per_s: u64, is_behind: bool) -> u64 {
         let mut pace = Pace::new(STEP_BYTES, 5 * NS_PER_MS / 2);
-        let (mut now_ns, mut bytes) = (0, 0);
+        let mut now_ns = 0;
+        let mut bytes = 0;
         while now_ns < NS_PER_S {
             now_ns += NS_PER_MS / 10;
             now_ns += pace.finish_step(now_ns * log_mb_per_s / 1000, is_behind);

@@ -42,7 +42,8 @@ pub(super) struct Search<'a, D: Disk> {
 impl<D: Disk> Search<'_, D> {
     /// Works until the answer is full, the log ends, or `is_over` holds.
     pub fn run(&mut self, is_over: impl Fn() -> bool) -> Result<Found, ColdReadError> {
-        let (offset, mut steps) = (self.request.offset, 0..STEPS_MAX);
+        let offset = self.request.offset;
+        let mut steps = 0..STEPS_MAX;
         let mut has_time = || steps.next().is_some_and(|step| step == 0 || !is_over());
         let offset = if offset == Offset::ZERO { self.log_start } else { offset };
         let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
@@ -91,7 +92,8 @@ impl<D: Disk> Search<'_, D> {
         passing: Passing,
         passes_timers: bool,
     ) -> Result<bool, ColdReadError> {
-        let (request, mut runs) = (self.request, RunWriter::default());
+        let request = self.request;
+        let mut runs = RunWriter::default();
         let mut missing = None;
         if found.next_offset < self.log_start && found.entries.is_empty() {
             match self
@@ -186,7 +188,8 @@ impl<D: Disk> Search<'_, D> {
         let Some(list) = list.filter(|list| list.first_offset <= first && *filter != TopicFilter::All) else {
             return Ok(None);
         };
-        let (mut has_match, mut are_kept) = (false, true);
+        let mut has_match = false;
+        let mut are_kept = true;
         let is_read = self.read_list(&list, |topic, row| {
             if row.last_offset >= first && filter.matches(topic) {
                 has_match = true;
@@ -199,7 +202,8 @@ impl<D: Disk> Search<'_, D> {
     /// One step in the log. False: the answer is complete.
     fn find_entries(&mut self, found: &mut Found) -> Result<bool, ColdReadError> {
         let ColdReadRequest { filter, upto, bytes_max, .. } = self.request;
-        let (mut first, mut last) = (found.next_offset, Offset(COUNTER_MAX));
+        let mut first = found.next_offset;
+        let mut last = Offset(COUNTER_MAX);
         let list = self.lists.find(first, *upto).filter(|list| list.first_offset <= first);
         if let Some(list) = list.filter(|_| *filter != TopicFilter::All)
             && let Some(span) = self.find_span(&list, filter)?
@@ -209,7 +213,8 @@ impl<D: Disk> Search<'_, D> {
                 found.skip(&list);
                 return Ok(true);
             };
-            (first, last) = (first.max(span.0), span.1);
+            first = first.max(span.0);
+            last = span.1;
         }
         let cursor = Cursor::new(first, filter.clone());
         let mut bytes: usize = found.entries.iter().map(Entry::len_bytes).sum();
@@ -219,7 +224,8 @@ impl<D: Disk> Search<'_, D> {
                 bytes += entry.bytes().len();
                 found.entries.push(Entry::copy_of(entry));
             }
-            (found.last_index, found.next_offset) = (entry.header().index, entry.header().next_offset());
+            found.last_index = entry.header().index;
+            found.next_offset = entry.header().next_offset();
             found.next_offset <= last && bytes < *bytes_max
         })?;
         Ok(has_more && bytes < bytes_max / 2)
@@ -256,7 +262,8 @@ impl<D: Disk> Search<'_, D> {
         end: Offset,
         is_wanted: &impl Fn(&str) -> bool,
     ) -> Result<bool, ColdReadError> {
-        let (first, mut end) = (found.next_offset, end);
+        let first = found.next_offset;
+        let mut end = end;
         if let Some(list) = self.lists.find(first, self.request.upto) {
             let is_deleted = (list.first_offset..self.log.first_offset()).contains(&first);
             if is_deleted || (list.first_offset == first && list.next_offset <= end) {
@@ -312,7 +319,8 @@ impl<D: Disk> Search<'_, D> {
         offset: Offset,
         take: impl FnMut(&EntryView<'_>) -> bool,
     ) -> Result<bool, ColdReadError> {
-        let (upto, bytes_max) = (self.request.upto, self.request.bytes_max as u64);
+        let upto = self.request.upto;
+        let bytes_max = self.request.bytes_max as u64;
         if !self.log.approach(offset)? {
             return Ok(true);
         }
@@ -325,6 +333,7 @@ impl<D: Disk> Search<'_, D> {
 
 impl Found {
     const fn skip(&mut self, list: &ListHeader) {
-        (self.last_index, self.next_offset) = (list.next_index.prev(), list.next_offset);
+        self.last_index = list.next_index.prev();
+        self.next_offset = list.next_offset;
     }
 }

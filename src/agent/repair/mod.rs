@@ -170,7 +170,8 @@ impl<D: Disk> RepairAgent<D> {
     ) -> Self {
         let ports = std::mem::take(&mut rings.peers);
         let port = |rings| Port { rings, connected: false, retry_ns: 0 };
-        let (counters, registry) = (RepairCounters::new(counters), counters.clone());
+        let registry = counters.clone();
+        let counters = RepairCounters::new(counters);
         counters.entries_lost.add(log.runs().iter().map(|run| run.last.since(run.first.prev())).sum());
         Self {
             settings,
@@ -202,7 +203,8 @@ impl<D: Disk> RepairAgent<D> {
 
     fn begin(&mut self, now_ns: u64) {
         if self.started_ns == 0 {
-            (self.started_ns, self.logged_ns) = (now_ns, now_ns);
+            self.started_ns = now_ns;
+            self.logged_ns = now_ns;
             // A number that no earlier start has used.
             self.question = now_ns;
             for run in self.log.runs() {
@@ -243,7 +245,8 @@ impl<D: Disk> RepairAgent<D> {
         for place in 0..self.ports.len() {
             while let Some(state) = self.ports[place].rings.from_sender.pop() {
                 let port = &mut self.ports[place];
-                (port.connected, port.retry_ns) = (state.connected.is_some(), self.now_ns);
+                port.connected = state.connected.is_some();
+                port.retry_ns = self.now_ns;
                 work += 1;
             }
             for _ in 0..MESSAGES_LIMIT {
@@ -396,7 +399,8 @@ impl<D: Disk> RepairAgent<D> {
                  directory if you need its readable entries. Format a new one and run `tercet member replace`",
             ),
         }
-        (self.inquiry, self.confirms_cut) = (None, confirms_cut);
+        self.inquiry = None;
+        self.confirms_cut = confirms_cut;
         1
     }
 

@@ -190,7 +190,8 @@ impl Inquiry {
     /// chain value allows only one entry, so these are the lost entries.
     fn find_lost_entries(&self) -> Option<Vec<Entry>> {
         let mut found = Vec::new();
-        let (mut index, mut chain) = (self.missing.last, self.missing.chain_last);
+        let mut index = self.missing.last;
+        let mut chain = self.missing.chain_last;
         while index >= self.missing.first {
             let copy = self.copies.get(&index)?.iter().find(|copy| copy.chain() == chain)?;
             chain = copy.header().prev_chain;
@@ -204,7 +205,8 @@ impl Inquiry {
     /// The copies that continue the log from the start of the run. `None` if two copies of one index do.
     fn find_continuation(&self) -> Option<Vec<Entry>> {
         let mut found: Vec<Entry> = Vec::new();
-        let (mut index, mut chain) = (self.missing.first, self.missing.chain_before);
+        let mut index = self.missing.first;
+        let mut chain = self.missing.chain_before;
         while index <= self.missing.last {
             let copies = self.copies.get(&index).into_iter().flatten();
             let mut fitting = copies.filter(|copy| copy.header().prev_chain == chain);

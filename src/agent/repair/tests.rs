@@ -40,7 +40,8 @@ fn answer(inquiry: &mut Inquiry, peer: u16, first: u64, last: u64, state: CopySt
 }
 
 fn send_entries(inquiry: &mut Inquiry, peer: u16, entries: &[Entry]) {
-    let (first, last) = (entries[0].index(), entries[entries.len() - 1].index());
+    let first = entries[0].index();
+    let last = entries[entries.len() - 1].index();
     assert!(inquiry.add_answer(NodeId(peer), (first, last), CopyState::Held, entries.to_vec()));
 }
 

@@ -327,9 +327,11 @@ pub fn make_rings<S, F>(
     counters: &Counters,
 ) -> NodeRings<S, F> {
     let stalls = |name| counters.register(name);
-    let (gauge, client_addresses) = (ConnectionGauge::default(), ClientAddresses::default());
+    let gauge = ConnectionGauge::default();
+    let client_addresses = ClientAddresses::default();
     let subscribers = ConnectionGauge::default();
-    let (commit_tail, terms) = (CommitTail::default(), CommittedTerms::default());
+    let commit_tail = CommitTail::default();
+    let terms = CommittedTerms::default();
     let batcher_wake = wake(AgentRole::Batcher);
     let (clients_out, clients_in) =
         ring(capacity::CONNECTIONS, wake(AgentRole::Dispatcher), stalls("ring_stalls_clients"));
@@ -380,7 +382,9 @@ pub fn make_rings<S, F>(
         gauge: gauge.clone(),
         client_addresses: client_addresses.clone(),
     };
-    let (mut batcher_peers, mut senders, mut receivers) = (Vec::new(), Vec::new(), Vec::new());
+    let mut batcher_peers = Vec::new();
+    let mut senders = Vec::new();
+    let mut receivers = Vec::new();
     for peer in peers {
         let ends = peer_rings(*peer, &wake, counters);
         batcher_peers.push(ends.batcher);

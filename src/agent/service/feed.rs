@@ -79,7 +79,8 @@ impl Feed {
                 Ok((entries, end)) => {
                     cursor.fetched_bytes += entries.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>();
                     cursor.fetched.extend(entries);
-                    (cursor.end, cursor.is_requested) = (end, false);
+                    cursor.end = end;
+                    cursor.is_requested = false;
                 }
                 Err(ReadError::Trimmed { first, .. }) => return Err(End::Trimmed(first)),
                 // The node is about to restart for a repair.
@@ -98,7 +99,8 @@ impl Feed {
             }
             let next = self.rings.entries.peek().map(Entry::index);
             if next == Some(cursor.end) && cursor.fetched.is_empty() {
-                (cursor.end, cursor.is_requested) = (cursor.end.next(), false);
+                cursor.end = cursor.end.next();
+                cursor.is_requested = false;
                 return self.take_new_entry();
             }
             upto = next.map_or(upto, |next| upto.min(next.prev()));

@@ -422,7 +422,8 @@ impl ServiceRunner {
         if next_index < first_index || self.rings.events.slots() == 0 || !self.saver.accept(request) {
             return;
         }
-        let (next_output, first_part) = (self.kept.next_output(), LogIndex::ZERO);
+        let next_output = self.kept.next_output();
+        let first_part = LogIndex::ZERO;
         let part = StatePart { id, save: 0, next_index, next_offset, next_output, position: 0, first_part };
         let (sender, pieces) = sync_channel(self.limits.parts_ahead);
         // First, because `save` may hang. Then no other node must call it.
@@ -478,7 +479,8 @@ impl ServiceRunner {
     fn answer_queries(&mut self) -> usize {
         let before = self.queries.len();
         self.queries.extend(std::iter::from_fn(|| self.rings.queries.pop()));
-        let (taken, mut answered) = (self.queries.len() - before, 0);
+        let taken = self.queries.len() - before;
+        let mut answered = 0;
         while answered < QUERIES_PER_STEP && !self.queries.is_empty() {
             let next_offset = self.running.as_ref().map_or(Offset::ZERO, |running| running.next_offset);
             let is_over = |query: &Query| query.offset < next_offset || query.deadline_ns <= self.now_ns;
@@ -510,8 +512,8 @@ fn check_answer_size(answer: Vec<u8>) -> Result<Vec<u8>, String> {
 }
 
 fn defect(kind: ServiceKind, node: NodeId, offset: Offset, reason: &str) -> End {
-    let (noun, advice) =
-        (kind.noun(), if kind == ServiceKind::Program { "correct the program and " } else { "" });
+    let noun = kind.noun();
+    let advice = if kind == ServiceKind::Program { "correct the program and " } else { "" };
     End::Defect(format!(
         "the {noun} stopped at offset {offset} on node {node}: {reason}; {advice}restart the node"
     ))

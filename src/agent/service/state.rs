@@ -40,8 +40,11 @@ impl<'a> StateReader<'a> {
         wait: &'a mut dyn FnMut(),
     ) -> Self {
         let ServiceAssignment { saved, valid_at, .. } = *assignment;
-        let (cursor, state_bytes) = (Cursor::new(Wanted::StateParts, saved.first_part), saved.bytes);
-        let (first, current, failure) = (None, None, None);
+        let cursor = Cursor::new(Wanted::StateParts, saved.first_part);
+        let state_bytes = saved.bytes;
+        let first = None;
+        let current = None;
+        let failure = None;
         Self { feed, control, wait, cursor, valid_at, state_bytes, first, current, position: 0, failure }
     }
 
@@ -74,7 +77,8 @@ impl<'a> StateReader<'a> {
                 continue;
             };
             let Ok((part, bytes)) = entry.view().state_part() else { continue };
-            let (first, count) = (*self.first.get_or_insert(part), bytes.len());
+            let first = *self.first.get_or_insert(part);
+            let count = bytes.len();
             if part == (StatePart { position: self.position, ..first }) {
                 self.position += count as u64;
                 self.current = Some((entry, count));
@@ -158,7 +162,8 @@ impl Saver {
         // Each save has another offset, but all count together.
         self.marker.lock().set(Offset(1));
         let write = guard(|| machine.save())?;
-        let (wake, part_bytes) = (self.wake_batcher.clone(), self.limits.part_bytes);
+        let wake = self.wake_batcher.clone();
+        let part_bytes = self.limits.part_bytes;
         let mut state = StateWriter { sender, wake, part: Vec::new(), part_bytes };
         let marker = Arc::clone(&self.marker);
         let started = (self.run)(Box::new(move || {

@@ -198,7 +198,8 @@ pub struct Name(pub usize);
 
 impl Format<String> for Name {
     fn read(&self, value: &RawValue) -> Result<String, String> {
-        let (name, bytes_min) = (value.text()?, self.0);
+        let name = value.text()?;
+        let bytes_min = self.0;
         if !(bytes_min..=NAME_BYTES_MAX).contains(&name.len()) || name.chars().any(char::is_control) {
             return Err(format!("must be {bytes_min} to {NAME_BYTES_MAX} bytes without control characters"));
         }

@@ -127,17 +127,20 @@ impl Chart {
 
     fn write_legend(&self, out: &mut String) -> std::fmt::Result {
         for line in &self.lines {
-            let (class, opacity) = (line.class, line.opacity);
+            let class = line.class;
+            let opacity = line.opacity;
             write!(out, "<li><i class=\"{class}\" style=\"opacity:{opacity}\"></i>{}</li>", line.name)?;
         }
         out.write_str("</ul>")
     }
 
     fn write_svg(&self, out: &mut String, top: f64) -> std::fmt::Result {
-        let (right, bottom) = (WIDTH - RIGHT, top + PLOT_HEIGHT);
+        let right = WIDTH - RIGHT;
+        let bottom = top + PLOT_HEIGHT;
         let x_px = |value| LEFT + self.x.place(value) * (right - LEFT);
         let y_px = |value| bottom - self.y.place(value) * PLOT_HEIGHT;
-        let (height, title) = (bottom + BOTTOM, &self.title);
+        let height = bottom + BOTTOM;
+        let title = &self.title;
         write!(out, "<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\">")?;
         for (value, text) in &self.y.ticks {
             let y = y_px(*value);
@@ -145,14 +148,17 @@ impl Chart {
             write!(out, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>", LEFT - 8.0, y + 4.0)?;
         }
         for (value, text) in &self.x.ticks {
-            let (x, y) = (x_px(*value), bottom + 18.0);
+            let x = x_px(*value);
+            let y = bottom + 18.0;
             write!(out, "<path class=\"grid\" d=\"M{x:.1} {bottom}v5\"/>")?;
             write!(out, "<text x=\"{x:.1}\" y=\"{y}\" text-anchor=\"middle\">{text}</text>")?;
         }
-        let (middle, below) = ((LEFT + right) / 2.0, bottom + 38.0);
+        let middle = (LEFT + right) / 2.0;
+        let below = bottom + 38.0;
         write!(out, "<text x=\"{middle}\" y=\"{below}\" text-anchor=\"middle\">{}</text>", self.x.title)?;
         for ((value, text), row) in self.marks.iter().zip(1_u8..) {
-            let (x, y) = (x_px(*value), MARK_HEIGHT * f64::from(row));
+            let x = x_px(*value);
+            let y = MARK_HEIGHT * f64::from(row);
             write!(out, "<path class=\"mark\" d=\"M{x:.1} {}V{bottom}\"/>", y - 10.0)?;
             write!(out, "<text class=\"mark\" x=\"{:.1}\" y=\"{y}\">{text}</text>", x + 6.0)?;
         }
@@ -170,7 +176,8 @@ impl Chart {
 
 /// An SVG path. Points whose y is not a number interrupt it.
 fn path(points: impl Iterator<Item = (f64, f64)>) -> String {
-    let (mut path, mut command) = (String::new(), 'M');
+    let mut path = String::new();
+    let mut command = 'M';
     for (x, y) in points {
         if y.is_nan() {
             command = 'M';

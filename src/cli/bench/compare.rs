@@ -19,7 +19,8 @@ const SECONDS_MIN: usize = 3;
 const DIFFERENCE_MIN: f64 = 0.01;
 
 pub fn run(options: &CompareOptions) -> Outcome {
-    let (before, after) = (read(&options.before)?, read(&options.after)?);
+    let before = read(&options.before)?;
+    let after = read(&options.after)?;
     let differences = compare(&before, &after);
     if differences.is_empty() {
         return Err(Failure::usage("the results have no step in common"));
@@ -49,7 +50,8 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
     for setting in rate.into_iter().chain(settings) {
         describe_changes(setting, &before[setting], &after[setting], &mut warnings);
     }
-    let (old, new) = (read_options(before), read_options(after));
+    let old = read_options(before);
+    let new = read_options(after);
     // Results with --servers and those of older releases don't know the threads of the nodes.
     let threads = [&old, &new].iter().all(|it| it["node_threads"].is_object()).then_some("node_threads");
     for option in ["spin", "window", "node_cores"].into_iter().chain(threads) {
@@ -125,7 +127,8 @@ fn compare(before: &Value, after: &Value) -> Vec<Difference> {
         let rate = ("achieved_per_s", "events/s", "events", false);
         let quantiles = QUANTILES.iter().map(|(field, name, _)| (*field, *name, *field, true));
         for (field, figure, of_second, is_latency) in std::iter::once(rate).chain(quantiles) {
-            let (Some(before), Some(after)) = (old[field].as_f64(), new[field].as_f64()) else { continue };
+            let Some(before) = old[field].as_f64() else { continue };
+            let Some(after) = new[field].as_f64() else { continue };
             let spreads = spread(old, of_second).zip(spread(new, of_second));
             differences.push(Difference {
                 step: old["step"].as_str().unwrap_or_default().to_owned(),

@@ -112,7 +112,8 @@ impl<'a> Generator<'a> {
             uses_shared_memory: false,
             failure: None,
         };
-        let (bursts, send_times) = (VecDeque::new(), SendTimes::new(plan.send_interval));
+        let bursts = VecDeque::new();
+        let send_times = SendTimes::new(plan.send_interval);
         Self {
             publisher,
             events,
@@ -193,7 +194,8 @@ impl<'a> Generator<'a> {
         if !pause.is_zero() {
             return Ok(pause.min(WAIT));
         }
-        let (sent_before, mut is_full) = (self.sent_count, false);
+        let sent_before = self.sent_count;
+        let mut is_full = false;
         for _ in 0..BURST {
             if self.sent_count >= due {
                 self.is_window_full = false;
@@ -204,7 +206,8 @@ impl<'a> Generator<'a> {
             // `try_send` can write to the socket. That time is latency, not lateness.
             let now = self.plan.start.elapsed();
             if self.events.try_send(&mut self.publisher, timestamp_unix_ns)?.is_none() {
-                (is_full, self.is_window_full) = (true, true);
+                is_full = true;
+                self.is_window_full = true;
                 break;
             }
             self.record_send(now);

@@ -181,7 +181,8 @@ fn limits(report: &Report) -> String {
     let parts = format!("{flush}{}", if report.nodes == 1 { "one round trip" } else { "two round trips" });
     let mut text = Vec::new();
     if let Some((ratio, necessary_ns)) = report.latency_ratio(run).zip(report.necessary_ns()) {
-        let (ratio_text, necessary) = (show::number(ratio), time(necessary_ns));
+        let ratio_text = show::number(ratio);
+        let necessary = time(necessary_ns);
         text.push(format!("An event needs at least {parts}. Before the load, these took {necessary}."));
         text.push(format!("The median latency is {ratio_text} times that."));
         if report.setup.spin {
@@ -191,19 +192,23 @@ fn limits(report: &Report) -> String {
         }
     }
     if let Some(disk_pct) = report.disk_pct(run) {
-        let (pct, disk) = (show::number(disk_pct), show::number(limits.disk_bytes_per_s / 1e6));
+        let pct = show::number(disk_pct);
+        let disk = show::number(limits.disk_bytes_per_s / 1e6);
         text.push(format!("The events take {pct} % of the disk's bandwidth, which is {disk} MB/s."));
     }
     format!("<h2>Limits of this machine</h2><p>{}</p>{}", text.join(" "), table(&rows))
 }
 
 fn environment(report: &Report) -> String {
-    let (run, machine) = (report.headline(), &report.environment);
+    let run = report.headline();
+    let machine = &report.environment;
     let load = match run.rate {
         Some(rate) => format!("{} events/s, open loop", show::count(rate)),
         None => "as many events as possible, closed window".to_owned(),
     };
-    let (size, seconds, connections) = (run.size, run.duration.as_secs_f64(), run.connections);
+    let size = run.size;
+    let seconds = run.duration.as_secs_f64();
+    let connections = run.connections;
     let place = if report.durability == "disk" { "on disk" } else { "in memory" };
     let local =
         report.local_nodes.map(|local| format!(", of which {local} on this machine")).unwrap_or_default();
@@ -225,7 +230,8 @@ fn environment(report: &Report) -> String {
     }
     rows.extend(run.describe_pauses().map(|pauses| ("Pauses".to_owned(), pauses)));
     for node in &run.costs.nodes {
-        let (cores, memory) = (node.usage.cpu_s / seconds, node.describe_memory());
+        let cores = node.usage.cpu_s / seconds;
+        let memory = node.describe_memory();
         rows.push((format!("Node {}", node.node_id), format!("{cores:.2} cores, {memory}")));
     }
     let cores = run.costs.own_cpu_s / seconds;

@@ -81,7 +81,8 @@ pub fn measure(
         output::print_stderr(format_args!("tercet: a connection failed: {error}"));
     }
     let kill = kill.map(|kill| {
-        let (from, to) = (plan.warmup + kill.at, plan.warmup + kill.ended + LAST_ACKS);
+        let from = plan.warmup + kill.at;
+        let to = plan.warmup + kill.ended + LAST_ACKS;
         let outage = measured.iter().map(|one| one.gaps.longest(from, to)).max().unwrap_or_default();
         LeaderKill { outage, ..kill }
     });
@@ -121,7 +122,8 @@ fn run_spinning(
     while Instant::now() < plan.start {
         std::hint::spin_loop();
     }
-    let (mut is_running, mut polled) = (true, Ok(()));
+    let mut is_running = true;
+    let mut polled = Ok(());
     while is_running {
         is_running = false;
         for generator in &mut generators {
@@ -198,9 +200,13 @@ fn watch(
     let lead = if options.spin { plan.warmup.min(plan.duration / 100) } else { Duration::ZERO };
     sleeper.sleep_until(plan.start + (plan.warmup - lead));
     let latency_before = cluster.latency().ok();
-    let (before, own_before, machine_before) = (usages(nodes), own_cpu_s(), MachineTicks::now());
-    let (throttled_before, interrupts_before) = (processes::throttled_time(), Interrupts::now());
-    let (mut kill, mut restart) = (None, None);
+    let before = usages(nodes);
+    let own_before = own_cpu_s();
+    let machine_before = MachineTicks::now();
+    let throttled_before = processes::throttled_time();
+    let interrupts_before = Interrupts::now();
+    let mut kill = None;
+    let mut restart = None;
     if options.kill_leader && !sleeper.interrupt.is_set() {
         let half = plan.duration / 2;
         sleeper.sleep_until(plan.start + plan.warmup + half);
@@ -221,12 +227,14 @@ fn watch(
     sleeper.sleep_until(plan.start + plan.end());
     let costs = nodes.iter().zip(before).filter_map(|(node, before)| cost(node, before?, restart.as_ref()));
     let nodes = costs.collect();
-    let (own_after, machine_after) = (own_cpu_s(), MachineTicks::now());
+    let own_after = own_cpu_s();
+    let machine_after = MachineTicks::now();
     let stolen_pct = machine_before.zip(machine_after).map(|(before, after)| after.stolen_pct_since(&before));
     let throttled =
         processes::throttled_time().zip(throttled_before).map(|(after, before)| after.saturating_sub(before));
     let interrupt_core = Interrupts::now().busiest_core_since(&interrupts_before);
-    let (own_cpu_s, own_cores) = (own_after - own_before, processes::own_cores());
+    let own_cpu_s = own_after - own_before;
+    let own_cores = processes::own_cores();
     // Without an answer, the result only lacks the stages.
     let latency = cluster.latency().ok();
     let stages = latency.map(|after| Stages::between(latency_before.as_ref(), after, plan.duration));

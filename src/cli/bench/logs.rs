@@ -21,25 +21,30 @@ pub fn percentiles(latency: &Histogram<u64>) -> String {
     let mut count = 0;
     for step in latency.iter_quantiles(TICKS_PER_HALF_DISTANCE) {
         count += step.count_since_last_iteration();
-        let (value, quantile) = (step.value_iterated_to() as f64 / NS_PER_MS, step.quantile_iterated_to());
+        let value = step.value_iterated_to() as f64 / NS_PER_MS;
+        let quantile = step.quantile_iterated_to();
         // Writing to a String cannot fail.
         let _ = write!(out, "{value:>12.6} {quantile:>2.12} {count:>10}");
         let _ =
             if quantile < 1.0 { writeln!(out, " {:>14.2}", 1.0 / (1.0 - quantile)) } else { writeln!(out) };
     }
     let ms = |ns: f64| ns / NS_PER_MS;
-    let (mean, deviation, max) = (ms(latency.mean()), ms(latency.stdev()), ms(latency.max() as f64));
+    let mean = ms(latency.mean());
+    let deviation = ms(latency.stdev());
+    let max = ms(latency.max() as f64);
     let _ = writeln!(out, "#[Mean    = {mean:>12.6}, StdDeviation   = {deviation:>12.6}]");
     let _ = writeln!(out, "#[Max     = {max:>12.6}, Total count    = {:>12}]", latency.len());
     let sub_buckets = 2 * 10_u32.pow(latency.sigfig().into());
-    let (buckets, sub_buckets) = (latency.buckets(), sub_buckets.next_power_of_two());
+    let buckets = latency.buckets();
+    let sub_buckets = sub_buckets.next_power_of_two();
     let _ = writeln!(out, "#[Buckets = {buckets:>12}, SubBuckets     = {sub_buckets:>12}]");
     out
 }
 
 /// The interval log (`.hlog`): one histogram for each second. Tags name the steps of a ladder and the end-to-end latency.
 pub fn intervals(runs: &[Run]) -> io::Result<Vec<u8>> {
-    let (mut out, mut serializer) = (Vec::new(), V2DeflateSerializer::new());
+    let mut out = Vec::new();
+    let mut serializer = V2DeflateSerializer::new();
     let mut log = IntervalLogWriterBuilder::new()
         .add_comment("[Histogram log format version 1.3]")
         .with_start_time(UNIX_EPOCH + runs.first().map_or(Duration::ZERO, |run| run.started))
@@ -113,7 +118,8 @@ mod tests {
         run.label = "10%".to_owned();
         run.latency.record(Duration::from_millis(1_500), Duration::from_micros(700));
         let log = intervals(&[run]).unwrap();
-        let (mut seconds, mut all) = (0, Histogram::<u64>::new(3).unwrap());
+        let mut seconds = 0;
+        let mut all = Histogram::<u64>::new(3).unwrap();
         for entry in IntervalLogIterator::new(&log) {
             let LogEntry::Interval(interval) = entry.unwrap() else { continue };
             let bytes = data_encoding::BASE64.decode(interval.encoded_histogram().as_bytes()).unwrap();

@@ -178,7 +178,8 @@ impl Report {
             )?;
         }
         if let Some(kill) = &run.kill {
-            let (at, outage) = (kill.at.as_secs_f64(), show::time(kill.outage.as_nanos() as f64));
+            let at = kill.at.as_secs_f64();
+            let outage = show::time(kill.outage.as_nanos() as f64);
             writeln!(out, "leader (node {}) killed after {at:.1} s: outage {outage}", kill.node_id)?;
         }
         for node in &run.costs.nodes {

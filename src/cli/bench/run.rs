@@ -45,7 +45,8 @@ pub struct NodeCost {
 impl NodeCost {
     pub fn describe_memory(&self) -> String {
         let mib = |bytes| bytes as f64 / f64::from(1 << 20);
-        let (anonymous, mapped) = (mib(self.usage.anonymous_bytes), mib(self.usage.mapped_bytes));
+        let anonymous = mib(self.usage.anonymous_bytes);
+        let mapped = mib(self.usage.mapped_bytes);
         format!("{anonymous:.0} MiB of memory, and {mapped:.0} MiB of mapped files in the system's cache")
     }
 
@@ -118,7 +119,8 @@ pub struct Run {
 
 impl Run {
     pub fn new(options: &BenchOptions, rate: Option<f64>, measured: &[Measured], costs: Costs) -> Self {
-        let (mut latency, mut lateness) = (Timeline::new(options.duration), LatencyRecorder::new());
+        let mut latency = Timeline::new(options.duration);
+        let mut lateness = LatencyRecorder::new();
         for one in measured {
             latency.merge(&one.latency);
             lateness.merge(&one.lateness);
@@ -179,7 +181,8 @@ impl Run {
             return None;
         }
         let Costs { own_cores, interrupt_core, stolen_pct, throttled, .. } = &self.costs;
-        let (throttled, own_core) = (throttled.unwrap_or_default(), own_cores.first().copied());
+        let throttled = throttled.unwrap_or_default();
+        let own_core = own_cores.first().copied();
         let (cause, core) = if throttled >= self.duration.mul_f64(PAUSED_PCT_MIN / 100.0) {
             let time = show::time(throttled.as_nanos() as f64);
             (format!("the CPU limit of its cgroup stopped it for {time}"), own_core)
@@ -372,7 +375,8 @@ pub mod tests {
     #[test]
     fn advice_names_only_a_core_that_helps() {
         let advise = |own_cores: &[usize], interrupt_core, throttled_ms| {
-            let (own_cores, throttled) = (own_cores.to_vec(), Some(Duration::from_millis(throttled_ms)));
+            let own_cores = own_cores.to_vec();
+            let throttled = Some(Duration::from_millis(throttled_ms));
             let costs = Costs { own_cores, interrupt_core, throttled, ..run().costs };
             let line = Run { late_p99_ns: 9_000_000, costs, ..run() }.describe_pauses().unwrap();
             assert!(line.ends_with("on real machines with --servers."), "{line}");

@@ -100,7 +100,8 @@ impl Target {
 
     /// The nodes that answer, and one of their answers.
     pub fn nodes(&self) -> Result<(Vec<Node>, Option<NodeStatus>), Failure> {
-        let (mut nodes, mut last) = (Vec::new(), None);
+        let mut nodes = Vec::new();
+        let mut last = None;
         for (server, status) in self.cluster.status()? {
             let Ok(status) = status else { continue };
             nodes.push(Node { id: status.node_id, server, pid: processes::listener(server) });

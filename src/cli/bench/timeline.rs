@@ -70,8 +70,8 @@ mod tests {
 
     #[test]
     fn slots_contain_every_latency() {
-        let (mut left, mut right) =
-            (Timeline::new(Duration::from_secs(3)), Timeline::new(Duration::from_secs(3)));
+        let mut left = Timeline::new(Duration::from_secs(3));
+        let mut right = Timeline::new(Duration::from_secs(3));
         let mut prng = Prng::new(3);
         for n in 0..3_000 {
             let latency = Duration::from_nanos(prng.between(1, 9_000_000_000));

@@ -47,7 +47,8 @@ pub fn check(options: &ConfigOptions) -> Outcome {
     if let Some(mistake) = node::find_mistake(&settings.data_dir) {
         output::print_stderr(format!("warning: {mistake}"));
     }
-    let (file, nodes) = (options.node.config.display(), settings.nodes.len());
+    let file = options.node.config.display();
+    let nodes = settings.nodes.len();
     let plural = if nodes == 1 { "" } else { "s" };
     output::print_stdout(format_args!(
         "{file} is valid: cluster '{}' with {nodes} node{plural}\n",
@@ -102,7 +103,9 @@ pub fn print_example() -> Outcome {
 
 /// Adds to each setting where its value comes from.
 fn add_origins(text: &str, origins: &BTreeMap<String, String>) -> String {
-    let (mut table, mut nodes, mut out) = (String::new(), 0, String::new());
+    let mut table = String::new();
+    let mut nodes = 0;
+    let mut out = String::new();
     let width = text.lines().map(|line| line.chars().count()).max().unwrap_or(0);
     for line in text.lines() {
         if let Some(name) = line.strip_prefix("[[") {

@@ -51,7 +51,8 @@ pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
     let shown = [names::IDS_MAX, names::PRODUCERS_NAMES_MAX].map(|name| counter(newest, name));
     let max = max.map(u64::from).or(shown.into_iter().find(|max| *max > 0)).unwrap_or(0);
     let times = answers().map(|status| counter(status, names::IDS_REMEMBERED_MS));
-    let (ids, remembered_ms) = (counter(newest, names::IDS), times.filter(|ms| *ms > 0).min());
+    let ids = counter(newest, names::IDS);
+    let remembered_ms = times.filter(|ms| *ms > 0).min();
     if options.json {
         output::print_json(&json!({ "ids": ids, "ids_max": max, "remembered_ms": remembered_ms }))?;
     } else {

@@ -80,8 +80,8 @@ pub fn run(options: &KafkaOptions) -> Outcome {
     limit_heaps();
     let (connections_max, open_max) = fit_limits(raise_file_limit());
     let mut signals = node_signals()?;
-    let (cluster, handle) =
-        (connect::cluster(&options.servers, &options.tls, "tercet kafka", TIMEOUT)?, signals.handle());
+    let cluster = connect::cluster(&options.servers, &options.tls, "tercet kafka", TIMEOUT)?;
+    let handle = signals.handle();
     let own = Options {
         listen: listen.into(),
         advertise: options.advertise.clone(),

@@ -119,7 +119,8 @@ fn add(options: &MemberAddOptions) -> Outcome {
     let promote = &options.promote;
     let cluster = connect::cluster(&promote.servers, &promote.tls, CLIENT_NAME, promote.timeout)?;
     let begun = Instant::now();
-    let (client, peer) = (&options.client, &options.peer);
+    let client = &options.client;
+    let peer = &options.peer;
     let on_step = |step| match step {
         MemberStep::Added if options.standby => {
             output::print_stderr(format_args!("node {}: added as standby node", promote.node))
@@ -219,7 +220,8 @@ fn replace(options: &MemberReplaceOptions) -> Outcome {
 
 /// A new node votes before it has copied the archive, but it replaces no other node until then.
 fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result<(), Failure> {
-    let (node, mut progress) = (options.node, (None, Instant::now()));
+    let node = options.node;
+    let mut progress = (None, Instant::now());
     loop {
         let state = match cluster.archive_state() {
             Err(Error::NeedsUpgrade { .. }) => return Ok(()),

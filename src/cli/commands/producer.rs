@@ -58,7 +58,8 @@ fn delete(options: &ProducerDeleteOptions) -> Outcome {
     if options.cluster.json {
         output::print_json(&producer_json(&deleted))?;
     } else {
-        let (name, next) = (deleted.name.escape_debug(), deleted.next_sequence);
+        let name = deleted.name.escape_debug();
+        let next = deleted.next_sequence;
         output::print_stdout(format_args!("producer '{name}' is deleted; its next sequence was {next}\n"))?;
     }
     Ok(ExitCode::SUCCESS)

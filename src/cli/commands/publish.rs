@@ -191,8 +191,10 @@ pub fn run(options: &PublishOptions) -> Outcome {
     publisher.set_next_sequence(first_sequence);
     interrupt.add_waker(publisher.waker());
     let input = Input::spawn_for(source, rules, &publisher);
-    let (topic, producer) = (options.topic.as_deref().unwrap_or_default(), options.producer.as_deref());
-    let (name, sequences) = (producer.unwrap_or_default(), (first_sequence, expected));
+    let topic = options.topic.as_deref().unwrap_or_default();
+    let producer = options.producer.as_deref();
+    let name = producer.unwrap_or_default();
+    let sequences = (first_sequence, expected);
     let mut duplicates = Duplicates::new(cluster.clone(), topic, name, sequences)
         .with_input(&options.input, options.is_json());
     duplicates.fields = fields.into();

@@ -85,7 +85,8 @@ fn cancel(topic: &str, name: &[u8], options: &ClusterOptions) -> Result<(), Fail
         "interrupted; the timer may be cancelled or not, so run the command again",
     )?;
     let cancel = || Ok(connect(options)?.cancel(topic, name)?);
-    let (is_cancelled, name) = (cancel().map_err(reserve_code_1)?, escape(name));
+    let is_cancelled = cancel().map_err(reserve_code_1)?;
+    let name = escape(name);
     if options.json {
         output::print_json(&json!({ "cancelled": is_cancelled }))?;
     } else if is_cancelled {

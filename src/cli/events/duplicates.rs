@@ -325,7 +325,8 @@ impl Duplicates {
         line.text.extend(Some(event.body).filter(|body| body.len() <= TEXT_BYTES_MAX).unwrap_or_default());
         if self.first_left > 0 || (line.role.is_row && !self.is_unreadable) {
             // The lines must be compared in order, and this one is the last now.
-            (self.first_left, self.last) = (self.first_left.saturating_sub(1), None);
+            self.first_left = self.first_left.saturating_sub(1);
+            self.last = None;
             self.first.push(line);
         } else {
             self.with_ids.extend(line.id.is_some().then(|| Line { text: Vec::new(), ..line.clone() }));
@@ -403,7 +404,9 @@ impl Duplicates {
         lines: &[Line],
         readers: &mut Readers,
     ) -> Result<Option<(u64, bool, String)>, Box<Difference>> {
-        let (mut at, mut unreadable, mut conflicts) = (0, None, Vec::new());
+        let mut at = 0;
+        let mut unreadable = None;
+        let mut conflicts = Vec::new();
         while let Some(line) = lines.get(at) {
             at += 1;
             match self.compare_line(line, readers) {
@@ -496,7 +499,8 @@ impl Duplicates {
             Some(search) => search,
             None => search.insert(Search::start(&self.cluster, filter)?),
         };
-        let (subscriber, mut before) = (&mut search.subscriber, search.last_sequence);
+        let subscriber = &mut search.subscriber;
+        let mut before = search.last_sequence;
         while search.last_sequence < line.sequence
             && subscriber.last_offset().is_none_or(|last| subscriber.position().offset <= last)
         {
@@ -518,7 +522,8 @@ impl Duplicates {
                 );
             }
             if event.producer == self.producer {
-                (search.last_sequence, search.last_offset) = (event.sequence, event.offset);
+                search.last_sequence = event.sequence;
+                search.last_offset = event.offset;
                 match event.sequence.cmp(&line.sequence) {
                     Ordering::Less => before = event.sequence,
                     Ordering::Equal => return Ok(self.compare_with(line, &event)),
@@ -529,7 +534,8 @@ impl Duplicates {
                 return Ok(Ok(Err(LONG_LOG.to_owned())));
             }
         }
-        let (number, sequence) = (self.number(line.sequence), line.sequence);
+        let number = self.number(line.sequence);
+        let sequence = line.sequence;
         if let Some((id, body_hash)) = &line.id
             && let Some(&(offset, stored_hash, role)) =
                 search.ids.get(&self.hasher.hash_one((&*line.topic, &id[..])))

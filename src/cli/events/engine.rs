@@ -94,7 +94,8 @@ enum Pause {
 impl<'a> Engine<'a> {
     /// Creates a run. `publisher` must be open and set to its first sequence.
     pub fn new(publisher: &'a mut Publisher, input: Input, duplicates: Duplicates, job: Job<'a>) -> Self {
-        let (tally, started) = (Tally::default(), Instant::now());
+        let tally = Tally::default();
+        let started = Instant::now();
         Self {
             notes_rows: duplicates.is_json() && !duplicates.fields.are_rows,
             job,
@@ -235,7 +236,8 @@ impl<'a> Engine<'a> {
     }
 
     fn explain_id(&self, difference: &Difference) -> Failure {
-        let (conflict, sent) = (difference.describe_id(), self.tally.acknowledged);
+        let conflict = difference.describe_id();
+        let sent = self.tally.acknowledged;
         let line = self.line_of(sent);
         let advice = "If it only repeats that event, for example with another delivery counter, run the command again with --keep-first";
         Failure::usage(match self.job.producer {
@@ -257,8 +259,10 @@ impl<'a> Engine<'a> {
         if !self.job.topic.is_empty() && self.publisher.has_written_nothing() {
             return "no line was published".to_owned();
         }
-        let (acknowledged, sent) = (self.tally.acknowledged, self.tally.published);
-        let (line, last) = (self.line_of(acknowledged + 1), self.line_of(sent));
+        let acknowledged = self.tally.acknowledged;
+        let sent = self.tally.published;
+        let line = self.line_of(acknowledged + 1);
+        let last = self.line_of(sent);
         if self.is_fenced {
             // The other publisher has used the next sequences.
             return format!(

@@ -9,7 +9,8 @@ const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 /// # Errors
 /// The bytes are no object. Returns the column at which that shows, from 1.
 pub fn find_field<'a>(object: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, usize> {
-    let (mut exact, mut nested) = (None, None);
+    let mut exact = None;
+    let mut nested = None;
     let mut scanner = Scanner { bytes: object, at: 0 };
     let scanned = scanner.visit_fields(|key, value| {
         let key = match key.contains(&b'\\') {
@@ -86,7 +87,9 @@ impl<'a> Scanner<'a> {
 
     fn take_value(&mut self) -> Option<&'a [u8]> {
         let first = self.peek().filter(|byte| !b",:]}".contains(byte))?;
-        let (start, mut depth, mut is_quoted) = (self.at, 0_usize, false);
+        let start = self.at;
+        let mut depth = 0_usize;
+        let mut is_quoted = false;
         loop {
             let byte = *self.bytes.get(self.at)?;
             match byte {

@@ -175,7 +175,8 @@ impl Input {
     }
 
     fn refill(&mut self) {
-        (self.chunk, self.next) = (Chunk::default(), 0);
+        self.chunk = Chunk::default();
+        self.next = 0;
         let received = self.messages.try_recv().or_else(|error| match error {
             TryRecvError::Empty => {
                 // Sets the flag before the second look, so that a message in between is either seen here or wakes.
@@ -210,7 +211,8 @@ pub fn open_input(path: &Path) -> Result<Box<dyn Read + Send>, Failure> {
 
 /// Splits the source into chunks of complete lines. `deliver` returns false when the receiver is dropped.
 fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> bool) {
-    let (mut lines_before, line_bytes_max) = (0, rules.line_bytes_max());
+    let mut lines_before = 0;
+    let line_bytes_max = rules.line_bytes_max();
     let mut is_format_known = rules.is_raw;
     // The first part of a line whose end has not been read yet.
     let mut carried = Vec::new();

@@ -181,7 +181,8 @@ fn parse_zone(text: &str) -> Result<i64, Option<String>> {
         if !is_valid(hours) || !(minutes.is_empty() || is_valid(minutes)) {
             return None;
         }
-        let (hours, minutes): (i64, i64) = (hours.parse().ok()?, minutes.parse().unwrap_or(0));
+        let hours: i64 = hours.parse().ok()?;
+        let minutes: i64 = minutes.parse().unwrap_or(0);
         (hours < 24 && minutes < 60).then_some(hours * 60 + minutes)
     };
     let found = match text.split_at_checked(1) {

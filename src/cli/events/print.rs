@@ -98,7 +98,8 @@ mod tests {
     }
 
     fn print_with(printer: Printer, attributes: &[(&str, &[u8])], body: &[u8]) -> Vec<u8> {
-        let (sequence, topic) = (Sequence(9), "quakes");
+        let sequence = Sequence(9);
+        let topic = "quakes";
         let parts = EventParts { sequence, timestamp_unix_ns: 0, priority: 0, topic, attributes, body };
         let mut encoded = Vec::new();
         encode_event(&mut encoded, &parts).unwrap();

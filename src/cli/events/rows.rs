@@ -84,8 +84,8 @@ fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {
 
 impl<'a> From<&'a Row> for RowJson<'a> {
     fn from(row: &'a Row) -> Self {
-        let ((key, key_base64), (value, value_base64)) =
-            (text_or_base64(&row.key), text_or_base64(&row.value));
+        let (key, key_base64) = text_or_base64(&row.key);
+        let (value, value_base64) = text_or_base64(&row.value);
         let (expires_in_ms, expires_at_unix_ms) = row.expiry.map(split_time).unwrap_or_default();
         let event = parse_event(&row.delayed).ok().map(|(event, _)| {
             let attributes = attributes_json(event.attributes.iter());
@@ -134,7 +134,8 @@ pub fn write_change(out: &mut Vec<u8>, change: &Change, is_expiry: bool) {
 /// The first `count` timers, and whether there are more.
 pub fn timers_json(timers: &[Timer], count: usize) -> Value {
     let each = |timer: &Timer| {
-        let (due_in_ms, at) = (to_ms(timer.due.remaining()), split_time(timer.due).1);
+        let due_in_ms = to_ms(timer.due.remaining());
+        let at = split_time(timer.due).1;
         let mut object =
             json!({ "topic": timer.topic, "due_in_ms": due_in_ms, "at_unix_ms": at, "offset": timer.offset });
         let key = timer.key.as_ref().map(|key| ("key", key));

@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn duplicates_and_offsets_are_counted() {
-        let (mut tally, now) = (Tally::default(), Instant::now());
+        let mut tally = Tally::default();
+        let now = Instant::now();
         for field in ["published", "acknowledged", "duplicates", "first_offset", "last_offset"] {
             assert_eq!(tally.to_json()[field], 0, "{field}");
         }

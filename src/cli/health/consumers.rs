@@ -42,7 +42,8 @@ impl ConsumerSummary {
             lines.push(format!("consumers are up to {age} behind; `tercet consumer list` shows each"));
         }
         if self.dead_letters > 0 {
-            let (count, playbook) = (self.dead_letters, Document("playbooks/dead-letters.md"));
+            let count = self.dead_letters;
+            let playbook = Document("playbooks/dead-letters.md");
             lines.push(format!("dead letters since the nodes were started: {count}; see {playbook}"));
         }
         lines

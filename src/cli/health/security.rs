@@ -32,7 +32,8 @@ pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {
             Some(format!("{address}, {} ago", age_text(ago)))
         };
         let describe = |name| last(name).unwrap_or_else(|| "none since its start".to_owned());
-        let (client, peer) = (describe(names::PLAINTEXT_CLIENT), describe(names::PLAINTEXT_PEER));
+        let client = describe(names::PLAINTEXT_CLIENT);
+        let peer = describe(names::PLAINTEXT_PEER);
         let advice = format!(
             "Last client without TLS: {client}. Last node without TLS: {peer}. When no new ones appear, remove allow_plaintext"
         );

@@ -85,8 +85,8 @@ fn check_failed_save(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_space(status: &NodeStatus) -> Option<Finding> {
-    let (free, state) =
-        (counter(status, names::DISK_FREE_BYTES), counter(status, names::SERVICE_SAVED_BYTES));
+    let free = counter(status, names::DISK_FREE_BYTES);
+    let state = counter(status, names::SERVICE_SAVED_BYTES);
     (counter(status, names::DISK_SIZE_BYTES) > 0 && free < state.saturating_mul(FREE_STATES_MIN)).then(|| {
         let note = format!("little space for the service's state of {} MiB: {} MiB left", state >> 20, free >> 20);
         let advice = "The log is trimmed only after the next save. Enlarge the disk, or stop the publishers until the service has saved";
@@ -146,8 +146,8 @@ pub fn describe_services(rows: &[Row]) -> Vec<String> {
                 size_text(counter(status, names::SERVICE_SAVED_BYTES))
             ),
         };
-        let (condition, offset) =
-            (condition_of(status).name().replace('_', " "), counter(status, names::SERVICE_OFFSET));
+        let condition = condition_of(status).name().replace('_', " ");
+        let offset = counter(status, names::SERVICE_OFFSET);
         format!("service{name} on node {}: {condition}, has applied offset {offset}{saved}", status.node_id)
     };
     nodes.filter(|status| condition_of(status) != ServiceCondition::None).map(describe).collect()

@@ -40,7 +40,8 @@ impl Stages {
         let stage = |name: &str| {
             let name = format!("stage_{name}");
             let old = before.and_then(|before| before.histograms.get(&name));
-            let (mut recorder, mut sum_ns) = (LatencyRecorder::new(), 0.0);
+            let mut recorder = LatencyRecorder::new();
+            let mut sum_ns = 0.0;
             for (ns, count) in after.histograms.get(&name).into_iter().flatten() {
                 let count = count.saturating_sub(old.and_then(|old| old.get(ns)).copied().unwrap_or(0));
                 if count > 0 {
@@ -50,7 +51,8 @@ impl Stages {
             }
             Stage { mean_ns: sum_ns / recorder.count().max(1) as f64, latency: recorder.summary() }
         };
-        let (stages, total) = (STAGES.map(stage), stage("total"));
+        let stages = STAGES.map(stage);
+        let total = stage("total");
         let slowest = after.slowest.into_iter().filter(|event| event.age < period).collect();
         Self { stages, total, slowest }
     }
@@ -124,7 +126,8 @@ impl Stages {
         out.write_str("<p>The slowest events:</p><div class=\"bars\">")?;
         for event in &self.slowest {
             let (stage, time) = longest_stage(event);
-            let (total, time) = (slowest::time(event.total()), slowest::time(time));
+            let total = slowest::time(event.total());
+            let time = slowest::time(time);
             write_bar(
                 out,
                 &format!("event {}", show::count(event.offset as f64)),
@@ -172,7 +175,8 @@ mod tests {
 
     #[test]
     fn only_the_measurement_counts() {
-        let (before, after) = (latency(1, &[(50, 3), (900, 1)]), latency(1, &[(50, 4), (60, 1), (900, 1)]));
+        let before = latency(1, &[(50, 3), (900, 1)]);
+        let after = latency(1, &[(50, 4), (60, 1), (900, 1)]);
         let flush = |stages: &Stages| {
             let stage = &stages.stages[3];
             (stage.latency.count, stage.latency.max_ns, stage.mean_ns)

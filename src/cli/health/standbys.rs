@@ -167,7 +167,8 @@ mod tests {
         );
         for (first_offset, is_passed) in [(4, false), (5, true)] {
             let leader = rows[0].1.as_mut().unwrap();
-            (leader.first_offset, leader.last_offset) = (Some(first_offset), Some(10));
+            leader.first_offset = Some(first_offset);
+            leader.last_offset = Some(10);
             assert_eq!(find_problems(&rows)[0].advice.contains("its log is replaced"), is_passed);
         }
         rows[2].1.as_mut().unwrap().leader_id = None;

@@ -38,7 +38,8 @@ pub struct TableList {
 
 impl TableList {
     pub fn read(cluster: &Cluster) -> Result<Self, Error> {
-        let (tables, mut owners) = (cluster.tables()?, BTreeMap::<_, Vec<_>>::new());
+        let tables = cluster.tables()?;
+        let mut owners = BTreeMap::<_, Vec<_>>::new();
         for (consumer, table) in cluster.find_states("", "")? {
             owners.entry(table).or_default().push(consumer);
         }
@@ -57,7 +58,8 @@ impl TableList {
 
     pub fn to_json(&self) -> Value {
         let each = |(table, owners): &(TableStatus, _)| json!({ "name": table.name, "rows": table.rows, "bytes": table.bytes, "state_of": owners });
-        let (tables, (bytes, limit)) = (self.tables.iter().map(each).collect::<Vec<_>>(), self.total.unzip());
+        let tables = self.tables.iter().map(each).collect::<Vec<_>>();
+        let (bytes, limit) = self.total.unzip();
         json!({ "tables": tables, "bytes": bytes, "bytes_max": limit })
     }
 }
@@ -115,7 +117,8 @@ fn check_timers(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_space(status: &NodeStatus) -> Option<Finding> {
-    let (free, bytes) = (counter(status, names::DISK_FREE_BYTES), counter(status, names::TABLES_BYTES));
+    let free = counter(status, names::DISK_FREE_BYTES);
+    let bytes = counter(status, names::TABLES_BYTES);
     (counter(status, names::DISK_SIZE_BYTES) > 0 && free < bytes.saturating_mul(FREE_STATES_MIN)).then(|| {
         let note = format!("little space to save the tables of {} MiB: {} MiB left", bytes >> 20, free >> 20);
         finding(

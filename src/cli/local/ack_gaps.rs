@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn outage_is_longest_gap_in_its_time() {
-        let (mut gaps, ms) = (AckGaps::default(), Duration::from_millis);
+        let mut gaps = AckGaps::default();
+        let ms = Duration::from_millis;
         [90, 91, 350, 400, 460, 470].into_iter().for_each(|at| gaps.record_ack(ms(at)));
         assert_eq!(gaps.longest(ms(355), Duration::MAX), ms(60));
         assert_eq!(gaps.longest(ms(350), Duration::MAX), ms(259), "the gap that ends at this time counts");

@@ -203,7 +203,8 @@ fn prepare_node(
     let sources = plan.sources.clone().with_flag("--node-cores", "threads.cores", pinned);
     let mut settings = overwrite(&defaults, sources)?;
     // This process reads the lines, and the nodes cannot share a port.
-    (settings.log_format, settings.http.listen) = (LogFormat::Text, None);
+    settings.log_format = LogFormat::Text;
+    settings.http.listen = None;
     if let Some(certs) = &plan.certs {
         settings.security.tls_cert = Some(certs.join(format!("node-{}.pem", own.id)));
     }
@@ -254,7 +255,8 @@ impl LocalNode {
 
     pub fn wait_ready(&mut self, deadline: Instant) -> Result<(), Failure> {
         self.process.wait_ready(deadline).map_err(|end| {
-            let (id, last_line) = (self.id, self.process.last_line());
+            let id = self.id;
+            let last_line = self.process.last_line();
             match (end.and_then(|status| status.code()), end) {
                 (Some(code), _) => {
                     Failure::new(code as u8, format!("node {id} exited with code {code}: {last_line}"))

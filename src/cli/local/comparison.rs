@@ -123,7 +123,8 @@ mod tests {
         assert_eq!(compare(&[5, 6], &[(1, 5), (2, 7)]), faults(0, 0, 1, 0));
         assert_eq!(compare(&[5], &[(1, 5), (2, 6)]), faults(0, 0, 0, 1));
         assert_eq!(compare(&[5, 6], &[(2, 6), (1, 5)]), faults(0, 0, 1, 0));
-        let (known, mut other_body) = ([Some(1)], Vec::new());
+        let known = [Some(1)];
+        let mut other_body = Vec::new();
         make_body(2, 16, &mut other_body);
         let mut comparison = Comparison::new(&known, 16);
         comparison.check_event(1, 1, &other_body);

@@ -64,7 +64,9 @@ fn measure_round_trips() -> io::Result<LatencyRecorder> {
         let mut ping = [0; PING_BYTES];
         while server.read_exact(&mut ping).is_ok() && server.write_all(&ping).is_ok() {}
     });
-    let (started, mut ping, mut recorder) = (Instant::now(), [0; PING_BYTES], LatencyRecorder::new());
+    let started = Instant::now();
+    let mut ping = [0; PING_BYTES];
+    let mut recorder = LatencyRecorder::new();
     while started.elapsed() < MEASURE {
         let sent = Instant::now();
         client.write_all(&ping)?;
@@ -78,7 +80,8 @@ fn measure_round_trips() -> io::Result<LatencyRecorder> {
 }
 
 fn measure_flushes(file: &File, chunk: &[u8]) -> io::Result<LatencyRecorder> {
-    let (started, mut recorder) = (Instant::now(), LatencyRecorder::new());
+    let started = Instant::now();
+    let mut recorder = LatencyRecorder::new();
     for position in (0..FILE_BYTES).step_by(FLUSH_BYTES).cycle() {
         let begun = Instant::now();
         file.write_all_at(&chunk[..FLUSH_BYTES], position as u64)?;
@@ -92,7 +95,8 @@ fn measure_flushes(file: &File, chunk: &[u8]) -> io::Result<LatencyRecorder> {
 }
 
 fn measure_bandwidth(file: &File, chunk: &[u8]) -> io::Result<f64> {
-    let (started, mut bytes) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut bytes = 0;
     while bytes == 0 || started.elapsed() < MEASURE {
         write_all(file, chunk)?;
         bytes += FILE_BYTES;
@@ -149,9 +153,11 @@ pub fn find_mount(mountinfo: &str, dir: &Path) -> Option<Mount> {
         let mount: Vec<&str> = mount.split(' ').collect();
         // Spaces in paths are written as \040.
         let point = mount.get(4)?.replace("\\040", " ");
-        let (kind, options) = (source.split(' ').next()?, source.rsplit(' ').next()?);
+        let kind = source.split(' ').next()?;
+        let options = source.rsplit(' ').next()?;
         dir.starts_with(&point).then(|| {
-            let (device, options) = ((*mount.get(2)?).to_owned(), format!("{},{options}", mount.get(5)?));
+            let device = (*mount.get(2)?).to_owned();
+            let options = format!("{},{options}", mount.get(5)?);
             Some((point.len(), Mount { device, kind: kind.to_owned(), options }))
         })?
     });

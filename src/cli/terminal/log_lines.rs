@@ -66,7 +66,8 @@ fn stderr_thread() -> SyncSender<Message> {
 
 /// Replaces repeated lines by their number.
 fn write_lines(lines: &Receiver<Message>, out: &mut impl Write, repeat_time: Duration) {
-    let (mut last, mut repeated) = (None::<(String, Instant)>, 0);
+    let mut last = None::<(String, Instant)>;
+    let mut repeated = 0;
     loop {
         let left = |(_, at): &(String, Instant)| repeat_time.saturating_sub(at.elapsed());
         let wait = last.as_ref().filter(|_| repeated > 0).map_or(Duration::MAX, left);
@@ -81,7 +82,8 @@ fn write_lines(lines: &Receiver<Message>, out: &mut impl Write, repeat_time: Dur
             let plural = if repeated == 1 { "" } else { "s" };
             let line = to_line(&format!("the last message was repeated {repeated} time{plural}"));
             let _ = out.write_all(line.as_bytes());
-            (last, repeated) = (None, 0);
+            last = None;
+            repeated = 0;
         }
         match message {
             Ok(Message::Line(line)) => {

@@ -60,7 +60,8 @@ impl Tags {
         if text.trim() == "*" {
             return Some(Self::Any);
         }
-        let (mut offsets, mut rest) = (Vec::new(), text.trim_start_matches(SEPARATORS));
+        let mut offsets = Vec::new();
+        let mut rest = text.trim_start_matches(SEPARATORS);
         loop {
             let weak = rest.strip_prefix("W/");
             let (tag, after) = weak.unwrap_or(rest).strip_prefix('"')?.split_once('"')?;

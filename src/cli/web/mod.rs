@@ -193,7 +193,8 @@ impl Web {
         if let Some(target) = Target::take(&mut exchange.request)? {
             return self.route_table(exchange, &target);
         }
-        let (method, path) = (exchange.request.method.clone(), exchange.request.path.clone());
+        let method = exchange.request.method.clone();
+        let path = exchange.request.path.clone();
         let page = PAGE.iter().find(|(name, ..)| *name == path);
         let methods: &[&str] = match path.as_str() {
             "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/consumers/show" | "/v1/producers"
@@ -278,7 +279,8 @@ impl Web {
     }
 
     fn show_consumer(&self, mut parameters: Parameters) -> Result<Value, WebError> {
-        let (name, cluster) = (parameters.take("name"), &self.publishers.cluster);
+        let name = parameters.take("name");
+        let cluster = &self.publishers.cluster;
         parameters.finish()?;
         let name = name.ok_or_else(|| WebError::bad_input(NO_NAME))?;
         Ok(lists::consumer_with_workers_json(
@@ -292,7 +294,8 @@ impl Web {
         if exchange.request.path == "/v1/events" {
             return publish(exchange, parameters, &self.publishers);
         }
-        let (name, offset) = (parameters.take("name"), parameters.take_number("offset")?);
+        let name = parameters.take("name");
+        let offset = parameters.take_number("offset")?;
         parameters.finish()?;
         let name = name.ok_or_else(|| WebError::bad_input(NO_NAME))?;
         Ok(retry(&self.publishers.cluster, &name, offset)?.to_json(&name))

@@ -43,12 +43,14 @@ struct Options {
 
 impl Options {
     fn parse(mut parameters: Parameters) -> Result<Self, WebError> {
-        let (topic, source) = (parameters.take("topic").unwrap_or_default(), Source::take(&mut parameters)?);
+        let topic = parameters.take("topic").unwrap_or_default();
+        let source = Source::take(&mut parameters)?;
         let has_lines = parameters.take_flag("lines")? || topic.is_empty();
-        let (key, id) = (parameters.take("key"), parameters.take("id"));
+        let key = parameters.take("key");
+        let id = parameters.take("id");
         let keeps_first = has_lines && parameters.take_flag("keep_first")?;
-        let (are_rows, skips_bad_keys) =
-            (parameters.take_flag("rows")?, parameters.take_flag("skip_bad_keys")?);
+        let are_rows = parameters.take_flag("rows")?;
+        let skips_bad_keys = parameters.take_flag("skip_bad_keys")?;
         let due = take_due(&mut parameters, (are_rows, has_lines))?;
         parameters.finish()?;
         if (are_rows || skips_bad_keys) && !(has_lines && key.is_some()) {
@@ -80,8 +82,8 @@ fn take_due(
     parameters: &mut Parameters,
     (are_rows, has_lines): (bool, bool),
 ) -> Result<Option<Due>, WebError> {
-    let (delay, expiry) =
-        (take_time(parameters, ["after", "at"])?, take_time(parameters, ["expire", "expire_at"])?);
+    let delay = take_time(parameters, ["after", "at"])?;
+    let expiry = take_time(parameters, ["expire", "expire_at"])?;
     let name = parameters.take("name").map(String::into_bytes);
     let problem = match () {
         () if are_rows && delay.is_some() => {
@@ -146,7 +148,8 @@ fn publish_one(
     let attributes = Vec::from_iter(attributes.filter_map(|(name, value)| Some((name, value?.as_bytes()))));
     let event = Event::new(&options.topic, body).with_attributes(&attributes);
     let timing = options.due.as_ref().map_or(Timing::Now, Timing::Later);
-    let (mut tally, started) = (Tally::default(), Instant::now());
+    let mut tally = Tally::default();
+    let started = Instant::now();
     let (ack, warning) = match &options.source {
         Some(source) => publishers.publish_named(source, event, timing)?,
         None => (publishers.publish(event, timing)?, None),
@@ -230,10 +233,13 @@ fn run_engine(
     publisher: &mut Publisher,
     publishers: &Publishers,
 ) -> Result<Tally, WebError> {
-    let (topic, source) = (options.topic.as_str(), options.source.as_ref());
-    let (producer, first_sequence) = (source.map(|it| it.name.as_str()), source.map_or(1, |it| it.sequence));
+    let topic = options.topic.as_str();
+    let source = options.source.as_ref();
+    let producer = source.map(|it| it.name.as_str());
+    let first_sequence = source.map_or(1, |it| it.sequence);
     publisher.set_next_sequence(first_sequence);
-    let (cluster, name) = (&publishers.cluster, producer.unwrap_or_default());
+    let cluster = &publishers.cluster;
+    let name = producer.unwrap_or_default();
     let fields = Fields {
         key: options.key.clone(),
         id: options.id.clone(),

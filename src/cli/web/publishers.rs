@@ -139,7 +139,8 @@ impl Publishers {
             return self.publish_first(event, timing);
         }
         loop {
-            let ((number, publisher), started) = (self.open_shared(shared)?, Instant::now());
+            let (number, publisher) = self.open_shared(shared)?;
+            let started = Instant::now();
             let error = match publisher.publish_timed(event, timing) {
                 Ok(ack) => return Ok(ack),
                 Err(error) => error,

@@ -133,7 +133,10 @@ impl Range {
 
     /// The time until its start, if an answer must wait for that. The cluster itself waits only for a moment.
     fn until_start(&self, cluster: &Cluster) -> Result<Option<Duration>, WebError> {
-        let (ReadFrom::Time(time), true) = (self.from, self.follows) else { return Ok(None) };
+        let ReadFrom::Time(time) = self.from else { return Ok(None) };
+        if !self.follows {
+            return Ok(None);
+        }
         let wait = match time.duration_since(SystemTime::now()) {
             Ok(wait) if wait > WAIT => wait,
             // The leader's clock can be behind this one.
@@ -158,7 +161,8 @@ pub fn read(
     }
     let from = parameters.take("from");
     let from = from.map(|from| ReadFrom::parse("from", &from)).transpose()?;
-    let (last, before) = (parameters.take_number("last")?, parameters.take("before"));
+    let last = parameters.take_number("last")?;
+    let before = parameters.take("before");
     if last.is_some() || before.is_some() {
         parameters.finish()?;
         let before = before.map(|before| ReadFrom::parse("before", &before)).transpose()?;
@@ -355,7 +359,8 @@ impl<'a> Output<'a> {
 
     /// Sends events until the count or the end is reached. While the client takes nothing, this takes nothing from the node.
     pub fn run(&mut self, cluster: &Cluster, subscriber: &mut Subscriber) -> Result<(), WebError> {
-        let (mut progress, mut taken) = ((subscriber.position().offset, Instant::now()), 0);
+        let mut progress = (subscriber.position().offset, Instant::now());
+        let mut taken = 0;
         loop {
             subscriber.end_mut().ask_leader(cluster)?;
             if self.remaining == Some(0) || subscriber.has_ended() {

@@ -39,10 +39,11 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
     let prefix = take_key(&mut exchange.request, "prefix")?.unwrap_or_default();
     let after = take_key(&mut exchange.request, "after")?;
     let mut parameters = Parameters::of(&exchange.request)?;
-    let (wanted, count) = (Wanted { name, prefix, tables, streams }, parameters.take_number("count")?);
+    let wanted = Wanted { name, prefix, tables, streams };
+    let count = parameters.take_number("count")?;
     let is_event_source = exchange.request.accepts("text/event-stream");
-    let (follows, is_page) =
-        (parameters.take_flag("follow")? || is_event_source, count.is_some() || after.is_some());
+    let follows = parameters.take_flag("follow")? || is_event_source;
+    let is_page = count.is_some() || after.is_some();
     if !follows {
         if parameters.take("from").is_some() {
             return Err(WebError::bad_input("from is only for changes; add follow=true"));
@@ -98,7 +99,8 @@ impl<'a> Wanted<'a> {
         if count == Some(0) {
             return Err(WebError::bad_input("bad count '0': use a number from 1"));
         }
-        let (after, count) = (after.unwrap_or_default(), count.unwrap_or(usize::MAX));
+        let after = after.unwrap_or_default();
+        let count = count.unwrap_or(usize::MAX);
         let _opened = self.streams.open(false)?;
         let (mut rows, offset, has_more) =
             self.tables.lend(self.name, false, |table| table.read_page(&self.prefix, &after))?;
@@ -115,7 +117,8 @@ impl<'a> Wanted<'a> {
 
     fn send_rows(&self, exchange: &mut Exchange, snapshot: Snapshot<'_>) -> Result<(), WebError> {
         exchange.add_header("Tercet-Offset", &snapshot.offset.to_string());
-        let (mut stream, mut line) = (exchange.start_stream(LINES)?, Vec::new());
+        let mut stream = exchange.start_stream(LINES)?;
+        let mut line = Vec::new();
         for row in snapshot.rows {
             if self.streams.must_stop(false) {
                 return Err(WebError::unavailable(format!("{STOPS}; read the rows again")).end(&mut stream));
@@ -160,7 +163,8 @@ impl<'a> Wanted<'a> {
     }
 
     fn follow(&self, exchange: &mut Exchange, from: Option<ReadFrom>, range: &Range) -> Result<(), WebError> {
-        let (cluster, selection) = (&self.tables.cluster, Selection::of_changes(self.name, &self.prefix));
+        let cluster = &self.tables.cluster;
+        let selection = Selection::of_changes(self.name, &self.prefix);
         let mut start = self.start(cluster, &selection, from).map_err(WebError::for_watcher)?;
         let mut output = Output::new(exchange.start_stream(LINES)?, &selection, range, self.streams);
         send_changes(&mut output, cluster, &mut start)

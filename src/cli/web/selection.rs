@@ -52,7 +52,8 @@ impl Selection {
     }
 
     pub fn of_changes(table: &str, prefix: &[u8]) -> Self {
-        let (topics, prefix) = (vec![table.to_owned()], Some(prefix.to_vec()));
+        let topics = vec![table.to_owned()];
+        let prefix = Some(prefix.to_vec());
         Self { topics, is_strict: true, text: None, printer: Printer::Json, prefix }
     }
 

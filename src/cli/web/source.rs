@@ -36,7 +36,8 @@ impl Source {
     }
 
     pub fn explain_unknown_key(&self) -> WebError {
-        let (name, sequence) = (self.name.escape_debug(), self.sequence);
+        let name = self.name.escape_debug();
+        let sequence = self.sequence;
         WebError::wrong_sequence(format!(
             "producer '{name}' has used sequence {sequence}, but the Idempotency-Key is not known, so the event is not stored now; a \
              new event needs a new sequence"

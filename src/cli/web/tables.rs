@@ -135,7 +135,8 @@ impl Tables {
         key: &[u8],
         budget: &Budgets,
     ) -> Result<(), WebError> {
-        let (mut parameters, is_put) = (Parameters::of(&exchange.request)?, exchange.request.method == "PUT");
+        let mut parameters = Parameters::of(&exchange.request)?;
+        let is_put = exchange.request.method == "PUT";
         let expiry = if is_put { take_time(&mut parameters, ["expire", "expire_at"])? } else { None };
         parameters.finish()?;
         let conditions = Conditions::of(&exchange.request)?;

@@ -15,8 +15,8 @@ const COUNTS: [usize; 2] = [1000, 100_000];
 
 pub fn list(request: &Request, tables: &Tables) -> Result<Value, WebError> {
     let mut parameters = Parameters::of(request)?;
-    let (filter, count) =
-        (parameters.take("topic").unwrap_or_default(), parameters.take_number("count")?.unwrap_or(COUNTS[0]));
+    let filter = parameters.take("topic").unwrap_or_default();
+    let count = parameters.take_number("count")?.unwrap_or(COUNTS[0]);
     parameters.finish()?;
     if count > COUNTS[1] {
         return Err(WebError::bad_input(format!("bad count '{count}': use at most {}", COUNTS[1])));

@@ -26,7 +26,8 @@ pub struct Topics(Mutex<Option<Answer>>);
 
 impl Topics {
     pub fn list(&self, mut parameters: Parameters, cluster: &Cluster) -> Result<Value, WebError> {
-        let (filter, after) = (parameters.take("topic").unwrap_or_default(), parameters.take("after"));
+        let filter = parameters.take("topic").unwrap_or_default();
+        let after = parameters.take("after");
         let count = parameters.take_number("count")?.unwrap_or(COUNT_DEFAULT);
         let suffix = parameters.take("suffix").unwrap_or_default();
         parameters.finish()?;

@@ -99,7 +99,9 @@ pub fn read_body(
     if length.is_some_and(|length| length > bytes_max as u64) {
         return Err(too_large());
     }
-    let (mut body, mut part, mut buffer) = (exchange.body(), Part::new(budget), [0; FREE_BYTES]);
+    let mut body = exchange.body();
+    let mut part = Part::new(budget);
+    let mut buffer = [0; FREE_BYTES];
     loop {
         let count = body.read(&mut buffer).map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::TimedOut => WebError::bad_input(error),
@@ -113,8 +115,8 @@ pub fn read_body(
         }
         part.push(&buffer[..count]).map_err(WebError::limit_reached)?;
     }
-    let (share, mut bytes) =
-        (part.finish(budget, 1).map_err(WebError::limit_reached)?, Vec::with_capacity(part.len));
+    let share = part.finish(budget, 1).map_err(WebError::limit_reached)?;
+    let mut bytes = Vec::with_capacity(part.len);
     part.bytes.read_to_end(&mut bytes)?;
     Ok((bytes, share))
 }
@@ -140,7 +142,8 @@ pub struct Shares {
 impl Lines {
     pub fn new(body: Body, budget: &Arc<Budgets>, rules: Rules) -> (Self, Shares) {
         let (shares, later) = channel();
-        let (complete, incomplete) = (Part::new(budget), Part::new(budget));
+        let complete = Part::new(budget);
+        let incomplete = Part::new(budget);
         let line_bytes_max = rules.line_bytes_max() + BYTE_ORDER_MARK.len();
         let budget = Arc::clone(budget);
         (

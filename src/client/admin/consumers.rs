@@ -61,7 +61,8 @@ impl ConsumerStatus {
     /// Adds another partition.
     fn merge(&mut self, other: &Self) {
         if other.position.is_some() && self.position.is_none_or(|own| Some(own) > other.position) {
-            (self.position, self.events_behind) = (other.position, other.events_behind);
+            self.position = other.position;
+            self.events_behind = other.events_behind;
             self.time_behind = other.time_behind;
         }
         // The partition with the lowest position can pass missing events, while a later one is stopped.
@@ -69,7 +70,8 @@ impl ConsumerStatus {
         if self.deleted_unread > 0 {
             self.time_behind = None;
         }
-        (self.attempts, self.epoch) = (self.attempts.max(other.attempts), self.epoch.max(other.epoch));
+        self.attempts = self.attempts.max(other.attempts);
+        self.epoch = self.epoch.max(other.epoch);
         self.idle = self.idle.min(other.idle);
     }
 }
@@ -112,7 +114,8 @@ impl Cluster {
     /// A node is too old for consumers, or there is no leader in time.
     pub fn consumers(&self) -> Result<Vec<ConsumerStatus>, Error> {
         let mut admin = Admin::new(self)?;
-        let (mut all, mut after) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut after = String::new();
         loop {
             match admin.describe_consumers(&after, false) {
                 Ok((consumers, next)) => {
@@ -266,7 +269,8 @@ impl Cluster {
     pub fn delete_consumer(&self, name: &str) -> Result<ConsumerStatus, Error> {
         check_name(name)?;
         // An error of the deletion says more.
-        let (status, mut admin) = (self.consumer_status(name), Admin::new(self)?);
+        let status = self.consumer_status(name);
+        let mut admin = Admin::new(self)?;
         for name in &admin.stored_names(name)? {
             admin.delete_consumer(name)?;
         }

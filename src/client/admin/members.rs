@@ -188,7 +188,8 @@ impl Cluster {
         is_standby: bool,
         mut on_step: impl FnMut(MemberStep),
     ) -> Result<Members, Error> {
-        let (mut admin, node) = (Admin::new(self)?, NodeId(node));
+        let mut admin = Admin::new(self)?;
+        let node = NodeId(node);
         for address in [client, peer] {
             let invalid = |text: String| Error::BadAddress { address: address.to_owned(), text };
             let parsed: Address =
@@ -211,7 +212,8 @@ impl Cluster {
             return Err(Error::BadAddress { address: client.to_owned(), text });
         }
         admin.check_cluster(node.0, client)?;
-        let (is_new, is_voter) = (known.is_none(), known.is_some_and(|member| member.is_voter));
+        let is_new = known.is_none();
+        let is_voter = known.is_some_and(|member| member.is_voter);
         admin.ask(
             |request_id, _| match is_standby {
                 true => ClientMessage::AddStandby { request_id, node, client, peer },
@@ -248,7 +250,8 @@ impl Cluster {
     }
 
     fn remove_with(&self, node: u16, kind: ChangeKind) -> Result<Members, Error> {
-        let (mut admin, node) = (Admin::new(self)?, NodeId(node));
+        let mut admin = Admin::new(self)?;
+        let node = NodeId(node);
         let started = Instant::now();
         if admin.members()?.member(node.0).is_none() {
             return Err(Error::UnknownMember { node: node.0 });
@@ -283,7 +286,8 @@ impl Cluster {
     ) -> Result<Members, Error> {
         // Without a given incarnation it prefers the learner that an interrupted call has left and that is connected; then the
         // incarnation that the leader has refused lately; then the learner again.
-        let (mut admin, node) = (Admin::new(self)?, NodeId(node));
+        let mut admin = Admin::new(self)?;
+        let node = NodeId(node);
         let mut started = Instant::now();
         loop {
             let chosen = match incarnation {
@@ -314,7 +318,8 @@ impl Cluster {
     /// # Errors
     /// The node is unknown, or it doesn't catch up. A standby node then stays one, unless the leader has failed too.
     pub fn promote_member(&self, node: u16, mut on_step: impl FnMut(MemberStep)) -> Result<Members, Error> {
-        let (mut admin, node) = (Admin::new(self)?, NodeId(node));
+        let mut admin = Admin::new(self)?;
+        let node = NodeId(node);
         let members = admin.finish_joining(node, &mut on_step)?;
         if members.member(node.0).is_some_and(|member| member.is_voter) {
             return Ok(members);
@@ -403,7 +408,8 @@ impl Admin {
                 for member in
                     members.members.iter_mut().filter(|member| member.node_id == node && !member.is_voter)
                 {
-                    (member.is_standby, member.standby_progress) = (true, progress);
+                    member.is_standby = true;
+                    member.standby_progress = progress;
                 }
             }
         }
@@ -469,8 +475,10 @@ impl Admin {
             }
             let reached = Some((members.term, member.stable_index));
             if reached > furthest {
-                (furthest, progressed) = (reached, Instant::now());
-                let (missing_entries, is_connected) = (member.missing_entries, member.is_connected);
+                furthest = reached;
+                progressed = Instant::now();
+                let missing_entries = member.missing_entries;
+                let is_connected = member.is_connected;
                 on_step(MemberStep::CatchingUp { missing_entries, is_connected });
             }
             if (member.is_caught_up && !member.is_standby) || member.is_voter {

@@ -105,7 +105,9 @@ impl Admin {
         request: impl Fn(u64, NodeId) -> ClientMessage<'a>,
         judge: impl Fn(&ServerMessage<'_>) -> Option<Verdict<T>>,
     ) -> Result<T, Error> {
-        let (links, timeout, started) = (&mut self.links, self.timeout, self.cluster.start_stopwatch());
+        let links = &mut self.links;
+        let timeout = self.timeout;
+        let started = self.cluster.start_stopwatch();
         let mut round = Round::new(&self.cluster, timeout, request, judge);
         if let Some(result) = round.ask(links, || timeout.saturating_sub(started.elapsed()))? {
             return result;
@@ -192,7 +194,8 @@ where
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
             return;
         }
-        let (leader, request_id) = (links.leader().0.unwrap_or(NodeId(0)), links.next_request_id());
+        let leader = links.leader().0.unwrap_or(NodeId(0));
+        let request_id = links.next_request_id();
         let mut message = (self.request)(request_id, leader);
         let Some(link) = self.choose_link(links, &message) else { return };
         if let ClientMessage::ReadTable { read, .. } = &mut message
@@ -243,7 +246,8 @@ where
     }
 
     fn retry_later(&mut self, links: &Links) {
-        (self.sent, self.is_repeated) = (None, true);
+        self.sent = None;
+        self.is_repeated = true;
         self.not_before_ns = links.now_ns().saturating_add(RETRY_NS);
     }
 
@@ -256,7 +260,8 @@ where
             if status.term < links.leader().1 {
                 return self.retry_later(links);
             }
-            let (term, leader_id) = (status.term, status.leader_id);
+            let term = status.term;
+            let leader_id = status.leader_id;
             links.note_leader(link, &Leader { term, leader_id, address: "".into() });
         }
         match (self.judge)(answer) {
@@ -272,7 +277,8 @@ where
             }
             None => match answer {
                 ServerMessage::RequestError { code: RequestErrorCode::NotAllowed, text, .. } => {
-                    let (server, text) = (links.address_of(link), (*text).to_owned());
+                    let server = links.address_of(link);
+                    let text = (*text).to_owned();
                     self.result = Some(Err(Error::Refused { server, text }));
                 }
                 ServerMessage::RequestError { text, .. } => links.disconnect(link, text),
@@ -285,7 +291,8 @@ where
 /// `None`: it isn't an error of consumers.
 pub(super) fn judge_consumer_error<T>(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<T>> {
     let ServerMessage::RequestError { code, text, .. } = answer else { return None };
-    let (name, text) = (name.to_owned(), (*text).to_owned());
+    let name = name.to_owned();
+    let text = (*text).to_owned();
     let bad_name = || Error::BadName(format!("bad consumer name '{name}': {text}"));
     Some(match code {
         RequestErrorCode::NotReady => Verdict::Retry(Some(Error::NotReady { text })),
@@ -348,7 +355,8 @@ where
     }
 
     fn on_new_leader(&mut self) {
-        (self.sent, self.not_before_ns) = (None, 0);
+        self.sent = None;
+        self.not_before_ns = 0;
     }
 
     fn on_message(

@@ -289,8 +289,8 @@ impl Cluster {
         round.ask(&mut links, || timeout.saturating_sub(started.elapsed()))?;
         let answer_of = |slot: usize| {
             let Some(server) = links.tried_address(slot) else {
-                let (servers, last) =
-                    (self.servers[slot].address.to_string(), "its host name has no address");
+                let servers = self.servers[slot].address.to_string();
+                let last = "its host name has no address";
                 return Err(Error::NoNodeReachable { servers, waited: timeout, last: last.to_owned() });
             };
             if let Some(other) = round.other_cluster(slot) {

@@ -95,11 +95,14 @@ impl Cluster {
         end: Offset,
     ) -> Result<(TopicCounts, Offset), Error> {
         let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
-        let (mut counts, mut first, mut offset) = (TopicCounts::default(), offset, offset);
+        let mut counts = TopicCounts::default();
+        let mut first = offset;
+        let mut offset = offset;
         while offset < end {
             let (first_offset, next_offset, rows) = admin.read_topics(filter, offset)?;
             if first_offset != offset {
-                (counts, first) = (TopicCounts::default(), first_offset);
+                counts = TopicCounts::default();
+                first = first_offset;
             }
             rows.into_iter().for_each(|(topic, row)| counts.add_row(&topic, row));
             offset = next_offset;
@@ -145,7 +148,8 @@ impl Cluster {
     pub(crate) fn read_deleted_topics(&self, end: Offset) -> Result<Vec<(Offset, Vec<u8>)>, Error> {
         let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
         // A node knows them without gaps, from some event on.
-        let (mut unknown, mut offset) = (Offset::ZERO, end);
+        let mut unknown = Offset::ZERO;
+        let mut offset = end;
         while unknown.next() < offset {
             let middle =
                 if unknown == Offset::ZERO { Offset(1) } else { Offset(unknown.0.midpoint(offset.0)) };
@@ -158,9 +162,11 @@ impl Cluster {
                 return Ok(Vec::new());
             }
             // Where a row reaches beyond this part, a consumer rather gets an error than misses an event.
-            let (mut counts, last) = (TopicCounts::default(), next_offset.min(end).prev());
+            let mut counts = TopicCounts::default();
+            let last = next_offset.min(end).prev();
             for (topic, row) in rows.into_iter().filter(|(_, row)| row.first_offset <= last) {
-                let (first_offset, last_offset) = (row.first_offset.max(offset), row.last_offset.min(last));
+                let first_offset = row.first_offset.max(offset);
+                let last_offset = row.last_offset.min(last);
                 counts.add_row(&topic, TopicRow { first_offset, last_offset, ..row });
             }
             parts.push((std::mem::replace(&mut offset, next_offset), counts.encode()));

@@ -139,7 +139,8 @@ impl KnownAddresses {
 
     pub(in super::super) fn note_report(&self, node: NodeId, address: Address) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
-        let (reported, report) = (&mut known.reported, (node, address));
+        let reported = &mut known.reported;
+        let report = (node, address);
         reported.retain(|known| *known != report);
         reported.push(report);
         let is_same = |(of, _): &(NodeId, Address)| *of == node;

@@ -207,7 +207,9 @@ impl Cluster {
     fn look_up_names(&mut self) -> Result<(), Error> {
         let (sender, found) = mpsc::channel();
         for (place, server) in self.servers.iter().enumerate().filter(|(_, server)| server.known.is_empty()) {
-            let (sender, look_up, name) = (sender.clone(), self.look_up, server.address.to_string());
+            let sender = sender.clone();
+            let look_up = self.look_up;
+            let name = server.address.to_string();
             // If the caller doesn't wait any more, nobody needs the result.
             spawn_without_signals("lookup", move || drop(sender.send((place, look_up(&name)))))
                 .map_err(Error::system("start a thread"))?;
@@ -326,7 +328,8 @@ impl Cluster {
     fn with_credentials(mut self, files: CredentialFiles) -> Result<Self, Error> {
         let credentials =
             Credentials::read(&files).map_err(|error| Error::BadCertificate { text: error.to_string() })?;
-        let (validity, now) = (credentials.validity(), SystemTime::now());
+        let validity = credentials.validity();
+        let now = SystemTime::now();
         // If it has expired, the nodes refuse it.
         if validity.is_now() && validity.renewal() <= now {
             warn(format_args!(

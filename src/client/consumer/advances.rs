@@ -32,13 +32,15 @@ struct Request {
 impl Request {
     /// Adds the outputs of a later event. Gives them back if they don't fit.
     fn extend(&mut self, later: Self) -> Option<Self> {
-        let (count, bytes) =
-            (self.output_count + later.output_count, self.outputs.len() + later.outputs.len());
+        let count = self.output_count + later.output_count;
+        let bytes = self.outputs.len() + later.outputs.len();
         let has_both = self.output_count > 0 && later.output_count > 0;
         if !has_both || usize::from(count) > BATCH_EVENTS_MAX || bytes > EVENT_BYTES_MAX {
             return Some(later);
         }
-        (self.position, self.done, self.output_count) = (later.position, self.done + later.done, count);
+        self.position = later.position;
+        self.done += later.done;
+        self.output_count = count;
         self.outputs.extend(later.outputs);
         None
     }
@@ -88,7 +90,9 @@ pub(super) const fn split_id(request_id: u64) -> (usize, u64) {
 
 impl Advances {
     pub fn open(&mut self, opened: &ConsumerOpened, renewals: u32) {
-        (self.producer_id, self.epoch, self.renewals) = (opened.producer_id, opened.epoch, renewals);
+        self.producer_id = opened.producer_id;
+        self.epoch = opened.epoch;
+        self.renewals = renewals;
         self.next_sequence = opened.next_sequence.max(Sequence(1));
     }
 
@@ -125,7 +129,8 @@ impl Advances {
 
     /// The connection is lost.
     pub const fn rewind(&mut self) {
-        (self.sent, self.refused) = (0, None);
+        self.sent = 0;
+        self.refused = None;
     }
 
     pub fn is_empty(&self) -> bool {
@@ -169,7 +174,8 @@ impl Advances {
         let (output_count, outputs) = outputs.map_or((0, Vec::new()), Outputs::into_encoded);
         let next_sequence = self.next_sequence;
         self.next_sequence = next_sequence.plus(u64::from(output_count));
-        (load.done, load.bytes) = (load.done + done, load.bytes + outputs.len());
+        load.done += done;
+        load.bytes += outputs.len();
         let mut request = Request { position, attempts, done, next_sequence, output_count, outputs, before };
         // A position that was never sent is outdated now.
         if self.last_new().is_some_and(|last| last.output_count == 0) {
@@ -207,7 +213,8 @@ impl Advances {
     /// The request is sent again later. The answers to those behind it mean nothing.
     pub fn on_refusal(&mut self, number: u64) {
         if !self.is_settled(number) && number < self.first_number + self.sent as u64 {
-            (self.sent, self.refused) = ((number - self.first_number) as usize, Some(number));
+            self.sent = (number - self.first_number) as usize;
+            self.refused = Some(number);
         }
     }
 
@@ -226,9 +233,11 @@ impl Advances {
 
     fn remove(&mut self, count: usize, load: &mut Load) {
         for request in self.list.drain(..count) {
-            (load.done, load.bytes) = (load.done - request.done, load.bytes - request.outputs.len());
+            load.done -= request.done;
+            load.bytes -= request.outputs.len();
         }
-        (self.sent, self.first_number) = (self.sent.saturating_sub(count), self.first_number + count as u64);
+        self.sent = self.sent.saturating_sub(count);
+        self.first_number += count as u64;
         self.refused = self.refused.filter(|number| *number >= self.first_number);
     }
 

@@ -163,7 +163,8 @@ mod tests {
         }
 
         fn finish_event(&mut self) {
-            (self.stored, self.failing_since_ms) = (0, self.now_ms);
+            self.stored = 0;
+            self.failing_since_ms = self.now_ms;
         }
 
         /// A program that is killed at this time, at the latest when the outage is over.
@@ -175,7 +176,9 @@ mod tests {
                 if attempts.are_exhausted() {
                     self.letters.push((self.now_ms, self.failing_since_ms));
                     self.finish_event();
-                    (attempts.count, attempts.is_outage, needs_pause) = (0, true, false);
+                    attempts.count = 0;
+                    attempts.is_outage = true;
+                    needs_pause = false;
                 }
                 let pause_ms = if needs_pause { attempts.pause().as_millis() as u64 } else { 0 };
                 if self.now_ms + pause_ms >= end_ms {
@@ -184,7 +187,8 @@ mod tests {
                 }
                 self.now_ms += pause_ms;
                 attempts.count = attempts.next();
-                (self.stored, needs_pause) = (attempts.count, true);
+                self.stored = attempts.count;
+                needs_pause = true;
                 // The handler takes a while.
                 self.now_ms += 1;
                 if self.now_ms >= end_ms {

@@ -113,7 +113,8 @@ impl Consumer {
             return Err(Error::BadName("bad size of a batch: use 1 or more events".to_owned()));
         }
         self.watch_event_time();
-        let (mut engine, size) = (self.engine.lock()?, Size { events_max, wait: Some(wait) });
+        let mut engine = self.engine.lock()?;
+        let size = Size { events_max, wait: Some(wait) };
         let first =
             engine.call(timeout, |engine, deadline| engine.begin(&mut self.readers, size, deadline))?;
         Ok(first.map(|_| engine.take_batch()).map(|(events, outputs)| Batch { events, outputs }))

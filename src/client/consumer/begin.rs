@@ -42,7 +42,8 @@ impl Consumer {
     /// Those of [`next`](Self::next).
     pub fn begin(&mut self, timeout: Duration) -> Result<Option<(StoredEvent<'_>, Outputs)>, Error> {
         self.watch_event_time();
-        let (mut engine, size) = (self.engine.lock()?, Size { events_max: 1, wait: None });
+        let mut engine = self.engine.lock()?;
+        let size = Size { events_max: 1, wait: None };
         let found =
             engine.call(timeout, |engine, deadline| engine.begin(&mut self.readers, size, deadline))?;
         let event = found.and_then(|found| self.readers.event(found));

@@ -161,7 +161,8 @@ impl LeaderQueue {
     }
 
     fn until_worker_is_due(&self) -> Duration {
-        let (worker, now_ns) = (self.queue.requests.worker(), self.now_ns());
+        let worker = self.queue.requests.worker();
+        let now_ns = self.now_ns();
         worker
             .until_silent(now_ns)
             .min(worker.until_retry(now_ns))
@@ -169,7 +170,8 @@ impl LeaderQueue {
     }
 
     fn end_turn(&mut self) -> Result<(), Error> {
-        let (worker, now_ns) = (self.queue.requests.worker(), self.queue.turned_ns());
+        let worker = self.queue.requests.worker();
+        let now_ns = self.queue.turned_ns();
         if worker.is_allowed(now_ns) {
             self.allowed_ns = self.queue.links.active_ns();
         } else if let Some(link) = self.queue.open_link().filter(|_| worker.until_silent(now_ns).is_zero()) {

@@ -62,18 +62,23 @@ impl Lease {
         let Some(sent) = self.sent.take_if(|sent| sent.id == id) else { return false };
         self.renewals += u32::from(!self.is_valid(now_ns));
         self.valid_until_ns = (now_ns + AFTER_REPLY_NS).min(sent.at_ns + AFTER_REQUEST_NS);
-        (self.assigned, self.can_wait) = (partitions, true);
+        self.assigned = partitions;
+        self.can_wait = true;
         true
     }
 
     /// The connection is lost.
     pub const fn interrupt(&mut self) {
-        (self.sent, self.valid_until_ns, self.can_wait) = (None, 0, false);
+        self.sent = None;
+        self.valid_until_ns = 0;
+        self.can_wait = false;
     }
 
     /// Another program has opened these partitions, so the leader must assign them again.
     pub const fn forget(&mut self, partitions: u64) {
-        (self.assigned, self.sent, self.can_wait) = (self.assigned & !partitions, None, false);
+        self.assigned = self.assigned & !partitions;
+        self.sent = None;
+        self.can_wait = false;
     }
 
     /// The leader divides no work, so this program takes it.

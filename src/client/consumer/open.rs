@@ -246,7 +246,8 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
         Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system).with_table(table);
     let leader = LeaderQueue::new(cluster, &expected, worker)?;
     list[0].links().watch_other(leader.links())?;
-    let (waker, mut readers) = (leader.waker(), Readers::new(list));
+    let waker = leader.waker();
+    let mut readers = Readers::new(list);
     let mut engine =
         Engine::new(leader, start.map(|_| Offset(position.offset)), state.map(|(state, _)| state));
     let standby =

@@ -152,7 +152,9 @@ impl Outputs {
         if matches!(timing, Timing::Now) {
             return self.send(event);
         }
-        let (writer, offset, number) = (Arc::clone(&self.writer), self.event, self.count);
+        let writer = Arc::clone(&self.writer);
+        let offset = self.event;
+        let number = self.count;
         let now_unix_ns = self.find_unix_ns();
         let unnamed = || format!("{writer}-{offset}-{number}");
         let added = timing.apply(event, (&writer, now_unix_ns), unnamed, |event| self.add(event, true));
@@ -265,7 +267,8 @@ impl Outputs {
                 )));
             }
             state.map_or(Ok(()), |own| own.put(row))?;
-            (self.has_rows, self.has_times) = (true, self.has_times || has_time);
+            self.has_rows = true;
+            self.has_times = self.has_times || has_time;
         }
         if self.position.is_some() {
             self.unmark_last();
@@ -317,8 +320,10 @@ impl Outputs {
         event: &StoredEvent<'_>,
         error: &str,
     ) -> Result<String, Error> {
-        let (topic, offset) = (dead_letter_topic(consumer), event.offset.to_string());
-        let (letter, mut kept) = (Event::new(&topic, event.body), event.attributes().collect::<Vec<_>>());
+        let topic = dead_letter_topic(consumer);
+        let offset = event.offset.to_string();
+        let letter = Event::new(&topic, event.body);
+        let mut kept = event.attributes().collect::<Vec<_>>();
         let mut text = error.to_owned();
         loop {
             let own = [
@@ -331,8 +336,10 @@ impl Outputs {
                 false,
             );
             let largest = (0..kept.len()).max_by_key(|at| (kept[*at].0 != KEY_ATTRIBUTE, kept[*at].1.len()));
-            let (Err(_), Some(largest)) = (&added, largest) else { return added.map(|()| text) };
-            (self.bytes, self.count, self.last_at) = (Vec::new(), 0, 0);
+            let Some(largest) = largest.filter(|_| added.is_err()) else { return added.map(|()| text) };
+            self.bytes = Vec::new();
+            self.count = 0;
+            self.last_at = 0;
             kept.remove(largest);
             text =
                 format!("[attributes that did not fit: {}] {error}", event.attributes().count() - kept.len());

@@ -95,7 +95,8 @@ impl Partitions {
     }
 
     pub fn check_invariants(&self) {
-        let (open, [front, behind]) = (self.all_in(State::Open), self.read_by);
+        let open = self.all_in(State::Open);
+        let [front, behind] = self.read_by;
         assert_eq!(self.failed, self.select(open, |partition| self.list[partition].failure.is_some()));
         assert_eq!(
             (front | behind) & !(open & !self.failed),
@@ -204,7 +205,8 @@ impl Partitions {
     ) {
         assert_ne!(self.all_in(State::Opening) & 1 << partition, 0, "only requested partitions are opened");
         self.change(1 << partition, State::Opening, State::Open);
-        let (attempts, requested) = (opened.attempts, (opened.position, opened.attempts));
+        let attempts = opened.attempts;
+        let requested = (opened.position, opened.attempts);
         self.list[partition] = Partition {
             position,
             attempts,
@@ -214,7 +216,8 @@ impl Partitions {
             attempted: Some(opened.position),
             ..Partition::default()
         };
-        (self.needs_plan, self.marked) = (true, self.marked & !(1 << partition));
+        self.needs_plan = true;
+        self.marked &= !(1 << partition);
     }
 
     /// The position and attempts of the last request.
@@ -263,14 +266,17 @@ impl Partitions {
     /// The last attempt doesn't count, and needs no pause.
     pub fn take_back(&mut self, partition: usize, before: u32) {
         let state = &mut self.list[partition];
-        (state.attempts, state.is_resumed) = (before, false);
+        state.attempts = before;
+        state.is_resumed = false;
         state.failure = state.failure.map(|_| Failure { before, retry_ns: 0 });
     }
 
     pub fn finish_event(&mut self, partition: usize, offset: Offset) {
         self.set_failure(partition, None);
         let state = &mut self.list[partition];
-        (state.position, state.attempts, state.is_resumed) = (offset.next(), 0, true);
+        state.position = offset.next();
+        state.attempts = 0;
+        state.is_resumed = true;
         // More than the marks were stored for this event alone.
         state.inherited = if state.inherited > MARKS_MAX { 0 } else { state.inherited };
     }
@@ -347,7 +353,8 @@ impl Partitions {
     /// Takes the partitions from their readers.
     pub fn detach(&mut self, set: u64) {
         partitions_in(set).for_each(|partition| self.list[partition].position = self.position(partition));
-        (self.read_by, self.needs_plan) = (self.read_by.map(|read| read & !set), true);
+        self.read_by = self.read_by.map(|read| read & !set);
+        self.needs_plan = true;
     }
 
     pub fn set_failure(&mut self, partition: usize, failure: Option<Failure>) {
@@ -380,7 +387,8 @@ impl Partitions {
 
     /// Divides the partitions between the readers. Returns the lowest position of each one's partitions.
     pub fn plan(&mut self) -> [Option<Offset>; 2] {
-        let (readable, is_front_used) = (self.all_in(State::Open) & !self.failed, self.read_by[FRONT] != 0);
+        let readable = self.all_in(State::Open) & !self.failed;
+        let is_front_used = self.read_by[FRONT] != 0;
         self.detach(readable);
         let positions = |set: u64| partitions_in(set).map(|partition| self.list[partition].position);
         let near_newest = self.near_newest();
@@ -389,7 +397,8 @@ impl Partitions {
         let front = self.select(readable, |partition| self.list[partition].position >= cut);
         let read_by = [front, readable & !front];
         let lowest = read_by.map(|set| positions(set).min());
-        (self.read_by, self.needs_plan) = (read_by, false);
+        self.read_by = read_by;
+        self.needs_plan = false;
         lowest
     }
 }
@@ -435,7 +444,8 @@ mod tests {
         let partitions = &mut Partitions::new(64);
         (0..2).for_each(|partition| open(partitions, partition, 7));
         plan(partitions);
-        (partitions.running, partitions.read_at[FRONT]) = (1, Offset(20));
+        partitions.running = 1;
+        partitions.read_at[FRONT] = Offset(20);
         assert_eq!([0, 1].map(|it| partitions.position(it).0), [7, 20]);
     }
 

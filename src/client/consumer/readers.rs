@@ -102,7 +102,8 @@ impl Readers {
 
     /// Skips the events of other partitions, and receives at most once.
     fn scan(&mut self, reader: usize, partitions: &Partitions) -> Result<Option<Found>, Error> {
-        let (is_shared, mut has_received) = (self.list.len() > 1, false);
+        let is_shared = self.list.len() > 1;
+        let mut has_received = false;
         let subscriber = &mut self.list[reader];
         loop {
             if !subscriber.has_event()? {

@@ -28,7 +28,8 @@ impl Reports {
         error: &str,
     ) {
         if now_ns >= self.next_ns {
-            (self.next_ns, self.troubled) = (now_ns + INTERVAL_NS, self.troubled | 1 << partition);
+            self.next_ns = now_ns + INTERVAL_NS;
+            self.troubled |= 1 << partition;
             warn(format_args!("consumer '{consumer}' failed at offset {offset}, and will retry: {error}"));
         }
     }
@@ -64,7 +65,9 @@ impl Reports {
         let Some((address, started_unix_ns)) = worker.other().filter(|_| !worker.is_shared()) else { return };
         if !std::mem::replace(&mut self.is_standing_by, true) {
             let minutes = started_unix_ns / NS_PER_S / 60;
-            let (name, hour, minute) = (worker.name(), minutes / 60 % 24, minutes % 60);
+            let name = worker.name();
+            let hour = minutes / 60 % 24;
+            let minute = minutes % 60;
             warn(format_args!(
                 "another program uses consumer '{name}' since {hour:02}:{minute:02} UTC ({address}); waiting until it ends"
             ));

@@ -85,7 +85,9 @@ impl Requests for ConsumerRequests {
 
     fn rewind(&mut self) {
         partitions_in(self.storing).for_each(|partition| self.advances[partition].rewind());
-        (self.opening_sent, self.is_checking, self.hold) = (0, false, None);
+        self.opening_sent = 0;
+        self.is_checking = false;
+        self.hold = None;
         self.worker.interrupt();
         self.cancel_unwanted_opens();
     }
@@ -98,8 +100,10 @@ impl Requests for ConsumerRequests {
         let unsent = self.opening & !self.opening_sent & self.worker.lease().assigned();
         if unsent != 0 && may_retry && self.worker.is_allowed(links.now_ns()) {
             for partition in partitions_in(unsent) {
-                let (request_id, name) = (OPEN_ID | partition as u64, &self.name_of(partition));
-                let (filter, table) = (self.worker.filter(), self.worker.table());
+                let request_id = OPEN_ID | partition as u64;
+                let name = &self.name_of(partition);
+                let filter = self.worker.filter();
+                let table = self.worker.table();
                 let open = match links.credit_of(link).features & FEATURE_CLUSTER_VERSION_6 {
                     _ if !table.is_empty() => {
                         ClientMessage::OpenWithState { request_id, name, filter, table }
@@ -143,8 +147,8 @@ impl Requests for ConsumerRequests {
             }
             ServerMessage::Terms { ref terms, .. } => {
                 self.passed.check(terms)?;
-                (self.checked_term, self.is_checking) =
-                    (terms.last().map_or(Term::ZERO, |last| last.term), false);
+                self.checked_term = terms.last().map_or(Term::ZERO, |last| last.term);
+                self.is_checking = false;
             }
             ServerMessage::ConsumerOpened(opened) => return Ok(self.on_opened(opened)),
             ServerMessage::Advanced { request_id, outcome } => {

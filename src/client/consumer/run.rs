@@ -78,7 +78,8 @@ impl Consumer {
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let cluster = Cluster::new("127.0.0.1:9001")?;
     /// let mut orders = cluster.consumer("mailer", StartAt::Earliest, "orders.*")?;
-    /// let (waker, mut signals) = (orders.waker(), Signals::new([SIGTERM])?);
+    /// let waker = orders.waker();
+    /// let mut signals = Signals::new([SIGTERM])?;
     /// std::thread::spawn(move || {
     ///     signals.forever().next();
     ///     waker.wake()

@@ -39,7 +39,8 @@ impl Takeover {
     /// The program has caught up.
     pub fn note_free(&mut self, now_ns: u64) {
         self.end_first_event(now_ns);
-        (self.catch_up_until_ns, self.excused_until_ns) = (0, 0);
+        self.catch_up_until_ns = 0;
+        self.excused_until_ns = 0;
     }
 
     fn end_first_event(&mut self, now_ns: u64) {

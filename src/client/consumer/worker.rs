@@ -153,7 +153,8 @@ impl Worker {
     }
 
     pub fn note_event(&mut self, offset: Offset, now_ns: u64) {
-        (self.offset, self.free_until_ns) = (offset, self.free_until_ns.min(now_ns + BUSY_AFTER_NS));
+        self.offset = offset;
+        self.free_until_ns = self.free_until_ns.min(now_ns + BUSY_AFTER_NS);
         self.takeover.note_event(now_ns);
     }
 
@@ -199,12 +200,15 @@ impl Worker {
             }
             return;
         }
-        let (assigned, held) = (self.lease.assigned(), self.held | self.lease.assigned());
+        let assigned = self.lease.assigned();
+        let held = self.held | self.lease.assigned();
         let Some((id, can_wait)) = self.lease.next_request(held, now_ns) else { return };
         let Self { is_shared, is_new, id: worker, started_unix_ns, running, .. } = *self;
         let offset =
             if is_shared && (is_held || self.takeover.excuses(now_ns)) { Offset::ZERO } else { self.offset };
-        let (request_id, name, is_free) = (WORK_ID | id, &*self.name, now_ns < self.free_until_ns);
+        let request_id = WORK_ID | id;
+        let name = &*self.name;
+        let is_free = now_ns < self.free_until_ns;
         let work = Work {
             request_id,
             name,
@@ -233,7 +237,9 @@ impl Worker {
                     self.name
                 ));
             }
-            (self.refusal, self.last_offset, self.resets) = (None, reply.last_offset, reply.resets);
+            self.refusal = None;
+            self.last_offset = reply.last_offset;
+            self.resets = reply.resets;
             self.other =
                 (!reply.other.is_empty()).then(|| (reply.other.to_string(), reply.other_started_unix_ns));
         }

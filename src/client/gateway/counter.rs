@@ -34,7 +34,8 @@ pub(crate) struct TopicCounter {
 impl TopicCounter {
     /// Opens no connection yet.
     pub fn new(cluster: &Cluster) -> Result<Self, Error> {
-        let (control, reader) = (Admin::new(cluster)?, Admin::with_purpose(cluster, Purpose::Subscriber)?);
+        let control = Admin::new(cluster)?;
+        let reader = Admin::with_purpose(cluster, Purpose::Subscriber)?;
         Ok(Self { control, reader, used: [None; 2], has_reconnected: true })
     }
 
@@ -111,7 +112,8 @@ impl TopicCounter {
 
     fn note_links(&mut self) {
         let to_leader = |links: &Links| links.leader().0.and_then(|leader| links.of_node(leader));
-        let (control, reader) = (self.control.links(), self.reader.links());
+        let control = self.control.links();
+        let reader = self.reader.links();
         for (used, link) in
             self.used.iter_mut().zip([to_leader(control), reader.only_server().or(to_leader(reader))])
         {

@@ -113,7 +113,8 @@ impl<K, T> Drop for Permit<'_, K, T> {
 
 impl<K: Ord + Clone, T> Drop for Lease<'_, K, T> {
     fn drop(&mut self) {
-        let (pool, mut state) = (self.pool, self.pool.state.lock());
+        let pool = self.pool;
+        let mut state = self.pool.state.lock();
         state.idle.extend(self.client.take().map(|it| (self.key.clone(), (it, pool.started.elapsed()))));
         state.leased.remove(&self.key);
         let closed = (state.idle.len() > pool.open_max).then(|| state.remove_oldest());

@@ -62,7 +62,8 @@ impl PositionStore {
     pub fn list(&mut self, prefix: &str) -> Result<Vec<ConsumerStatus>, Error> {
         // A new leader may not have applied them yet.
         self.control.committed()?;
-        let (mut all, mut after) = (Vec::new(), prefix.to_owned());
+        let mut all = Vec::new();
+        let mut after = prefix.to_owned();
         loop {
             let (page, next) = self.control.describe_consumers(&after, false)?;
             all.extend(page.into_iter().filter(|consumer| consumer.name.starts_with(prefix)));
@@ -99,7 +100,8 @@ impl PositionStore {
             let requests = self.queue.for_adding();
             requests.first_id += WINDOW as u64;
             requests.open = window.iter().cloned().map(Some).collect();
-            (requests.results, requests.is_sent) = (vec![None; window.len()], false);
+            requests.results = vec![None; window.len()];
+            requests.is_sent = false;
             while self.queue.has_work() {
                 self.queue.wait(Duration::MAX)?;
             }

@@ -25,7 +25,8 @@ impl Links {
     /// Why the latest connection to this address has ended.
     pub(in super::super) fn failure_at(&self, slot: usize) -> Option<Error> {
         let link = self.links.get(slot).filter(|link| !link.last_failure.is_empty())?;
-        let (server, text) = (link.address, link.last_failure.clone());
+        let server = link.address;
+        let text = link.last_failure.clone();
         if let Some(text) = link.permanent_refusal() {
             return Some(Error::Refused { server, text: text.to_owned() });
         }
@@ -55,7 +56,8 @@ impl Links {
         match self.servers().find_map(refusal) {
             Some((server, text)) => Error::NotAccepted { server, waited, text },
             None => {
-                let (servers, last) = (self.describe(), self.describe_failure());
+                let servers = self.describe();
+                let last = self.describe_failure();
                 Error::NoNodeReachable { servers, waited, last }
             }
         }

@@ -19,14 +19,16 @@ const ASK_INTERVAL_NS: u64 = if cfg!(test) { NS_PER_S / 20 } else { 5 * NS_PER_S
 impl Links {
     /// Sends the hello once the connection is open. False: it isn't open yet.
     pub(super) fn send_hello(&mut self, slot: usize) -> Result<bool, Error> {
-        let (now_ns, expected) = (self.now_ns(), self.expected_cluster(slot));
+        let now_ns = self.now_ns();
+        let expected = self.expected_cluster(slot);
         let link = &mut self.links[slot];
         let has_event = link.writable || link.readable;
         let Some(stream) = link.stream.as_mut().filter(|_| has_event) else { return Ok(false) };
         match stream.poll_connected() {
             Ok(true) => link.writable = true,
             Ok(false) => {
-                (link.readable, link.writable) = (false, false);
+                link.readable = false;
+                link.writable = false;
                 // The handshake of TLS makes progress. Another attempt would take a busy node even longer.
                 let timeout_ns = link.connect_timeout_ns(self.policy.connect_timeout_ns);
                 link.address_check_ns = u64::MAX;
@@ -120,7 +122,9 @@ impl Links {
         if !found.uses_first_address() && found.node != Some(accept.node_id) {
             return Ok(Some(format!("node {} has this address now", accept.node_id)));
         }
-        (found.node, found.is_wrong_port, found.has_tls_failed) = (Some(accept.node_id), false, false);
+        found.node = Some(accept.node_id);
+        found.is_wrong_port = false;
+        found.has_tls_failed = false;
         found.refusal = None;
         self.note_members(link, accept);
         let is_server = self.is_server(link.slot);

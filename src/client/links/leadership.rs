@@ -29,7 +29,8 @@ impl Leadership {
         let before = self.leader;
         if leader.is_none() {
             if term > self.term && before.is_some() && from == before {
-                (self.leader, self.refusing) = (None, before);
+                self.leader = None;
+                self.refusing = before;
             }
         } else if term > self.term {
             *self = Self { term, leader, refusing: None };

@@ -175,7 +175,9 @@ impl Link {
     }
 
     pub(super) const fn note_received(&mut self, now_ns: u64) {
-        (self.received_ns, self.pinged_ns, self.is_last_read) = (now_ns, None, false);
+        self.received_ns = now_ns;
+        self.pinged_ns = None;
+        self.is_last_read = false;
     }
 
     /// Why the node refuses this client, if only a change of the configuration can help.

@@ -125,7 +125,8 @@ impl Links {
     pub(super) fn add_link(&mut self, node: NodeId, address: Address) {
         let mut link =
             Link::new(Resolver::new(address, Vec::new(), self.policy.look_up), self.policy.inbox_bytes);
-        (link.node, link.lost_ns) = (Some(node), self.now_ns());
+        link.node = Some(node);
+        link.lost_ns = self.now_ns();
         if self.links.len() < LINKS_MAX {
             return self.links.push(link);
         }
@@ -145,7 +146,8 @@ impl Links {
         }
         for link in self.links.iter_mut().filter(|link| link.node == Some(node)) {
             if matches!(link.stage, Stage::Waiting { .. }) {
-                (link.stage, link.failures) = (Stage::Waiting { due_ns: 0 }, 0);
+                link.stage = Stage::Waiting { due_ns: 0 };
+                link.failures = 0;
             }
         }
     }

@@ -414,7 +414,8 @@ impl Links {
             (Some(limit_ns), Some(watch)) => watch.limit_ns = limit_ns,
             (Some(limit_ns), None) => {
                 found.watch = Some(Watch { since_ns: self.started.elapsed_ns(), limit_ns });
-                (found.pinged_ns, found.is_last_read) = (None, false);
+                found.pinged_ns = None;
+                found.is_last_read = false;
             }
         }
     }
@@ -556,7 +557,8 @@ impl Links {
         let mut budget = READ_BUDGET;
         loop {
             let link = &mut self.links[slot];
-            let (generation, until) = (link.generation, link.read_until());
+            let generation = link.generation;
+            let until = link.read_until();
             let Some(stream) = link.stream.as_mut() else { return Ok(()) };
             let mut over = None;
             if link.readable && budget > 0 && !link.kept {
@@ -730,7 +732,8 @@ impl Links {
         let link = &mut self.links[slot];
         if matches!(link.stage, Stage::Ready { since_ns } if now_ns.saturating_sub(since_ns) >= STABLE_AFTER_NS)
         {
-            (link.failures, link.has_warned) = (0, false);
+            link.failures = 0;
+            link.has_warned = false;
         }
         link.failures = link.failures.max(failures_min);
         let was_ready = link.is_ready();
@@ -763,8 +766,14 @@ impl Links {
         link.inbox = InBuffer::new(self.policy.inbox_bytes, FRAME_BYTES_MAX);
         link.out.clear();
         link.starts = Starts::default();
-        (link.readable, link.writable, link.kept, link.is_closing) = (false, false, false, false);
-        (link.pinged_ns, link.is_last_read, link.watch, link.leaderless_since_ns) = (None, false, None, None);
+        link.readable = false;
+        link.writable = false;
+        link.kept = false;
+        link.is_closing = false;
+        link.pinged_ns = None;
+        link.is_last_read = false;
+        link.watch = None;
+        link.leaderless_since_ns = None;
     }
 }
 

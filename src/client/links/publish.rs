@@ -18,7 +18,8 @@ impl Links {
         if !self.is_live(link) {
             return;
         }
-        let (count, found) = (frames.len(), &mut self.links[link.slot]);
+        let count = frames.len();
+        let found = &mut self.links[link.slot];
         let Some(stream) = &mut found.stream else { return };
         self.heads.clear();
         frames.clone().for_each(|frame| frame.encode_head(GROUP, &mut self.heads));

@@ -39,7 +39,8 @@ fn pause_after_failure(links: &mut Links, slot: usize) -> u64 {
 #[test]
 fn pauses_grow_with_failures() {
     let mut links = unreachable_links(2);
-    (links.links[0].node, links.links[1].node) = (Some(NodeId(1)), Some(NodeId(2)));
+    links.links[0].node = Some(NodeId(1));
+    links.links[1].node = Some(NodeId(2));
     // A busy machine can delay the second reading of the clock.
     let slack_ns = PAUSE_FIRST_NS;
     let grow = |links: &mut Links, slot| {
@@ -63,7 +64,8 @@ fn silent_connection_is_read_once_more() {
         let link = &mut links.links[0];
         link.stage = Stage::Ready { since_ns: 0 };
         link.watch = Some(Watch { since_ns: 0, limit_ns: 2 });
-        (link.received_ns, link.pinged_ns) = (0, Some(1));
+        link.received_ns = 0;
+        link.pinged_ns = Some(1);
     };
     set_silent(&mut links);
     links.check_deadlines();

@@ -73,7 +73,10 @@ impl Links {
                 }
                 Wakeup::OtherPoll => self.is_other_ready = true,
                 // The caller may have to react to it.
-                Wakeup::Signal => (self.signalled, self.check_due_ns) = (true, 0),
+                Wakeup::Signal => {
+                    self.signalled = true;
+                    self.check_due_ns = 0;
+                }
             }
         }
     }

@@ -21,7 +21,8 @@ impl Core {
         let next_sequence = opened.next_sequence.max(Sequence(1));
         let is_first_time = self.first_new_sequence == Sequence::ZERO;
         if is_first_time {
-            (self.first_id, self.first_new_sequence) = (opened.producer_id, next_sequence);
+            self.first_id = opened.producer_id;
+            self.first_new_sequence = next_sequence;
             self.outbox.start_at(next_sequence);
             self.first_sequence = next_sequence;
         } else if next_sequence > Sequence(1) {
@@ -36,7 +37,8 @@ impl Core {
         if !self.may_reopen || self.first_new_sequence > Sequence(1) {
             return Err(Error::IdentityExpired { waiting: self.outbox.len() });
         }
-        (self.identity, self.may_reopen) = (None, false);
+        self.identity = None;
+        self.may_reopen = false;
         self.outbox.rewind();
         Ok(Answer::Nothing)
     }
@@ -101,7 +103,8 @@ impl Core {
         let waiting = self.outbox.len();
         let error = match refusal.code {
             PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => {
-                let (text, is_full) = (refusal.text.to_owned(), refusal.code == PublishErrorCode::TablesFull);
+                let text = refusal.text.to_owned();
+                let is_full = refusal.code == PublishErrorCode::TablesFull;
                 self.refusal =
                     Some(if is_full { Error::TablesFull { text } } else { Error::NotReady { text } });
                 return Ok(Answer::NotReady(refusal.text));

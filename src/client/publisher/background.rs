@@ -77,7 +77,8 @@ pub(super) struct Handle {
 
 impl Handle {
     pub(super) fn new(engine: Engine) -> Self {
-        let (waker, descriptor) = (engine.queue.links.waker(), engine.queue.links.as_fd().as_raw_fd());
+        let waker = engine.queue.links.waker();
+        let descriptor = engine.queue.links.as_fd().as_raw_fd();
         let last_work = engine.last_work.clone();
         let engine = Mutex::new(ManuallyDrop::new(engine));
         let shared = Arc::new(Shared { engine, last_work, descriptor });
@@ -160,11 +161,13 @@ impl Handle {
     /// Waits for the network in place of the sleeping thread. Other calls can use the engine meanwhile.
     pub(super) fn poll_for_thread<'a>(&'a self, mut engine: Guard<'a>, limit: Duration) -> Guard<'a> {
         let spin = engine.queue.cluster().spin;
-        (engine.worker.state, engine.worker.is_replaced) = (State::Polling(Left::Nothing), true);
+        engine.worker.state = State::Polling(Left::Nothing);
+        engine.worker.is_replaced = true;
         drop(engine);
         self.shared.wait_for_network(spin, limit);
         let mut engine = self.shared.lock();
-        (engine.worker.state, engine.worker.is_replaced) = (State::Sleeping, false);
+        engine.worker.state = State::Sleeping;
+        engine.worker.is_replaced = false;
         engine
     }
 
@@ -234,7 +237,8 @@ impl Drop for Handle {
 
 /// The thread. It ends when it is unwanted.
 fn run(shared: &Shared) {
-    let (mut pause, mut paused) = (LINGER, Duration::ZERO);
+    let mut pause = LINGER;
+    let mut paused = Duration::ZERO;
     loop {
         if shared.last_work.is_recent() && paused < RECEIVE_AFTER {
             std::thread::park_timeout(pause);
@@ -242,7 +246,8 @@ fn run(shared: &Shared) {
             pause = (pause * 2).min(PAUSE_MAX);
             continue;
         }
-        (pause, paused) = (LINGER, Duration::ZERO);
+        pause = LINGER;
+        paused = Duration::ZERO;
         let mut engine = shared.lock();
         if engine.worker.state == State::Unwanted {
             return;

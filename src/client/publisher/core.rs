@@ -137,7 +137,8 @@ impl Core {
     }
 
     fn push_timed(&mut self, event: &Event<'_>, timing: Timing<'_>) -> Result<Sequence, Error> {
-        let (name, sequence) = (self.name.clone(), self.outbox.next_sequence());
+        let name = self.name.clone();
+        let sequence = self.outbox.next_sequence();
         // A name can be deleted, and begin its sequences again. An id can't.
         let id = self.first_id;
         timing.apply(
@@ -173,7 +174,8 @@ impl Core {
     }
 
     fn check_leader(&self, has_id: bool, has_row: bool, has_time: bool) -> Result<(), Error> {
-        let (node, missing) = (self.leader, self.missing_features);
+        let node = self.leader;
+        let missing = self.missing_features;
         let text = match () {
             () if has_id && missing & FEATURE_CLUSTER_VERSION_5 != 0 => {
                 explain_old_node("event ids", IDS_SINCE, node)
@@ -325,7 +327,8 @@ impl Requests for Core {
     fn rewind(&mut self) {
         self.may_reopen &= self.outbox.awaiting_ack() == 0;
         self.was_interrupted = self.is_in_doubt();
-        (self.open_request, self.missing_features) = (None, 0);
+        self.open_request = None;
+        self.missing_features = 0;
         self.outbox.rewind();
     }
 

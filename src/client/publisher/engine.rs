@@ -68,7 +68,8 @@ impl Engine {
     }
 
     fn wait_until_open(&mut self, cluster: &Cluster) -> Result<(), Error> {
-        let (started, mut notice) = (cluster.start_stopwatch(), Notice::new(cluster, cluster.timeout));
+        let started = cluster.start_stopwatch();
+        let mut notice = Notice::new(cluster, cluster.timeout);
         while self.queue.requests.identity.is_none() {
             let left = cluster.timeout.saturating_sub(started.elapsed());
             let explain = |waited| cluster.explain(self.queue.explain_timeout(waited), waited);
@@ -219,7 +220,8 @@ impl Engine {
         if self.queue.fatal().is_some() {
             return Ok(Duration::ZERO);
         }
-        let (idle, waiting) = (self.queue.links.idle, self.outbox().len());
+        let idle = self.queue.links.idle;
+        let waiting = self.outbox().len();
         let result = self.queue.turn(Duration::ZERO);
         self.give_notice();
         self.unnoticed += waiting - self.outbox().len();

@@ -104,7 +104,8 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
 /// The cluster remembers how many events of a producer it has. Continue with the one after them:
 ///
 /// ```no_run
-/// # let (cluster, lines) = (tercet::Cluster::new("127.0.0.1:9001")?, Vec::<String>::new());
+/// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
+/// # let lines = Vec::<String>::new();
 /// let mut publisher = cluster.publisher("import")?;
 /// let stored = publisher.next_sequence() - 1;
 /// for line in &lines[stored as usize..] {
@@ -149,7 +150,8 @@ impl Publisher {
         let run = engine.queue.requests.acks.back_mut().expect("the newest event was acknowledged last");
         assert_eq!(run.last_sequence(), sequence);
         run.count -= 1;
-        let (ack, is_empty) = (run.ack(run.count), run.count == 0);
+        let ack = run.ack(run.count);
+        let is_empty = run.count == 0;
         if is_empty {
             engine.queue.requests.acks.pop_back();
         }
@@ -253,7 +255,8 @@ impl Publisher {
         let acks = &mut self.acks;
         Ok(std::iter::from_fn(move || {
             let run = acks.front_mut()?;
-            let (ack, is_empty) = (run.take_first(), run.count == 0);
+            let ack = run.take_first();
+            let is_empty = run.count == 0;
             if is_empty {
                 acks.pop_front();
             }
@@ -387,12 +390,13 @@ impl Publisher {
     ) -> Result<Option<u64>, Error> {
         let mut engine = self.handle.lock()?;
         let core = &mut engine.queue.requests;
-        (core.condition, core.was_interrupted) = (condition, false);
+        core.condition = condition;
+        core.was_interrupted = false;
         let sequence = engine.send(&event, timing, 0)?;
         let waited = engine.wait_for_acks_before(sequence.next());
         let core = &mut engine.queue.requests;
-        let (offset, is_conflict) =
-            (core.acks.pop_back().and_then(|run| run.ack(0).offset), core.outbox.not_stored.take().is_some());
+        let offset = core.acks.pop_back().and_then(|run| run.ack(0).offset);
+        let is_conflict = core.outbox.not_stored.take().is_some();
         let forgotten = || {
             let text = "the cluster has forgotten this client during the call".to_owned();
             Error::UnknownResult { reason: Box::new(Error::NotReady { text }) }

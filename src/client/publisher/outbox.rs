@@ -167,7 +167,8 @@ impl Outbox {
         }
         let (chunk, start) = self.cursor_at;
         let bytes_max = FRAME_BYTES.min(self.chunks[chunk].len() - start);
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for slot in self.slots.range(self.cursor..).take(FRAME_EVENTS) {
             let more = bytes + slot.bytes as usize;
             let is_unshared = self.awaiting_events + count == 0;
@@ -176,7 +177,8 @@ impl Outbox {
             if !(is_unshared || has_credit) || (count > 0 && more > bytes_max) {
                 break;
             }
-            (count, bytes) = (count + 1, more);
+            count += 1;
+            bytes = more;
         }
         if count == 0 {
             return None;
@@ -200,8 +202,11 @@ impl Outbox {
 
     /// After a lost connection: all unacknowledged events must be sent again.
     pub(super) const fn rewind(&mut self) {
-        (self.cursor, self.cursor_bytes, self.cursor_at) = (0, 0, (0, self.head));
-        (self.awaiting_events, self.awaiting_bytes) = (0, 0);
+        self.cursor = 0;
+        self.cursor_bytes = 0;
+        self.cursor_at = (0, self.head);
+        self.awaiting_events = 0;
+        self.awaiting_bytes = 0;
     }
 
     /// Records acknowledgements. Duplicates below `first_new` are repeated events of the caller.

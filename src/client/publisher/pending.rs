@@ -37,7 +37,8 @@ impl Pending {
 
 impl Unacknowledged for Counts {
     fn describe(&self) -> Option<String> {
-        let (count, first) = (self.count.load(Ordering::Relaxed), self.first.load(Ordering::Relaxed));
+        let count = self.count.load(Ordering::Relaxed);
+        let first = self.first.load(Ordering::Relaxed);
         let events = match count {
             0 => return None,
             1 => format!("event {first} was not acknowledged, and is lost unless it was already written"),

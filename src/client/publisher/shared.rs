@@ -182,7 +182,8 @@ impl SharedPublisher {
         end: Sequence,
     ) -> (Guard<'a>, Result<(), Error>) {
         let mut started_ns = engine.queue.links.active_ns();
-        let (check, spin) = (engine.queue.links.check().cloned(), engine.queue.cluster().spin);
+        let check = engine.queue.links.check().cloned();
+        let spin = engine.queue.cluster().spin;
         let mut result = Ok(());
         if engine.outbox().first() < end && engine.worker.state == State::Sleeping {
             engine.waiters.add(end, None);
@@ -198,7 +199,8 @@ impl SharedPublisher {
             let left = engine.queue.until_no_progress(started_ns);
             result = engine.queue.check();
             if result.is_ok() && left.is_zero() {
-                let (cluster, name) = (engine.queue.cluster().clone(), engine.queue.requests.name.clone());
+                let cluster = engine.queue.cluster().clone();
+                let name = engine.queue.requests.name.clone();
                 let error = engine.queue.explain_timeout(cluster.timeout);
                 drop(engine);
                 // The program's check runs meanwhile, and can use this publisher.
@@ -220,7 +222,8 @@ impl SharedPublisher {
 
     /// Does the work of the sleeping thread, at most until the program's check is due. The thread gets the work that is left.
     fn receive_acks_before<'a>(&'a self, mut engine: Guard<'a>, end: Sequence) -> Guard<'a> {
-        let (started, limit) = (Instant::now(), CHECK_INTERVAL.min(engine.queue.cluster().timeout));
+        let started = Instant::now();
+        let limit = CHECK_INTERVAL.min(engine.queue.cluster().timeout);
         while let Ok(until_due) = engine.turn_in_background() {
             let left = limit.saturating_sub(started.elapsed());
             if engine.outbox().first() >= end || engine.queue.fatal().is_some() || left.is_zero() {

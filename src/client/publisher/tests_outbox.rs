@@ -45,7 +45,8 @@ fn random_losses_keep_events_in_order() {
     for seed in 1..=20 {
         let mut prng = Prng::new(seed);
         let mut outbox = Outbox::new(Sequence(1));
-        let (mut acks, mut returned) = (VecDeque::new(), 0u64);
+        let mut acks = VecDeque::new();
+        let mut returned = 0u64;
         let mut pushed = 0u64;
         // Sent on the current connection and not acknowledged.
         let mut in_flight: VecDeque<u64> = VecDeque::new();

@@ -37,7 +37,8 @@ impl Waiters {
     /// Wakes the threads whose events are acknowledged, and drops acknowledgements that none of them needs.
     pub(super) fn wake(&self, queue: &mut Queue<Core>) {
         let Some(waiters) = &self.0 else { return };
-        let (has_ended, core) = (queue.fatal().is_some(), &mut queue.requests);
+        let has_ended = queue.fatal().is_some();
+        let core = &mut queue.requests;
         for waiter in waiters.iter().filter(|waiter| waiter.end <= core.outbox.first() || has_ended) {
             waiter.is_woken.iter().for_each(|is_woken| is_woken.store(true, Ordering::Relaxed));
             waiter.thread.unpark();

@@ -257,7 +257,8 @@ impl State {
                 if pause_ns > LONG_PAUSE_NS {
                     tracing::debug!("first answer of the leader for {} ms", pause_ns / NS_PER_MS);
                 }
-                (self.progress_ns, self.gaps) = (now_ns, 0);
+                self.progress_ns = now_ns;
+                self.gaps = 0;
                 self.leader_link.note_progress(links, link);
             }
             Answer::Gap { was_acknowledged, error } => {

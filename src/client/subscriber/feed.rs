@@ -240,7 +240,8 @@ impl Feed {
     /// Leaves a node that has known no leader for too long, once it has no more events or sends none. Its disk may hang.
     pub(super) fn leave_if_leaderless(&mut self, links: &mut Links) {
         let Some(link) = self.link.filter(|link| links.leaderless_ns(*link) > 0) else { return };
-        let (place, now_ns) = ((link, self.position), links.now_ns());
+        let place = (link, self.position);
+        let now_ns = links.now_ns();
         self.waiting.take_if(|(known, _)| *known != place || !self.frame.is_empty());
         let is_stuck = now_ns >= self.waiting.get_or_insert((place, now_ns)).1 + LEADERLESS_LIMIT_NS;
         let has_all = self.position.is_some_and(|next| next > self.last_offset);
@@ -263,7 +264,9 @@ impl Feed {
     fn subscribe(&mut self, links: &mut Links, link: LinkRef) {
         self.subscription = self.subscription.wrapping_add(1);
         self.drop_frame();
-        (self.owed_bytes, self.may_start_before, self.is_subscribed) = (0, true, false);
+        self.owed_bytes = 0;
+        self.may_start_before = true;
+        self.is_subscribed = false;
         self.terms.clear();
         if self.position.is_none() {
             self.stored = None;
@@ -306,7 +309,9 @@ impl Feed {
         };
         links.send(link, &ClientMessage::Unsubscribe { subscription: self.subscription });
         // The next jump drops what the node has sent ahead.
-        (self.position, self.last, self.credit_bytes) = (Some(offset), None, CREDIT_BYTES / 16);
+        self.position = Some(offset);
+        self.last = None;
+        self.credit_bytes = CREDIT_BYTES / 16;
         self.subscribe(links, link);
         links.flush(link);
         true
@@ -320,7 +325,10 @@ impl Feed {
     /// The connection is closed, and the next one may begin anywhere.
     pub(super) fn unsubscribe(&mut self) {
         self.drop_frame();
-        (self.link, self.is_subscribed, self.last, self.error) = (None, false, None, None);
+        self.link = None;
+        self.is_subscribed = false;
+        self.last = None;
+        self.error = None;
         self.unable.clear();
     }
 
@@ -330,7 +338,8 @@ impl Feed {
         if self.frame.capacity() > super::INBOX_BYTES {
             self.frame = Vec::new();
         }
-        (self.entry_at, self.current) = (0, None);
+        self.entry_at = 0;
+        self.current = None;
     }
 
     fn next_offset(&self) -> Offset {
@@ -420,10 +429,12 @@ impl Feed {
     pub(super) fn offer_event(&mut self, take: impl FnOnce(StoredEvent<'_>) -> bool) -> Option<bool> {
         let current = self.current.as_mut()?;
         let (event, _) = next_checked(&self.frame[current.at..current.end])?;
-        let (offset, bytes) = (current.next_offset, event.encoded.len());
+        let offset = current.next_offset;
+        let bytes = event.encoded.len();
         let is_taken = take(current.stored(event, offset));
         if is_taken {
-            (current.next_offset, current.at) = (offset.next(), current.at + bytes);
+            current.next_offset = offset.next();
+            current.at += bytes;
             self.position = Some(offset.next());
         }
         Some(is_taken)
@@ -435,7 +446,8 @@ impl Feed {
             links.reset_pauses(link);
             self.owed_bytes = self.owed_bytes.saturating_add(self.frame.len() as u32);
             if self.owed_bytes >= self.credit_bytes / 4 {
-                let (subscription, bytes) = (self.subscription, std::mem::take(&mut self.owed_bytes));
+                let subscription = self.subscription;
+                let bytes = std::mem::take(&mut self.owed_bytes);
                 links.send(link, &ClientMessage::SubscribeCredit { subscription, bytes });
             }
         }
@@ -444,7 +456,8 @@ impl Feed {
 
     /// Verifies the next entry of the frame.
     fn next_entry(&mut self) -> Result<(), Error> {
-        let (server, offset) = (self.source, self.next_offset());
+        let server = self.source;
+        let offset = self.next_offset();
         let corrupt = |text: String| Error::Corrupt { server, offset: offset.0, text };
         let (entry, bytes) =
             EntryView::parse(&self.frame[self.entry_at..]).map_err(|error| corrupt(error.to_string()))?;
@@ -476,7 +489,8 @@ impl Feed {
 
     /// Checks the next run of events. The node has left out those that this client may not read, or doesn't want.
     fn next_run(&mut self) -> Result<(), Error> {
-        let (server, offset) = (self.source, self.next_offset().0);
+        let server = self.source;
+        let offset = self.next_offset().0;
         let corrupt = |text: String| Error::Corrupt { server, offset, text };
         let (run, bytes) =
             EventRun::parse(&self.frame[self.entry_at..]).map_err(|error| corrupt(error.to_string()))?;
@@ -552,7 +566,8 @@ impl Feed {
     ) -> Result<(), Error> {
         let requested = if let SubscribeFrom::Offset(offset) = self.from { Some(offset) } else { None };
         let offset = self.position.or(requested).unwrap_or(Offset(1)).0;
-        let (server, filters_alone) = (links.address_of(link), self.filters_alone(links, link));
+        let server = links.address_of(link);
+        let filters_alone = self.filters_alone(links, link);
         links.disconnect(link, error.text);
         match error.code {
             SubscriptionErrorCode::BelowLogStart { first_offset } => {
@@ -617,7 +632,9 @@ impl Feed {
         if bytes.is_empty() {
             links.disconnect(link, "it sent a frame without entries");
         }
-        (self.last_offset, self.source, self.has_runs) = (last_offset, links.address_of(link), has_runs);
+        self.last_offset = last_offset;
+        self.source = links.address_of(link);
+        self.has_runs = has_runs;
         self.frame.extend_from_slice(bytes);
         Flow::Next
     }
@@ -657,7 +674,8 @@ impl Handler for Feed {
                     self.passed.note_index(&self.terms, *commit_index, *last_offset);
                 }
                 self.position.get_or_insert((*start_offset).max(Offset(1)));
-                (self.last_offset, self.is_subscribed) = (*last_offset, true);
+                self.last_offset = *last_offset;
+                self.is_subscribed = true;
             }
             ServerMessage::Entries(entries) if is_own(entries.subscription) && self.position.is_some() => {
                 return Ok(self.on_frame(links, link, entries.last_offset, entries.bytes, false));

@@ -20,7 +20,8 @@ impl Subscriber {
         offset: u64,
         timeout: Duration,
     ) -> Result<Option<StoredEvent<'_>>, Error> {
-        let (started, mut passed_bytes) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut passed_bytes = 0;
         let distance = offset.checked_sub(self.position().offset);
         if distance.is_none_or(|events| events > PASSED_EVENTS_MAX) || !self.feed.is_subscribed {
             self.jump(offset);

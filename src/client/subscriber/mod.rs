@@ -154,8 +154,9 @@ impl Subscriber {
     /// Continues at another event. Doesn't wait.
     pub(super) fn seek(&mut self, offset: Offset) {
         self.pause();
-        (self.feed.position, self.is_paused, self.connected_ns) =
-            (Some(offset), false, self.links.active_ns());
+        self.feed.position = Some(offset);
+        self.is_paused = false;
+        self.connected_ns = self.links.active_ns();
         self.use_server(self.server);
     }
 
@@ -465,8 +466,9 @@ impl Subscriber {
     }
 
     fn use_server(&mut self, server: usize) {
-        (self.server, self.closed_count, self.chosen_ns) =
-            (server, self.links.closed_count(server), self.links.now_ns());
+        self.server = server;
+        self.closed_count = self.links.closed_count(server);
+        self.chosen_ns = self.links.now_ns();
         self.links.connect_only_to(server);
     }
 }

@@ -52,7 +52,8 @@ impl Table {
         publisher: &mut Publisher,
         mut on_progress: impl FnMut(u64),
     ) -> Result<u64, Error> {
-        let (mut after, mut deleted) = (Vec::new(), 0);
+        let mut after = Vec::new();
+        let mut deleted = 0;
         loop {
             let (rows, _, has_more) = self.read_page(prefix, &after)?;
             let Some(last) = rows.last() else { return Ok(deleted) };

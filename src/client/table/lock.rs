@@ -172,7 +172,8 @@ impl Holder {
         if left().is_zero() {
             return Ok(false);
         }
-        let (cluster, from) = (self.table.cluster(), StartAt::Offset(offset.next().0));
+        let cluster = self.table.cluster();
+        let from = StartAt::Offset(offset.next().0);
         let mut log = match cluster.subscribe_to_keys(from, &self.table.name, &self.key) {
             Err(Error::Trimmed { .. }) => return Ok(true),
             log => log?,
@@ -285,7 +286,8 @@ impl Lease {
     /// Returns whether the state has occurred. It looks at least once a second, because a wait doesn't count while the machine is
     /// suspended.
     fn wait(&self, timeout: Duration, is_reached: impl Fn(&State) -> bool) -> bool {
-        let (started_ns, mut state) = (self.system.boot_ns(), self.lock());
+        let started_ns = self.system.boot_ns();
+        let mut state = self.lock();
         while !is_reached(&state) {
             let left = timeout.saturating_sub(Duration::from_nanos(self.system.boot_ns() - started_ns));
             if left.is_zero() || !self.system.has_threads() {
@@ -314,7 +316,8 @@ impl Table {
         expiry: Duration,
         wait: Duration,
     ) -> Result<Option<Lock>, Error> {
-        let (key, cluster) = (key.as_ref().to_vec(), self.cluster().clone());
+        let key = key.as_ref().to_vec();
+        let cluster = self.cluster().clone();
         check_key(&key)?;
         if expiry < EXPIRY_MIN {
             return Err(Error::BadName(format!(
@@ -368,8 +371,8 @@ impl Lock {
         if holder.table.cluster().check.is_some() {
             holder.table = holder.table.cluster().clone().without_check().table(&holder.table.name)?;
         }
-        let (system, token) =
-            (Arc::clone(&holder.table.cluster().system), holder.version.expect("it has put the row"));
+        let system = Arc::clone(&holder.table.cluster().system);
+        let token = holder.version.expect("it has put the row");
         let state = Mutex::new(State { until_ns: holder.until_ns(), ..State::default() });
         let lease = Arc::new(Lease { name, system, state, changed: Condvar::new() });
         let mut holder = Some(holder);

@@ -276,7 +276,8 @@ impl Table {
         if let Some(bytes) = value.map(<[u8]>::len).filter(|bytes| *bytes > EVENT_BODY_BYTES_MAX) {
             return Err(Error::EventTooLarge { what: ROW_VALUE, bytes, limit: EVENT_BODY_BYTES_MAX });
         }
-        let (change, time) = (RowChange::new(&self.name, key, value), self.cluster().system.unix_ns());
+        let change = RowChange::new(&self.name, key, value);
+        let time = self.cluster().system.unix_ns();
         let stored;
         (stored, self.owner_warning) = self.pool.write(&self.name, |publisher| {
             let stored = send_change(change, |event| {
@@ -310,7 +311,8 @@ impl Table {
     }
 
     fn explain_conflict(&self, key: &[u8], if_offset: Option<Offset>) -> String {
-        let (key, table) = (String::from_utf8_lossy(&key[..key.len().min(60)]), &self.name);
+        let key = String::from_utf8_lossy(&key[..key.len().min(60)]);
+        let table = &self.name;
         match if_offset.unwrap_or_default() {
             Offset::ZERO => format!("the table '{table}' already has the key '{}'", key.escape_debug()),
             _ => format!(

@@ -40,12 +40,14 @@ impl OwnerCheck {
             return;
         }
         if links.now_ns() >= self.until_ns {
-            (self.asked, self.until_ns) = (BTreeSet::new(), links.now_ns() + INTERVAL_NS);
+            self.asked = BTreeSet::new();
+            self.until_ns = links.now_ns() + INTERVAL_NS;
         }
         let is_answered = links.credit_of(link).features & FEATURE_STATE_WRITERS != 0;
         for table in std::mem::take(&mut self.written) {
             if is_answered && self.asked.len() < TABLES_MAX && !self.asked.contains(&table) {
-                let (request_id, read) = (0, TableRead::new(ReadKind::Owners, &table, &[]));
+                let request_id = 0;
+                let read = TableRead::new(ReadKind::Owners, &table, &[]);
                 links.send(
                     link,
                     &ClientMessage::ReadTable { request_id, is_current: false, offset: Offset::ZERO, read },

@@ -62,8 +62,11 @@ impl TablePool {
         let mut shared = lock_unless_forked(&cluster.table_pool);
         let known = shared.as_ref().and_then(|shared| shared.as_ref()?.upgrade()?.downcast::<Self>().ok());
         known.filter(|pool| pool.process.is_current()).unwrap_or_else(|| {
-            let (readers, publishers) = (Idle::new(), Idle::new());
-            let (cluster, process, unsettled) = (cluster.clone(), Process::current(), Mutex::default());
+            let readers = Idle::new();
+            let publishers = Idle::new();
+            let cluster = cluster.clone();
+            let process = Process::current();
+            let unsettled = Mutex::default();
             let pool = Arc::new(Self { cluster, process, readers, publishers, unsettled });
             if let Some(shared) = &mut shared {
                 **shared = Some(Arc::downgrade(&pool) as Weak<dyn Any + Send + Sync>);

@@ -144,7 +144,8 @@ impl RowReader {
 
     fn ask<T>(&mut self, read: TableRead<'_>, offset: Option<Offset>, decode: Decode<T>) -> Result<T, Error> {
         self.admin.links().check_process()?;
-        let (is_current, offset) = (offset.is_none(), offset.unwrap_or_default());
+        let is_current = offset.is_none();
+        let offset = offset.unwrap_or_default();
         let request = |request_id, _| ClientMessage::ReadTable { request_id, is_current, offset, read };
         self.admin.ask(request, |answer| judge(answer, offset, decode))
     }

@@ -99,7 +99,9 @@ impl State {
             place: (0, 0),
             pending: HashMap::new(),
         });
-        let (table, consumer, system) = (table.to_owned(), consumer.to_owned(), Arc::clone(&cluster.system));
+        let table = table.to_owned();
+        let consumer = consumer.to_owned();
+        let system = Arc::clone(&cluster.system);
         Ok((Arc::new(Self { table, consumer, is_shared, system, rows }), has_rows))
     }
 
@@ -120,7 +122,8 @@ impl State {
         find: impl Fn(usize) -> Option<((ProducerId, Epoch), Sequence)>,
     ) {
         let mut rows = self.lock();
-        (rows.failure, rows.place) = (None, (attempt, usize::MAX));
+        rows.failure = None;
+        rows.place = (attempt, usize::MAX);
         if !rows.pending.is_empty() {
             rows.pending.clear();
         }
@@ -165,7 +168,8 @@ impl Rows {
                 ));
             }
             if written > self.checked.0 {
-                (self.other_writes, self.offset) = (self.other_writes + 1, None);
+                self.other_writes += 1;
+                self.offset = None;
             }
             self.checked = (committed, now_ns + CHECK_NS);
         }

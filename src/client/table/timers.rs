@@ -71,8 +71,8 @@ impl Timers {
             let pages = self.0.read(|reader| reader.read_pages(read, count_max))?;
             Ok::<_, Error>(pages.rows.into_iter().filter_map(Timer::of).peekable())
         };
-        let (mut lists, now_unix_ns) =
-            ([read(DueClock::Log)?, read(DueClock::Unix)?], self.0.cluster.system.unix_ns());
+        let mut lists = [read(DueClock::Log)?, read(DueClock::Unix)?];
+        let now_unix_ns = self.0.cluster.system.unix_ns();
         let merged = std::iter::from_fn(|| {
             let left = |timer: &Timer| timer.due.remaining_at(now_unix_ns);
             let [log, unix] = lists.each_mut().map(|list| list.peek().map_or(Duration::MAX, left));

@@ -170,13 +170,16 @@ impl Table {
     /// As for [`get`](Self::get).
     pub fn watch(&mut self, prefix: impl AsRef<[u8]>) -> Result<Watcher, Error> {
         let (pages, log) = self.collect(prefix.as_ref(), true)?;
-        let (rows, mark, prefix) = (pages.rows.into_iter(), Some(pages.offsets.1), prefix.as_ref().to_vec());
+        let rows = pages.rows.into_iter();
+        let mark = Some(pages.offsets.1);
+        let prefix = prefix.as_ref().to_vec();
         Ok(Watcher { rows, mark, prefix, log: log.expect("it was requested"), was_expiry: false })
     }
 
     /// The rows at the offset of their last page. The subscriber continues there.
     fn collect(&self, prefix: &[u8], needs_log: bool) -> Result<(Pages, Option<Subscriber>), Error> {
-        let (read, started) = (self.first_page(prefix)?, self.cluster().start_stopwatch());
+        let read = self.first_page(prefix)?;
+        let started = self.cluster().start_stopwatch();
         loop {
             let mut pages = self.pool.read(|reader| reader.read_pages(read, usize::MAX))?;
             if pages.offsets.0 == pages.offsets.1 && !needs_log {

@@ -80,7 +80,8 @@ fn outage_is_logged_once() {
         if name == "event loop" {
             publisher.as_fd();
         }
-        let (waits, continues) = (format!("'{name}' waits"), format!("'{name}' continues"));
+        let waits = format!("'{name}' waits");
+        let continues = format!("'{name}' continues");
         publish_range(&mut publisher, 1, 3);
         let started = Instant::now();
         while count(&waits) == 0 {

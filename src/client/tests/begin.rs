@@ -249,7 +249,8 @@ fn wait_until_readable(client: &dyn Client) -> bool {
 fn armed_consumer_needs_only_its_descriptor() {
     let cluster = start(3);
     let mut consumer = open(&cluster).unwrap();
-    let (mut handled, waker) = (Vec::new(), consumer.waker());
+    let mut handled = Vec::new();
+    let waker = consumer.waker();
     while handled.len() < 70 {
         if !arm(&mut consumer).unwrap() {
             assert!(wait_until_readable(&consumer), "after {handled:?}");

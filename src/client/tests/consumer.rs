@@ -73,7 +73,8 @@ fn position_moves_over_events_that_do_not_match() {
 #[test]
 fn second_consumer_replaces_the_first() {
     let cluster = start(3);
-    let (mut first, mut second) = (open(&cluster).unwrap(), open(&cluster).unwrap());
+    let mut first = open(&cluster).unwrap();
+    let mut second = open(&cluster).unwrap();
     next_offset(&mut first);
     let error = first.flush().unwrap_err();
     assert_eq!(
@@ -83,7 +84,8 @@ fn second_consumer_replaces_the_first() {
     assert_eq!(first.next(TIMEOUT), Err(error));
     assert_eq!(next_offset(&mut second), 1);
     second.flush().unwrap();
-    (cluster.state().consumer.epoch, cluster.state().consumer.is_reset) = (3, true);
+    cluster.state().consumer.epoch = 3;
+    cluster.state().consumer.is_reset = true;
     next_offset(&mut second);
     assert_eq!(second.flush().unwrap_err().to_string(), "consumer 'mailer' was reset; open it again");
 }
@@ -176,7 +178,8 @@ fn outputs_of_several_events_share_a_request() {
 #[test]
 fn failing_event_becomes_a_dead_letter() {
     let cluster = start(1);
-    let (calls, mut consumer) = (Cell::new(0), open(&cluster).unwrap().with_attempts(2));
+    let calls = Cell::new(0);
+    let mut consumer = open(&cluster).unwrap().with_attempts(2);
     let waker = consumer.waker();
     consumer
         .run(|event, outputs| {
@@ -243,7 +246,8 @@ fn events_go_one_by_one_only_after_two_deaths() {
         let cluster = start(1);
         cluster.state().consumer.steps.push(Step { position: 1, attempts: found, outputs: Vec::new() });
         let mut consumer = open(&cluster).unwrap().with_attempts(max);
-        let (waker, mut waits) = (consumer.waker(), 0);
+        let waker = consumer.waker();
+        let mut waits = 0;
         let ended = consumer.run(|event, _| {
             let (position, attempts) = *stored(&cluster).last().unwrap();
             assert!(event.offset > 1 || attempts == found + 1, "a death here is counted");
@@ -280,7 +284,8 @@ struct BadOrder(#[source] Reject);
 #[test]
 fn rejected_event_becomes_a_dead_letter_at_once() {
     let cluster = start(1);
-    let (mut rejected, mut consumer) = (Vec::new(), open(&cluster).unwrap().with_attempts(0));
+    let mut rejected = Vec::new();
+    let mut consumer = open(&cluster).unwrap().with_attempts(0);
     let waker = consumer.waker();
     let ended = consumer.run(|event, outputs| {
         outputs.send(Event::new("copies", event.body))?;
@@ -308,7 +313,9 @@ fn no_event_is_handled_twice_after_temporary_errors() {
     let client = cluster.client().with_timeout(Duration::from_millis(100));
     // With this limit, each attempt is stored before it begins.
     let mut consumer = client.consumer("mailer", StartAt::Earliest, "").unwrap().with_attempts(1);
-    let (waker, mut handled, mut errors) = (consumer.waker(), Vec::new(), 0);
+    let waker = consumer.waker();
+    let mut handled = Vec::new();
+    let mut errors = 0;
     // At each event, another step remains without an answer: its start, its outputs, or its position.
     while handled.len() < 70 {
         let answered = cluster.state().consumer.steps.len();
@@ -376,7 +383,8 @@ fn running_consumer_notices_a_reset_after_a_gap() {
         }
     };
     assert!(matches!(next_error(), Error::DeletedUnread { first_offset: 100, .. }));
-    (cluster.state().consumer.epoch, cluster.state().consumer.is_reset) = (2, true);
+    cluster.state().consumer.epoch = 2;
+    cluster.state().consumer.is_reset = true;
     assert_eq!(next_error().to_string(), "consumer 'mailer' was reset; open it again");
 }
 
@@ -408,7 +416,8 @@ fn waker_ends_a_wait_for_the_leader() {
     let cluster = start(1);
     let mut consumer = open(&cluster).unwrap();
     cluster.state().consumer.answer_limit = 1;
-    let (waker, mut handled) = (consumer.waker(), 0);
+    let waker = consumer.waker();
+    let mut handled = 0;
     std::thread::scope(|scope| {
         scope.spawn(|| {
             // The start of the first event is stored, but never acknowledged.

@@ -170,7 +170,8 @@ impl FakeCluster {
             behind: Vec::new(),
             consumer: StoredConsumer::default(),
         };
-        let (state, stop) = (Arc::new(Mutex::new(state)), Arc::new(AtomicBool::new(false)));
+        let state = Arc::new(Mutex::new(state));
+        let stop = Arc::new(AtomicBool::new(false));
         let cluster = Self { state, addresses, stop };
         for (node, listener) in (1..).zip(listeners) {
             cluster.listen(node, listener);
@@ -179,7 +180,8 @@ impl FakeCluster {
     }
 
     fn listen(&self, node: u16, listener: TcpListener) {
-        let (state, stop) = (Arc::clone(&self.state), Arc::clone(&self.stop));
+        let state = Arc::clone(&self.state);
+        let stop = Arc::clone(&self.stop);
         std::thread::spawn(move || {
             let address = listener.local_addr().unwrap();
             while let Ok((stream, _)) = listener.accept() {
@@ -277,10 +279,12 @@ impl FakeCluster {
     /// Sends one more entry to all subscribers.
     pub(super) fn deliver(&self, entry: usize) {
         let mut state = self.state();
-        let (bytes, last_offset) = (state.entries[entry].clone(), Offset(state.offsets[entry].1 - 1));
+        let bytes = state.entries[entry].clone();
+        let last_offset = Offset(state.offsets[entry].1 - 1);
         let commit_index = LogIndex(entry as u64 + 1);
         for (subscription, stream) in &mut state.subscribers {
-            let (subscription, bytes) = (*subscription, &bytes[..]);
+            let subscription = *subscription;
+            let bytes = &bytes[..];
             let entries = Entries { subscription, commit_index, last_offset, entry_count: 1, bytes };
             send(stream, &ServerMessage::Entries(entries));
         }
@@ -414,9 +418,11 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
 }
 
 fn open_producer(state: &mut State, stream: &mut TcpStream, request_id: u64) {
-    (state.epoch, state.opens) = (state.epoch + 1, state.opens + 1);
+    state.epoch += 1;
+    state.opens += 1;
     state.refuse = state.refuse.filter(|code| *code != PublishErrorCode::UnknownProducer);
-    let (epoch, next_sequence) = (Epoch(state.epoch), Sequence(state.expected));
+    let epoch = Epoch(state.epoch);
+    let next_sequence = Sequence(state.expected);
     let opened = ProducerOpened { request_id, producer_id: PRODUCER, epoch, next_sequence };
     send(stream, &ServerMessage::ProducerOpened(opened));
 }
@@ -427,7 +433,8 @@ fn transfer(node: u16, state: &mut State, to: NodeId) -> TransferOutcome<'static
         _ if state.leader != Some(node) => TransferOutcome::NotLeader(leader_of(state)),
         Some(ref outcome) => outcome.clone(),
         None => {
-            (state.term, state.leader) = (state.term + 1, Some(to.0));
+            state.term += 1;
+            state.leader = Some(to.0);
             TransferOutcome::Done
         }
     }
@@ -473,8 +480,9 @@ fn change_member(node: u16, state: &mut State, change: MemberChange) -> ChangeOu
         ChangeKind::Promote => row.is_voter = true,
         ChangeKind::EndStandby | ChangeKind::BeginStandby => {}
         ChangeKind::Replace => {
-            (row.is_voter, row.incarnation, row.new_incarnation) =
-                (false, change.incarnation, Incarnation(0));
+            row.is_voter = false;
+            row.incarnation = change.incarnation;
+            row.new_incarnation = Incarnation(0);
         }
     }
     ChangeOutcome::Done
@@ -522,7 +530,8 @@ fn take_publish(node: u16, state: &mut State, stream: &mut TcpStream, publish: &
             None => None,
         };
         if let Some(code) = code {
-            let (sequence, count) = (event.sequence, (events.len() - at) as u16);
+            let sequence = event.sequence;
+            let count = (events.len() - at) as u16;
             let error = PublishError { producer_id: PRODUCER, sequence, count, code, text: "refused" };
             send(stream, &ServerMessage::PublishError(error));
             break;
@@ -589,7 +598,8 @@ fn take_subscribe(node: u16, state: &mut State, stream: &mut TcpStream, request:
         SubscribeFrom::Offset(offset) => offset.0,
     };
     state.subscribes.push((node, start));
-    let (commit_index, last_offset) = (LogIndex(committed as u64), Offset(last));
+    let commit_index = LogIndex(committed as u64);
+    let last_offset = Offset(last);
     let subscription = request.subscription;
     // A node that is behind has deleted less.
     let first_offset = Offset(state.first_offset - u64::from(behind.is_some()));

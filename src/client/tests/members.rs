@@ -75,7 +75,8 @@ fn interrupted_replacement_continues() {
     let cluster = FakeCluster::start(3);
     {
         let row = &mut cluster.state().rows[2];
-        (row.is_voter, row.incarnation) = (false, NEW);
+        row.is_voter = false;
+        row.incarnation = NEW;
     }
     client(&cluster, TIMEOUT).replace_member(NODE, None, |_| ()).unwrap();
     assert_eq!(cluster.state().changes, [(1, replace(NEW)), (1, PROMOTE)]);
@@ -87,14 +88,19 @@ fn newer_incarnation_replaces_disconnected_learner() {
     let cluster = FakeCluster::start(3);
     {
         let row = &mut cluster.state().rows[2];
-        (row.is_voter, row.incarnation) = (false, OLD);
-        (row.is_connected, row.is_caught_up) = (false, false);
+        row.is_voter = false;
+        row.incarnation = OLD;
+        row.is_connected = false;
+        row.is_caught_up = false;
     }
     let on_step = |step: MemberStep| {
         let row = &mut cluster.state().rows[2];
         match step {
             MemberStep::Accepted(OLD) => row.new_incarnation = NEW,
-            MemberStep::Accepted(_) => (row.is_connected, row.is_caught_up) = (true, true),
+            MemberStep::Accepted(_) => {
+                row.is_connected = true;
+                row.is_caught_up = true;
+            }
             _ => {}
         }
     };
@@ -103,8 +109,11 @@ fn newer_incarnation_replaces_disconnected_learner() {
     // A given incarnation isn't replaced by another one.
     {
         let row = &mut cluster.state().rows[2];
-        (row.is_voter, row.incarnation, row.new_incarnation) = (false, OLD, NEW);
-        (row.is_connected, row.is_caught_up) = (false, false);
+        row.is_voter = false;
+        row.incarnation = OLD;
+        row.new_incarnation = NEW;
+        row.is_connected = false;
+        row.is_caught_up = false;
     }
     let error = client(&cluster, SHORT)
         .replace_member(NODE, Some(OLD), |_| cluster.state().rows[2].new_incarnation = NEW);
@@ -114,10 +123,12 @@ fn newer_incarnation_replaces_disconnected_learner() {
 #[test]
 fn lost_reply_is_requested_again() {
     let cluster = FakeCluster::start(3);
-    (cluster.state().rows[2].new_incarnation, cluster.state().lose_change) = (NEW, true);
+    cluster.state().rows[2].new_incarnation = NEW;
+    cluster.state().lose_change = true;
     // The hellos are outdated, so a follower gets the first request.
     cluster.state().hello_leader = Some((1, Some(1)));
-    (cluster.state().leader, cluster.state().term) = (Some(2), 2);
+    cluster.state().leader = Some(2);
+    cluster.state().term = 2;
     client(&cluster, TIMEOUT).replace_member(NODE, None, |_| ()).unwrap();
     assert_eq!(cluster.state().changes, [(2, replace(NEW)), (2, replace(NEW)), (2, PROMOTE)]);
 }
@@ -165,8 +176,8 @@ fn replacement_waits_for_given_incarnation() {
     assert_eq!((error.exit_code(), &error), (3, &expected));
     // The new incarnation has stopped before it was accepted.
     cluster.state().rows[2].is_connected = false;
-    (cluster.state().rows[2].new_incarnation, cluster.state().change_script) =
-        (NEW, vec![ChangeOutcome::NoNewIncarnation]);
+    cluster.state().rows[2].new_incarnation = NEW;
+    cluster.state().change_script = vec![ChangeOutcome::NoNewIncarnation];
     client(&cluster, TIMEOUT).replace_member(NODE, None, |_| ()).unwrap();
 }
 
@@ -175,7 +186,9 @@ fn progress_extends_the_timeout() {
     let cluster = FakeCluster::start(3);
     {
         let row = &mut cluster.state().rows[2];
-        (row.is_voter, row.is_caught_up, row.stable_index) = (false, false, LogIndex(1));
+        row.is_voter = false;
+        row.is_caught_up = false;
+        row.stable_index = LogIndex(1);
     }
     let error = client(&cluster, SHORT).promote_member(NODE, |_| ()).unwrap_err();
     assert_eq!((error.exit_code(), error), (3, Error::NotCaughtUp { node: NODE }));
@@ -217,7 +230,8 @@ fn missing_leader_is_an_error() {
     let cluster = FakeCluster::start(3);
     cluster.state().leader = None;
     assert!(matches!(client(&cluster, SHORT).members(), Err(Error::NoLeader { .. })));
-    (cluster.state().leader, cluster.state().frozen) = (Some(1), vec![1]);
+    cluster.state().leader = Some(1);
+    cluster.state().frozen = vec![1];
     let error = client(&cluster, SHORT).members().unwrap_err();
     assert_eq!(error.exit_code(), 3, "{error}");
 }

@@ -133,7 +133,8 @@ impl NetStream for Counted<Stream> {
 }
 
 fn start_counted() -> (FakeCluster, Cluster, Arc<Counted<Os>>) {
-    let (nodes, system) = (FakeCluster::start(1), Arc::new(Counted(Os(Instant::now()), Arc::default())));
+    let nodes = FakeCluster::start(1);
+    let system = Arc::new(Counted(Os(Instant::now()), Arc::default()));
     let client = Cluster { system: Arc::clone(&system) as Arc<dyn System>, ..nodes.client() };
     (nodes, client, system)
 }

@@ -67,7 +67,8 @@ fn use_in_child(cluster: &Cluster, clients: (Publisher, Subscriber, SharedPublis
 fn child_leaves_the_connections_to_its_parent() {
     let [one, other] = [(); 2].map(|()| FakeCluster::start(1));
     super::subscriber::fill(&one, 2, 1);
-    let (mut sent, mut open) = (0, 0);
+    let mut sent = 0;
+    let mut open = 0;
     // The publishers' threads wait for the network, look now and then, or sleep.
     for pause in [0, 1, 5].repeat(8) {
         let mut clients = (
@@ -115,7 +116,8 @@ fn anonymous_publishers_of_forked_processes_have_different_names() {
 
 /// A program that is stopped soon. Its check runs only on this thread.
 fn stopping(client: Cluster) -> Cluster {
-    let (thread, started) = (std::thread::current().id(), Instant::now());
+    let thread = std::thread::current().id();
+    let started = Instant::now();
     client.with_timeout(Duration::MAX).with_check(move || {
         assert_eq!(std::thread::current().id(), thread);
         started.elapsed() < Duration::from_millis(150)

@@ -97,7 +97,8 @@ fn poll_waits_although_acknowledgements_are_ignored() {
     cluster.state().ack_limit = 1;
     let mut publisher = cluster.client().with_timeout(Duration::from_secs(1)).publisher("p").unwrap();
     publish_range(&mut publisher, 1, 3);
-    let (mut calls, mut ended) = (0, Ok(()));
+    let mut calls = 0;
+    let mut ended = Ok(());
     while publisher.in_flight() > 0 && ended.is_ok() && calls < 1000 {
         ended = publisher.poll(TIMEOUT).map(drop);
         calls += 1;
@@ -232,7 +233,8 @@ fn unreachable_leader_is_named() {
     let leader = dead_address();
     {
         let mut state = cluster.state();
-        (state.leader, state.members) = (Some(2), vec![(1, cluster.addresses[0]), (2, leader)]);
+        state.leader = Some(2);
+        state.members = vec![(1, cluster.addresses[0]), (2, leader)];
     }
     let client = cluster.client().with_timeout(Duration::from_secs(1));
     let expected = format!("node 2 leads at {leader}, which is not reachable from here");

@@ -19,7 +19,8 @@ fn each_server_has_a_status_or_error() {
         [cluster.addresses[1], dead_address(), cluster.addresses[0], server_that_sends(vec![1; 40])];
     let mut client = Cluster::at(&servers).unwrap();
     // If it waited for the unreachable nodes, it would never return.
-    (client.connect_timeout, client.timeout) = (FOREVER, FOREVER);
+    client.connect_timeout = FOREVER;
+    client.timeout = FOREVER;
     let answers = wait_for_end(move || client.status()).unwrap();
     assert_eq!(answers.iter().map(|(server, _)| *server).collect::<Vec<_>>(), servers);
     let follower = answers[0].1.as_ref().unwrap();
@@ -49,7 +50,8 @@ fn status_tries_all_addresses_of_a_name() {
 
 #[test]
 fn nodes_of_other_clusters_are_errors() {
-    let (cluster, foreign) = (FakeCluster::start(2), [FakeCluster::start(1), FakeCluster::start(1)]);
+    let cluster = FakeCluster::start(2);
+    let foreign = [FakeCluster::start(1), FakeCluster::start(1)];
     for (other, id) in foreign.iter().zip([1, 200]) {
         other.state().cluster_id = ClusterId(id);
     }
@@ -107,7 +109,8 @@ fn last_offset_waits_for_an_election() {
 
 #[test]
 fn member_at_the_address_of_another_cluster_is_skipped() {
-    let (cluster, foreign) = (FakeCluster::start(1), FakeCluster::start(1));
+    let cluster = FakeCluster::start(1);
+    let foreign = FakeCluster::start(1);
     foreign.state().cluster_id = ClusterId(200);
     cluster.state().members = vec![(2, foreign.addresses[0])];
     cluster.state().leader = None;

@@ -17,7 +17,9 @@ fn in_threads<T: Send>(
     let barrier = Barrier::new(THREADS.into());
     std::thread::scope(|scope| {
         let start = |thread| {
-            let (publisher, work, barrier) = (publisher.clone(), &work, &barrier);
+            let publisher = publisher.clone();
+            let work = &work;
+            let barrier = &barrier;
             scope.spawn(move || {
                 barrier.wait();
                 work(thread, publisher)
@@ -73,7 +75,8 @@ fn threads_publish_together() {
         let (sequence, body) = &state.log[ack.offset.unwrap() as usize - 1];
         assert_eq!((ack.sequence, &[thread, n][..]), (*sequence, &body[..]));
     }
-    let (frames, events) = (state.frames.len(), state.log.len());
+    let frames = state.frames.len();
+    let events = state.log.len();
     assert!(frames * 2 < events, "{frames} frames for {events} events");
     assert_eq!(state.opens, 1);
 }

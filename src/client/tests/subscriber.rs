@@ -24,7 +24,8 @@ pub(super) fn fill_with_topics(
     topic: fn(u64) -> &'static str,
 ) {
     let mut batch = BatchAccumulator::new(BatchLimits::default());
-    let (mut offset, mut prev_chain) = (1, 0);
+    let mut offset = 1;
+    let mut prev_chain = 0;
     let mut state = cluster.state();
     for index in 1..=batches {
         let base = offset;
@@ -59,7 +60,8 @@ pub(super) fn fill_with_topics(
 
 /// Receives events until the position is behind `last`, and returns their offsets.
 fn read_offsets(subscriber: &mut Subscriber, last: u64) -> Result<Vec<u64>, Error> {
-    let (mut offsets, started) = (Vec::new(), Instant::now());
+    let mut offsets = Vec::new();
+    let started = Instant::now();
     while subscriber.position().offset <= last {
         assert!(started.elapsed() < TIMEOUT, "{subscriber:?}");
         if let Some(event) = subscriber.next(Duration::from_millis(20))? {
@@ -454,7 +456,8 @@ fn slow_node_is_asked_before_events_count_as_deleted() {
     let cluster = FakeCluster::start(3);
     fill(&cluster, 4, 5);
     // Only node 3 can continue at 14.
-    (cluster.state().first_offset, cluster.state().behind) = (15, vec![(3, 4)]);
+    cluster.state().first_offset = 15;
+    cluster.state().behind = vec![(3, 4)];
     cluster.state().frozen = vec![3];
     let client = cluster.client();
     let refused = Error::Trimmed { asked: 14, first_offset: 15 };

@@ -25,7 +25,8 @@ fn transfer_follows_the_leader() {
     let cluster = FakeCluster::start(3);
     // The hellos are outdated.
     cluster.state().hello_leader = Some((1, Some(1)));
-    (cluster.state().leader, cluster.state().term) = (Some(2), 2);
+    cluster.state().leader = Some(2);
+    cluster.state().term = 2;
     assert_eq!(cluster.client().transfer_leadership(3), Ok(3));
     assert_eq!(cluster.state().transfers, [(1, 3), (2, 3)]);
 }
@@ -79,7 +80,8 @@ fn transfer_fails_in_time_without_leader() {
     let error = client.transfer_leadership(2).unwrap_err();
     assert!(matches!(error, Error::NoLeader { .. }) && error.exit_code() == 3, "{error}");
     // The leader doesn't answer, the other nodes do.
-    (cluster.state().leader, cluster.state().frozen) = (Some(1), vec![1]);
+    cluster.state().leader = Some(1);
+    cluster.state().frozen = vec![1];
     let error = client.transfer_leadership(2).unwrap_err();
     assert_eq!(error.exit_code(), 3, "{error}");
 }

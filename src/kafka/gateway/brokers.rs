@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn gateways_agree_and_share_the_names() {
-        let (all, mut counts) = (three(), [0; 3]);
+        let all = three();
+        let mut counts = [0; 3];
         for name in (0..3000).map(|number| format!("orders.{number}")) {
             let owners: Vec<_> = (0..3).filter(|place| all[*place].is_own(&name)).collect();
             assert_eq!(owners.len(), 1, "{name}");
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn only_names_of_a_dead_gateway_move() {
-        let ([before, ..], [after, ..]) = (three(), three());
+        let [before, ..] = three();
+        let [after, ..] = three();
         let dead = after.others().next().unwrap();
         after.set_up(dead, false);
         assert_eq!(after.up().count(), 2);

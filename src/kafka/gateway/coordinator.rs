@@ -133,9 +133,11 @@ impl Coordinator {
     ) -> Result<T, Code> {
         let mut groups = self.groups.lock();
         loop {
-            let (entry, now) = (groups.get_mut(name).ok_or(Code::UnknownMemberId)?, self.cluster.now());
+            let entry = groups.get_mut(name).ok_or(Code::UnknownMemberId)?;
+            let now = self.cluster.now();
             let has_changed = entry.group.tick(now);
-            let (result, changed) = (step(&mut entry.group, now).transpose(), Arc::clone(&entry.changed));
+            let result = step(&mut entry.group, now).transpose();
+            let changed = Arc::clone(&entry.changed);
             let has_changed = entry.group.tick(now) || has_changed;
             if has_changed || result.is_some() {
                 changed.notify_all();

@@ -72,7 +72,8 @@ impl<'a> Fetching<'a> {
     pub fn answer<'r>(&mut self, account: &Account, request: &Fetch<'r>) -> (Vec<Answer<'r>>, Share) {
         let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0).min(RESPONSE_BYTES_MAX);
         let wait = Duration::from_millis(request.wait_ms.max(0).unsigned_abs().into());
-        let (cluster, deadline) = (&account.cluster, account.cluster.now() + wait.min(WAIT_MAX));
+        let cluster = &account.cluster;
+        let deadline = account.cluster.now() + wait.min(WAIT_MAX);
         let mut all = self.begin(account, request, size);
         let topics: Vec<_> =
             all.iter().filter(|reading| reading.cursor.is_ok()).map(|reading| reading.topic).collect();
@@ -94,7 +95,8 @@ impl<'a> Fetching<'a> {
                 break;
             }
             self.adjust_subscribers(account, &mut all);
-            let (mut is_complete, now) = (false, cluster.now());
+            let mut is_complete = false;
+            let now = cluster.now();
             for reading in &mut all {
                 is_complete |= reading.read(&mut response, now);
             }
@@ -129,9 +131,11 @@ impl<'a> Fetching<'a> {
         request: &Fetch<'r>,
         size: impl Fn(i32) -> usize,
     ) -> Vec<Reading<'a, 'r>> {
-        let (mut all, mut new_places) = (Vec::with_capacity(request.partitions.len()), Vec::new());
+        let mut all = Vec::with_capacity(request.partitions.len());
+        let mut new_places = Vec::new();
         for asked in &request.partitions {
-            let (topic, key) = (asked.topic, (self.connection, asked.id()));
+            let topic = asked.topic;
+            let key = (self.connection, asked.id());
             let offset = asked.check().map_err(|refusal| refusal.code).and_then(|()| {
                 account.check_readable(topic)?;
                 u64::try_from(asked.value.offset)
@@ -146,7 +150,8 @@ impl<'a> Fetching<'a> {
                 let last_event = account.cluster.now();
                 Ok(Cursor { expected: offset, position: offset, last_event, rules_index: LogIndex::ZERO })
             });
-            let (bytes_max, batches) = (size(asked.value.bytes_max), BatchWriter::default());
+            let bytes_max = size(asked.value.bytes_max);
+            let batches = BatchWriter::default();
             all.push(Reading {
                 id: key.1,
                 topic,
@@ -172,7 +177,9 @@ impl<'a> Fetching<'a> {
 
     /// Opens subscribers for topics with events, and closes those of quiet topics if there are too many.
     fn adjust_subscribers(&self, account: &Account, mut all: &mut [Reading<'a, '_>]) {
-        let (pool, has_few, mut opened) = (&self.gateway.subscribers, all.len() <= FEW_TOPICS, 0);
+        let pool = &self.gateway.subscribers;
+        let has_few = all.len() <= FEW_TOPICS;
+        let mut opened = 0;
         while let Some(reading) = all.split_off_first_mut() {
             let Ok(cursor) = &mut reading.cursor else { continue };
             // After OFFSET_OUT_OF_RANGE, most clients would skip the first records of the new topic.
@@ -223,7 +230,8 @@ impl<'a> Fetching<'a> {
         asked: i64,
         takes_empty_batches: bool,
     ) -> Result<Fetched, Code> {
-        let (mut cursor, mut batches) = (reading.cursor?, reading.batches.finish());
+        let mut cursor = reading.cursor?;
+        let mut batches = reading.batches.finish();
         assert!(cursor.expected <= cursor.position, "a subscriber is never behind its client");
         let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
         let watermarks = account.ends.watermarks();
@@ -231,7 +239,8 @@ impl<'a> Fetching<'a> {
         if reading.first_offset.is_some_and(|first| first < watermarks.deletions.start(reading.topic)) {
             return Err(Code::NotLeader);
         }
-        let (end, log_start) = (watermarks.end(reading.topic), watermarks.start(reading.topic));
+        let end = watermarks.end(reading.topic);
+        let log_start = watermarks.start(reading.topic);
         // A client at the topic's end never gets to a later loss, which can have had the last records.
         let reached = quiet_until.unwrap_or(cursor.position);
         let passed =
@@ -243,7 +252,8 @@ impl<'a> Fetching<'a> {
         // A client is at the end only if its own offset equals the high watermark, and only batches move that on.
         let high_watermark = match quiet_until {
             _ if is_in_gap && batches.is_empty() && takes_empty_batches => {
-                (cursor.expected, cursor.position) = (end, cursor.position.max(end));
+                cursor.expected = end;
+                cursor.position = cursor.position.max(end);
                 batches = BatchWriter::empty_until(end);
                 end
             }
@@ -313,7 +323,10 @@ impl Reading<'_, '_> {
     }
 
     fn read_events(&mut self, response: &mut Response, now: Duration) -> Result<bool, Error> {
-        let (Ok(cursor), Some((subscriber, _))) = (&mut self.cursor, &mut self.subscriber) else {
+        let Ok(cursor) = &mut self.cursor else {
+            return Ok(false);
+        };
+        let Some((subscriber, _)) = &mut self.subscriber else {
             return Ok(false);
         };
         let mut take = |event: StoredEvent<'_>| {
@@ -322,7 +335,8 @@ impl Reading<'_, '_> {
             if event.body.is_empty() && matches!(event.change(), Some(Change::Delete { .. })) {
                 record.value = None;
             }
-            let (before, added) = (self.batches.len_bytes(), BatchWriter::bytes_for(&record));
+            let before = self.batches.len_bytes();
+            let added = BatchWriter::bytes_for(&record);
             // As in Kafka, the first record may exceed the limits. Otherwise its reader would never get it.
             if response.bytes > 0 && (before + added > self.bytes_max || !response.has_space(added)) {
                 return false;

@@ -12,7 +12,8 @@ const TEXTS_MAX: usize = 256;
 
 pub fn warn(text: impl Display) {
     static LOGGED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
-    let (text, mut logged) = (text.to_string(), LOGGED.lock());
+    let text = text.to_string();
+    let mut logged = LOGGED.lock();
     logged.retain(|_, time| time.elapsed() < INTERVAL);
     if logged.len() < TEXTS_MAX && !logged.contains_key(&text) {
         tracing::warn!("{text}");

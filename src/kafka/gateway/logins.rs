@@ -60,7 +60,8 @@ impl Logins {
         if parsed.is_empty() {
             warn(format_args!("{} has no login, so no client can connect; add one", self.file.display()));
         }
-        let (old, mut new) = (self.known.lock().clone(), BTreeMap::new());
+        let old = self.known.lock().clone();
+        let mut new = BTreeMap::new();
         for (name, login) in parsed {
             let account = match old.get(&name) {
                 Some((known, account)) if *known == login => Arc::clone(account),
@@ -89,7 +90,8 @@ impl Logins {
         let parts: Vec<&[u8]> = token.splitn(3, |byte| *byte == 0).collect();
         let [acts_as, name, password] = parts[..] else { return Err(String::new()) };
         let is_own = acts_as.is_empty() || acts_as == name;
-        let (name, given) = (String::from_utf8_lossy(name), Sha256::digest(password));
+        let name = String::from_utf8_lossy(name);
+        let given = Sha256::digest(password);
         // The time of this comparison says nothing about the password.
         let is_right = |login: &Login| {
             std::hint::black_box(given.iter().zip(login.password_hash).fold(0, |all, (a, b)| all | (a ^ b)))

@@ -141,8 +141,10 @@ impl Gateway {
         options: &Options,
         on_problem: impl Fn() + Send + Sync + 'static,
     ) -> Result<Self, BadOptions> {
-        let (brokers, reset_guard) = (Brokers::new(options)?, Arc::new(ResetGuard::new(on_problem)));
-        let (own, guard) = (cluster.clone(), Arc::clone(&reset_guard));
+        let brokers = Brokers::new(options)?;
+        let reset_guard = Arc::new(ResetGuard::new(on_problem));
+        let own = cluster.clone();
+        let guard = Arc::clone(&reset_guard);
         Ok(Self {
             access: match &options.logins {
                 Some(file) => Access::Logins(Box::new(Logins::read(file, own, guard)?)),

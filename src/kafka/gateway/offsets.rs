@@ -45,7 +45,8 @@ impl Groups<'_> {
         caller: &Caller<'_>,
         offsets: &[Partition<&'r str, i64>],
     ) -> Vec<Partition<&'r str, Result<(), Code>>> {
-        let (name, received) = (self.find(caller.group), self.account.cluster.now());
+        let name = self.find(caller.group);
+        let received = self.account.cluster.now();
         let check = |offset: &Partition<&str, i64>| {
             name.as_ref().map_err(|code| *code).and_then(|name| self.check_topic(name, offset))?;
             // A reader that closes after the deletion of its topic must not bring its position back.
@@ -71,7 +72,8 @@ impl Groups<'_> {
     fn check_topic<T>(self, name: &GroupName, partition: &Partition<&str, T>) -> Result<(), Code> {
         partition.check().map_err(|refusal| refusal.code)?;
         name.consumer(partition.topic).inspect_err(|_| {
-            let (group, topic) = (shown(name.id()), shown(partition.topic));
+            let group = shown(name.id());
+            let topic = shown(partition.topic);
             warn(format_args!(
                 "the names of the group '{group}' and the topic '{topic}' are too long together; shorten one"
             ));
@@ -170,7 +172,8 @@ impl Groups<'_> {
         name: &GroupName,
         asked: Option<BTreeSet<PartitionId>>,
     ) -> Result<BTreeMap<PartitionId, u64>, Code> {
-        let (shared, ends) = (self.gateway.coordinator.positions(name), &self.account.ends);
+        let shared = self.gateway.coordinator.positions(name);
+        let ends = &self.account.ends;
         let mut positions = shared.as_ref().map(lock).transpose()?;
         let listed = self.account.with_positions(name.id(), |store| name.list(store))?;
         let asked = asked.unwrap_or_else(|| listed.keys().cloned().collect());
@@ -253,7 +256,8 @@ fn lock(positions: &SharedPositions) -> Result<MutexGuard<'_, Positions>, Code> 
 /// An offset up to which the topic has no event from `offset` on.
 fn skip_quiet(account: &Account, topic: &str, offset: u64) -> Option<u64> {
     account.check_readable(topic).ok()?;
-    let (ends, log_start) = (&account.ends, account.ends.watermarks().log_start);
+    let ends = &account.ends;
+    let log_start = account.ends.watermarks().log_start;
     ends.skip_quiet(topic, offset).or_else(|| {
         // This gateway has not counted the deleted events, or the topic has new ones.
         let is_gap = offset < log_start && ends.is_gap(topic, offset..log_start) == Ok(true);

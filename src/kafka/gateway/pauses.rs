@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn pitfall_73_pause_ends_all_earlier_connections() {
-        let (pauses, second) = (Pauses::new(Duration::ZERO), Duration::from_secs(1));
+        let pauses = Pauses::new(Duration::ZERO);
+        let second = Duration::from_secs(1);
         assert_eq!((pauses.take_pause(second), pauses.is_before_end(Duration::ZERO)), (None, false));
         pauses.note_running(second);
         let end = second + PATIENCE;

@@ -166,7 +166,8 @@ impl Positions {
         if !self.open(store, name, offsets.keys())? {
             return Ok(false);
         }
-        let (mut advances, mut resets) = (Vec::new(), Vec::new());
+        let mut advances = Vec::new();
+        let mut resets = Vec::new();
         for (partition, &offset) in offsets {
             let Stored { consumer, committed } = self.opened[partition];
             let to = ends.skip_quiet(&partition.topic, offset).unwrap_or(offset);
@@ -196,7 +197,8 @@ impl Positions {
         skip_quiet: impl Fn(&str, u64) -> Option<u64>,
     ) -> Result<bool, Error> {
         // Idle members don't commit, so nothing else would notice a reset.
-        let (all, listed) = (self.opened.clone(), name.list(store)?);
+        let all = self.opened.clone();
+        let listed = name.list(store)?;
         if !all.keys().chain(&self.missing).all(|it| self.is_current(it, listed.get(it))) {
             return Ok(false);
         }

@@ -114,8 +114,8 @@ impl<'a> Publishing<'a> {
             index: batch.index,
             value: Ok(None),
         };
-        let (response, batches) =
-            (request.wants_response.then_some(response), request.batches.iter().map(open).collect());
+        let response = request.wants_response.then_some(response);
+        let batches = request.batches.iter().map(open).collect();
         self.gateway.unanswered.fetch_add(1, Ordering::SeqCst);
         // It is not complete before its last batch is sent.
         self.pending.push_back(Pending {
@@ -176,7 +176,8 @@ impl<'a> Publishing<'a> {
         batch: &Batch<'_>,
         at: usize,
     ) -> Result<Result<(), Refusal>, PublishError> {
-        let (topic, mut large_batch) = (&*partition.topic, None);
+        let topic = &*partition.topic;
+        let mut large_batch = None;
         let records = batch.records(SMALL_BATCH_BYTES).or_else(|refusal| {
             if refusal.code != Code::MessageTooLarge {
                 return Err(refusal);
@@ -265,7 +266,8 @@ impl<'a> Publishing<'a> {
         (stamp, count): (ProducerStamp, u64),
         records: &Records<'_>,
     ) -> Result<Result<usize, Refusal>, PublishError> {
-        let (ProducerStamp { id, epoch, .. }, gateway) = (stamp, self.gateway);
+        let ProducerStamp { id, epoch, .. } = stamp;
+        let gateway = self.gateway;
         let out_of_order = |text| Ok(Err(Code::OutOfOrderSequenceNumber.because(text)));
         let key = ProducerKey::Idempotent { account: account.id, id, epoch, partition: partition.clone() };
         if stamp.sequence == 0 {
@@ -290,7 +292,8 @@ impl<'a> Publishing<'a> {
                 refused => return Ok(refused),
             };
             let Active { producer, is_new, sent, .. } = &mut self.active[place];
-            let (sequence, expected) = (producer.sequence_of(stamp.sequence), producer.next_sequence);
+            let sequence = producer.sequence_of(stamp.sequence);
+            let expected = producer.next_sequence;
             if sequence == expected && sequence == producer.publisher.next_sequence() {
                 return Ok(Ok(place));
             } else if !sent.is_empty() {
@@ -344,7 +347,8 @@ impl<'a> Publishing<'a> {
     }
 
     fn wait_for_permit(&mut self) -> Result<Permit<'a, ProducerKey, Producer>, PublishError> {
-        let (cluster, deadline) = (&self.gateway.cluster, self.gateway.cluster.now() + TIMEOUT);
+        let cluster = &self.gateway.cluster;
+        let deadline = self.gateway.cluster.now() + TIMEOUT;
         loop {
             match self.gateway.producers.pool.permit_new() {
                 Some(permit) => return Ok(permit),

@@ -148,7 +148,8 @@ impl Names<'_> {
         stamp: ProducerStamp,
         producers: &Producers,
     ) -> Result<Result<Producer, Refusal>, Error> {
-        let (cluster, mut opened) = (&self.account.cluster, None::<(Start, Producer)>);
+        let cluster = &self.account.cluster;
+        let mut opened = None::<(Start, Producer)>;
         let deadline = cluster.now() + EARLIER_WAIT[0];
         loop {
             let known = self.list(opened.is_some())?;
@@ -195,7 +196,8 @@ impl Names<'_> {
     }
 
     fn list(&self, mut is_confirmed: bool) -> Result<Vec<Known>, Error> {
-        let (mut known, mut after) = (Vec::new(), self.prefix.clone());
+        let mut known = Vec::new();
+        let mut after = self.prefix.clone();
         while after.starts_with(&self.prefix) {
             let is_first = std::mem::take(&mut is_confirmed);
             let page =
@@ -286,7 +288,8 @@ impl Producers {
 
     /// Deletes idle producers of all gateways if `producers.max` is nearly full. Call this several times a second.
     pub fn make_room(&self, gateway: &Gateway) {
-        let (started, mut next_search) = (gateway.cluster.now(), self.next_search.lock());
+        let started = gateway.cluster.now();
+        let mut next_search = self.next_search.lock();
         if started < *next_search {
             return;
         }
@@ -303,7 +306,8 @@ impl Producers {
 
 /// The producers that gateways have opened for this account.
 fn list_own(account: &Account) -> Result<Vec<ProducerRow>, Error> {
-    let (mut all, mut after) = (Vec::new(), account.prefix.clone());
+    let mut all = Vec::new();
+    let mut after = account.prefix.clone();
     while after.starts_with(&account.prefix) {
         let page = account.with_store("", |store| store.list_producers(&after, false))?;
         after = page.last().map(|last| last.name.clone()).unwrap_or_default();

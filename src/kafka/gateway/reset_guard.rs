@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn shorter_log_fails_all_later_checks() {
-        let (guard, id) = (ResetGuard::new(|| ()), Some(ClusterId(1)));
+        let guard = ResetGuard::new(|| ());
+        let id = Some(ClusterId(1));
         assert!(guard.check(id, 5, 5).is_ok() && guard.problem().is_none());
         assert!(guard.check(id, 4, 5).is_err());
         assert!(guard.check(id, 9, 5).is_err(), "new events have the offsets of the lost ones");

@@ -23,8 +23,8 @@ pub struct Session<'a> {
 
 impl<'a> Session<'a> {
     pub fn new(gateway: &'a Gateway, number: u64, accepted: Duration) -> Self {
-        let (publishing, fetching) =
-            (Publishing::new(gateway, number, accepted), Fetching::new(gateway, number));
+        let publishing = Publishing::new(gateway, number, accepted);
+        let fetching = Fetching::new(gateway, number);
         Self { gateway, account: gateway.accounts().remove(0), accepted, publishing, fetching }
     }
 
@@ -86,7 +86,8 @@ impl<'a> Session<'a> {
 
     /// Joins, and ends the rebalance.
     pub fn join(&self, join: &Join<'_>) -> Result<Joined, Code> {
-        let (name, coordinator) = (self.groups().find(join.caller.group)?, &self.gateway.coordinator);
+        let name = self.groups().find(join.caller.group)?;
+        let coordinator = &self.gateway.coordinator;
         let joined = coordinator.join(&self.account, &name, join, ("client", [0; 4].into()))?;
         let caller = Caller { generation: joined.generation, member_id: &joined.member_id, ..join.caller };
         coordinator.sync(&name, &caller, &[]).map(|_| joined)

@@ -45,7 +45,9 @@ fn invalid(text: &'static str) -> Refusal {
 impl<'a> Batch<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Refusal> {
         let mut r = Reader::new(bytes);
-        let (_base_offset, length, _leader_epoch) = (r.i64()?, r.i32()?, r.i32()?);
+        let _base_offset = r.i64()?;
+        let length = r.i32()?;
+        let _leader_epoch = r.i32()?;
         if r.i8()? != FORMAT {
             return Err(invalid(
                 "the records have an old format; set the producer's version of Kafka to 2.1",
@@ -57,12 +59,17 @@ impl<'a> Batch<'a> {
         if r.i32()?.cast_unsigned() != crc32c::crc32c(r.rest()) {
             return Err(Code::CorruptMessage.because("the checksum of the batch is wrong; send it again"));
         }
-        let (attributes, last_offset_delta) = (r.i16()?, r.i32()?);
+        let attributes = r.i16()?;
+        let last_offset_delta = r.i32()?;
         if attributes & TRANSACTION_BITS != 0 {
             return Err(Code::InvalidRecord.because(Refusal::of_transactions().text));
         }
-        let (base_timestamp_ms, _max_timestamp_ms) = (r.i64()?, r.i64()?);
-        let (id, epoch, sequence, count) = (r.i64()?, r.i16()?, r.i32()?, r.i32()?);
+        let base_timestamp_ms = r.i64()?;
+        let _max_timestamp_ms = r.i64()?;
+        let id = r.i64()?;
+        let epoch = r.i16()?;
+        let sequence = r.i32()?;
+        let count = r.i32()?;
         if count < 1 || last_offset_delta != count - 1 {
             return Err(wrong_count());
         }
@@ -71,7 +78,8 @@ impl<'a> Batch<'a> {
             Ok(sequence) => Some(ProducerStamp { id, epoch, sequence }),
             Err(_) => return Err(Malformed::Negative.into()),
         };
-        let (count, codec) = (count.unsigned_abs().into(), attributes & CODEC_BITS);
+        let count = count.unsigned_abs().into();
+        let codec = attributes & CODEC_BITS;
         Ok(Self { producer, count, codec, base_timestamp_ms, records: r.rest() })
     }
 
@@ -123,7 +131,8 @@ impl BatchWriter {
     /// without records, librdkafka would double the size of its fetches, and finally fail.
     pub fn empty_until(next_offset: u64) -> Vec<u8> {
         // The key has a version and the type "commit", and the value a version and an epoch.
-        let (key, value) = (Some(&[0, 0, 0, 1][..]), Some(&[0; 6][..]));
+        let key = Some(&[0, 0, 0, 1][..]);
+        let value = Some(&[0; 6][..]);
         let mut writer = Self::default();
         writer.push(next_offset - 1, &Record { timestamp_unix_ns: None, key, value, headers: Vec::new() });
         writer.close_batch(CONTROL_BIT);
@@ -139,7 +148,8 @@ impl BatchWriter {
         let open = self.open.get_or_insert_with(|| {
             let start = self.bytes.len();
             self.bytes.resize(start + HEADER_BYTES, 0);
-            let (base_timestamp_ms, max_timestamp_ms) = (timestamp_ms, timestamp_ms);
+            let base_timestamp_ms = timestamp_ms;
+            let max_timestamp_ms = timestamp_ms;
             OpenBatch {
                 start,
                 base_offset: offset,

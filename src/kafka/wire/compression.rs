@@ -74,7 +74,8 @@ impl Output {
     }
 
     fn read_snappy_block(&mut self, block: &[u8]) -> Result<(), Refusal> {
-        let (start, declared) = (self.bytes.len(), snap::raw::decompress_len(block).map_err(damaged)?);
+        let start = self.bytes.len();
+        let declared = snap::raw::decompress_len(block).map_err(damaged)?;
         if declared > self.space() {
             return Err(self.too_large());
         }

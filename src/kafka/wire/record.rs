@@ -59,7 +59,9 @@ impl Records<'_> {
 impl<'a> Record<'a> {
     fn decode(batch: &mut Reader<'a>, base_timestamp_ms: i64) -> Result<Self, Refusal> {
         let mut r = Reader::new(batch.varint_bytes()?.ok_or(Malformed::Negative)?);
-        let (_attributes, timestamp_delta, _offset_delta) = (r.i8()?, r.varint()?, r.varint()?);
+        let _attributes = r.i8()?;
+        let timestamp_delta = r.varint()?;
+        let _offset_delta = r.varint()?;
         let timestamp_unix_ns = match base_timestamp_ms.checked_add(timestamp_delta) {
             Some(-1) => None,
             ms => {
@@ -69,7 +71,8 @@ impl<'a> Record<'a> {
                 })?)
             }
         };
-        let (key, value) = (r.varint_bytes()?, r.varint_bytes()?);
+        let key = r.varint_bytes()?;
+        let value = r.varint_bytes()?;
         let count = usize::try_from(r.varint()?).map_err(|_| Malformed::Negative)?;
         if count > ATTRIBUTES_COUNT_MAX {
             return Err(too_many_attributes());
@@ -131,13 +134,15 @@ impl<'a> Record<'a> {
         if self.value.is_some_and(|value| value.len() > EVENT_BODY_BYTES_MAX) {
             return Err(Code::MessageTooLarge.because("a value exceeds 1 MiB; split it"));
         }
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for (name, value) in self.attributes() {
             validate_name(&name).map_err(|_| {
                 Code::InvalidRecord
                     .because("bad name of a header; use up to 240 bytes without control characters")
             })?;
-            (count, bytes) = (count + 1, bytes + ATTRIBUTE_FIXED_BYTES + name.len() + value.len());
+            count += 1;
+            bytes = bytes + ATTRIBUTE_FIXED_BYTES + name.len() + value.len();
         }
         if count > ATTRIBUTES_COUNT_MAX || bytes > ATTRIBUTES_BYTES_MAX {
             Err(too_many_attributes())

@@ -250,7 +250,8 @@ impl<'a> Request<'a> {
     /// Decodes what follows the header.
     pub fn decode(header: &Header<'_>, r: &mut Reader<'a>) -> Result<Self, RequestError> {
         let api = Api::ALL.iter().find(|api| **api as i16 == header.key);
-        let (api, version) = (*api.ok_or(RequestError::UnknownKey(header.key))?, header.version);
+        let api = *api.ok_or(RequestError::UnknownKey(header.key))?;
+        let version = header.version;
         // Clients begin with their newest version of ApiVersions, and learn the others from its response.
         if api != Api::ApiVersions && !api.versions().contains(&version) {
             return Err(RequestError::UnknownVersion { api, version });
@@ -322,14 +323,18 @@ fn read_partitions<'a, T>(
 
 fn read_produce<'a>(r: &mut Reader<'a>, version: i16) -> Result<Produce<'a>, Malformed> {
     let is_transactional = version >= 3 && !r.string()?.is_empty();
-    let (acks, _timeout_ms) = (r.i16()?, r.i32()?);
+    let acks = r.i16()?;
+    let _timeout_ms = r.i32()?;
     let batches = read_partitions(r, Reader::bytes)?.unwrap_or_default();
     Ok(Produce { is_transactional, wants_response: acks != 0, repeats_timestamps: version >= 8, batches })
 }
 
 fn read_fetch<'a>(r: &mut Reader<'a>, version: i16) -> Result<Fetch<'a>, Malformed> {
-    let (_replica, wait_ms, bytes_min, bytes_max, _isolation) =
-        (r.i32()?, r.i32()?, r.i32()?, r.i32()?, r.i8()?);
+    let _replica = r.i32()?;
+    let wait_ms = r.i32()?;
+    let bytes_min = r.i32()?;
+    let bytes_max = r.i32()?;
+    let _isolation = r.i8()?;
     // The fetch session.
     r.skip_if(version >= 7, 8)?;
     let partitions = read_partitions(r, |r| {
@@ -384,7 +389,8 @@ fn read_named_bytes<'a>(r: &mut Reader<'a>) -> Result<(&'a str, &'a [u8]), Malfo
 }
 
 fn read_caller<'a>(r: &mut Reader<'a>, has_instance: bool) -> Result<Caller<'a>, Malformed> {
-    let (group, generation) = (r.string()?, r.i32()?);
+    let group = r.string()?;
+    let generation = r.i32()?;
     read_member(r, group, generation, has_instance)
 }
 
@@ -400,7 +406,8 @@ fn read_member<'a>(
 }
 
 fn read_join<'a>(r: &mut Reader<'a>, version: i16) -> Result<Join<'a>, Malformed> {
-    let (group, session_timeout_ms) = (r.string()?, r.i32()?);
+    let group = r.string()?;
+    let session_timeout_ms = r.i32()?;
     Ok(Join {
         session_timeout_ms,
         rebalance_timeout_ms: if version >= 1 { r.i32()? } else { session_timeout_ms },

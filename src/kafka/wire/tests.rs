@@ -39,7 +39,8 @@ proptest::proptest! {
 
     #[test]
     fn varints_come_back(value: i64, shift in 0..64) {
-        let (value, mut out) = (value >> shift, Vec::new());
+        let value = value >> shift;
+        let mut out = Vec::new();
         put_varint(&mut out, value);
         assert_eq!((Reader::new(&out).varint(), out.len()), (Ok(value), varint_bytes(value)));
     }
@@ -91,12 +92,15 @@ fn records_must_fit_into_events() {
 
 #[test]
 fn large_gap_begins_another_batch() {
-    let (mut writer, far) = (BatchWriter::default(), 5 + (1 << 31));
+    let mut writer = BatchWriter::default();
+    let far = 5 + (1 << 31);
     [5, far - 1, far].into_iter().for_each(|offset| writer.push(offset, &Record::default()));
-    let (bytes, mut batches) = (writer.finish(), Vec::new());
+    let bytes = writer.finish();
+    let mut batches = Vec::new();
     let mut r = Reader::new(&bytes);
     while !r.rest().is_empty() {
-        let (base, batch) = (r.i64().unwrap(), r.bytes().unwrap());
+        let base = r.i64().unwrap();
+        let batch = r.bytes().unwrap();
         assert_eq!(batch[5..9], crc32c::crc32c(&batch[9..]).to_be_bytes());
         batches.push((base, Reader::new(&batch[11..]).i32().unwrap()));
     }

@@ -205,7 +205,8 @@ impl<D: Disk> LogStore<D> {
         range: Range<usize>,
     ) -> Result<(), LogError> {
         let written = file.len_bytes().and_then(|len| {
-            let (position, piece) = (len - (request.image.len() - range.start) as u64, &request.image[range]);
+            let position = len - (request.image.len() - range.start) as u64;
+            let piece = &request.image[range];
             file.write_at(&[IoSlice::new(piece)], position)
                 .map(|()| file.start_writeback(position, piece.len() as u64))
         });

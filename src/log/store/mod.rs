@@ -144,7 +144,8 @@ impl<D: Disk> LogStore<D> {
     /// The durable bytes that the watermark on disk does not cover yet. Recovery would take damage there for a torn
     /// write.
     pub fn range_above_watermark(&self) -> Option<(PathBuf, std::ops::Range<u64>)> {
-        let (active, end) = (self.segments.active(), self.ends.flushed().end_position);
+        let active = self.segments.active();
+        let end = self.ends.flushed().end_position;
         let begins = active.slot.end_position;
         (begins < end).then(|| (active.segment.path().to_owned(), begins..end))
     }

@@ -167,7 +167,8 @@ impl<D: Disk> LogStore<D> {
     }
 
     fn repair(&mut self, obsolete: &[u64], is_cut: bool) -> Result<(), LogError> {
-        let (disk, below) = (self.files.disk(), self.checkpoints.obsolete_below());
+        let disk = self.files.disk();
+        let below = self.checkpoints.obsolete_below();
         for seq in obsolete.iter().filter(|seq| **seq < below) {
             disk.remove(&self.files.path(&segment_name(*seq)))?;
         }
@@ -213,7 +214,8 @@ fn name_next_segment<D: Disk>(log: &LogDirectory<'_, D>) -> Result<(), LogError>
     let at = Tail::before(next.segment.header());
     if (Tail { end_position: at.end_position, ..survey.tail }) == at {
         // After a failed sync, the header is only in the cache, and another sync would skip it (PITFALLS 55).
-        let (file, mut head) = (next.segment.file(), vec![0; ENTRIES_POSITION as usize]);
+        let file = next.segment.file();
+        let mut head = vec![0; ENTRIES_POSITION as usize];
         let read = file.read_at(&mut head, 0)?;
         file.write_at(&[IoSlice::new(&head[..read])], 0)?;
         file.sync_data()?;
@@ -267,7 +269,8 @@ fn find_first_event<F: DiskFile>(live: &Live<F>) -> Option<(LogIndex, u64)> {
 fn find_segment_starts<F: DiskFile>(survey: &Survey<F>) -> Vec<SegmentStart> {
     let mut starts = Vec::new();
     for pair in survey.live.windows(2) {
-        let (before, segment) = (pair[0].segment.published(), &pair[1].segment);
+        let before = pair[0].segment.published();
+        let segment = &pair[1].segment;
         let mut scanner = Scanner::new(segment.file(), segment.header().segment_bytes);
         // A recycled file without new entries still has old ones. Their log time would make retention trim too early.
         let first = scanner.header_alone(ENTRIES_POSITION);

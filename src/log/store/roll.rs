@@ -55,7 +55,8 @@ impl<D: Disk> LogStore<D> {
     pub(super) fn continue_naming(&mut self) -> Result<(), LogError> {
         let Some(unnamed) = self.syncs.take_unnamed() else { return Ok(()) };
         let [.., old, active] = self.segments.live() else { unreachable!("a segment continues another one") };
-        let (old, new) = (Arc::clone(&old.segment), Arc::clone(&active.segment));
+        let old = Arc::clone(&old.segment);
+        let new = Arc::clone(&active.segment);
         if unnamed == Unnamed::Written {
             let at = Tail::before(new.header());
             self.sync_later(Some(at), move || old.file().sync_data().and_then(|()| new.file().sync_data()))?;
@@ -134,8 +135,8 @@ impl<D: Disk> LogStore<D> {
     pub(super) fn continue_in(&mut self, at: Tail, header: SegmentHeader, mut file: D::File) {
         let path = self.files.path(&segment_name(header.seq));
         file.set_path(&path);
-        let (slot, start) =
-            (Slot::fresh(&header, self.watermark.commit_hint()), self.ends.continue_in(at, &header));
+        let slot = Slot::fresh(&header, self.watermark.commit_hint());
+        let start = self.ends.continue_in(at, &header);
         self.segments.add(Segment::new(header, path, file), slot, start);
         if let Some(part) = self.topic_counter.begin_segment(&header) {
             self.segments.announce_counts(part);

@@ -240,7 +240,8 @@ impl<D: Disk> TopicLists<D> {
                 names => names?,
             };
             self.later = names.iter().filter_map(|name| ListHeader::from_name(name)).collect();
-            (self.unread, self.is_loaded) = (self.later.clone(), true);
+            self.unread = self.later.clone();
+            self.is_loaded = true;
             self.check_chain();
         }
         Ok(())
@@ -253,7 +254,8 @@ impl<D: Disk> TopicLists<D> {
         lists.append(&mut self.later);
         lists.sort_by_key(|list| list.next_index);
         let index_of = |start: Option<&Place>| start.map_or(LogIndex::ZERO, |start| start.index);
-        let (first_index, last_index) = (index_of(self.starts.first()), index_of(self.starts.last()));
+        let first_index = index_of(self.starts.first());
+        let last_index = index_of(self.starts.last());
         let mut space_bytes = Some(self.limits.deleted_bytes);
         for list in lists.into_iter().rev() {
             if list.next_index > last_index {
@@ -326,7 +328,8 @@ impl<D: Disk> TopicLists<D> {
             Some((_, end)) if end.prev() > committed => Ok(ListStep::Waiting),
             Some((start, end)) => self.count(log, start, end).inspect_err(|_| self.has_work = false),
             None => {
-                (self.draft, self.has_work) = (None, !self.unread.is_empty());
+                self.draft = None;
+                self.has_work = !self.unread.is_empty();
                 self.read_unread();
                 Ok(ListStep::Worked)
             }

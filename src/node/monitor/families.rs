@@ -618,7 +618,8 @@ mod tests {
     fn text_format_has_only_its_own_types() {
         let text = render_text(&Monitor::new());
         for family in FAMILIES {
-            let (name, kind) = (family.full_name(), family.kind().replace("info", "gauge"));
+            let name = family.full_name();
+            let kind = family.kind().replace("info", "gauge");
             // A sample must have the name of its type.
             assert!(text.contains(&format!("\n# TYPE {name} {kind}\n")), "{name} is not in:\n{text}");
             assert!(text.contains(&format!("# HELP {name} {}", family.help)), "{name} is not in:\n{text}");
@@ -637,7 +638,8 @@ mod tests {
 
     #[test]
     fn values_are_in_base_units() {
-        let (monitor, counters) = (Monitor::new(), Counters::new());
+        let monitor = Monitor::new();
+        let counters = Counters::new();
         monitor.set(Phase::Running, counters.clone());
         for (peer, is_member) in [(2, 1), (3, 0)] {
             counters.register_instance("peer_is_member", peer).set(is_member);
@@ -663,7 +665,8 @@ mod tests {
 
     #[test]
     fn names_of_consumers_are_escaped() {
-        let (monitor, counters) = (Monitor::new(), Counters::new());
+        let monitor = Monitor::new();
+        let counters = Counters::new();
         monitor.set(Phase::Running, counters.clone());
         let name = r#"a"b\c"#.to_owned();
         counters.set_consumers(vec![ConsumerGauges {

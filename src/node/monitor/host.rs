@@ -115,8 +115,8 @@ mod tests {
     #[test]
     fn thread_that_ignores_its_wakes_is_stuck() {
         let counters = Counters::new();
-        let (updates, mut gauges) =
-            (counters.register("gauge_updates"), HostGauges::new(&counters, &std::env::temp_dir(), 0));
+        let updates = counters.register("gauge_updates");
+        let mut gauges = HostGauges::new(&counters, &std::env::temp_dir(), 0);
         let mut sample = |wake: &dyn Fn()| {
             gauges.sampled = None;
             gauges.update(wake);

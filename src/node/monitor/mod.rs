@@ -143,7 +143,8 @@ mod tests {
         let counters = Counters::new();
         monitor.set(Phase::Running, counters.clone());
         assert_eq!(monitor.check_ready(), Err("waiting for a leader".to_owned()));
-        let (missing, caught_up) = (counters.register("missing_entries"), counters.register("is_caught_up"));
+        let missing = counters.register("missing_entries");
+        let caught_up = counters.register("is_caught_up");
         missing.set(2_000);
         assert_eq!(monitor.check_ready(), Err("catching up: 2000 entries are missing".to_owned()));
         caught_up.set(1);

@@ -179,7 +179,8 @@ impl<'a> Publish<'a> {
                     Some(Ok(event))
                 }
                 Err(error) => {
-                    (bytes, left) = (&[], 0);
+                    bytes = &[];
+                    left = 0;
                     Some(Err(error))
                 }
             }
@@ -218,7 +219,9 @@ impl WireItem for AckRun {
     fn read(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader::new(bytes);
         let mut counter = || reader.u64().ok().filter(|value| *value <= COUNTER_MAX);
-        let (producer_id, first_sequence, first_offset) = (counter()?, counter()?, counter()?);
+        let producer_id = counter()?;
+        let first_sequence = counter()?;
+        let first_offset = counter()?;
         let count = reader.u32().ok().filter(|count| *count > 0)?;
         let kind = AckKind::from_code(reader.u8().ok()?)?;
         let offset_known = !matches!(kind, AckKind::DuplicateOffsetUnknown | AckKind::NotStored);

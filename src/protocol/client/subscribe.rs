@@ -121,7 +121,8 @@ impl<'a> Field<'a> for Subscribe<'a> {
 
     fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
         let subscription = f.u32("subscription")?;
-        let (code, offset) = (f.u8("from")?, f.offset("offset")?);
+        let code = f.u8("from")?;
+        let offset = f.offset("offset")?;
         let from = match code {
             3 => SubscribeFrom::Offset(offset),
             1 | 2 if offset > Offset::ZERO => return Err(f.bad_field("offset", offset.0)),
@@ -167,7 +168,9 @@ impl<'a> EventRun<'a> {
     /// The run or one of its events is damaged.
     pub fn parse(bytes: &'a [u8]) -> Result<(Self, usize), EntryError> {
         let mut reader = ByteReader::new(bytes);
-        let (index, written_unix_ns, first_offset) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let index = reader.u64()?;
+        let written_unix_ns = reader.u64()?;
+        let first_offset = reader.u64()?;
         let name_bytes = reader.u16()?;
         let producer = reader.take(usize::from(name_bytes))?;
         let events_bytes = reader.u32()?;
@@ -182,7 +185,8 @@ impl<'a> EventRun<'a> {
         if events.is_empty() || index == 0 || !(1..=COUNTER_MAX).contains(&first_offset) {
             return Err(EntryError::Malformed("events without an offset"));
         }
-        let (index, first_offset) = (LogIndex(index), Offset(first_offset));
+        let index = LogIndex(index);
+        let first_offset = Offset(first_offset);
         let run = Self { index, written_unix_ns, first_offset, producer, events };
         Ok((run, bytes.len() - reader.left()))
     }
@@ -225,7 +229,8 @@ impl<'a> Entries<'a> {
                     Some(Ok(entry))
                 }
                 Err(error) => {
-                    (bytes, left) = (&[], 0);
+                    bytes = &[];
+                    left = 0;
                     Some(Err(EntriesError::Entry(error)))
                 }
             }

@@ -283,9 +283,11 @@ pub fn encode_page<'a>(
 impl<'a> Page<'a> {
     /// `None`: these bytes are no answer.
     pub fn decode(page: &'a [u8]) -> Option<Self> {
-        let (mut reader, mut rows) = (ByteReader::new(page), Vec::new());
+        let mut reader = ByteReader::new(page);
+        let mut rows = Vec::new();
         let flags = reader.u8().ok()?;
-        let (has_more, has_times) = (flags & HAS_MORE != 0, flags & HAS_TIMES != 0);
+        let has_more = flags & HAS_MORE != 0;
+        let has_times = flags & HAS_TIMES != 0;
         let log_time_ns = if has_times { reader.u64().ok()? } else { 0 };
         while reader.left() > 0 {
             rows.push((

@@ -95,7 +95,8 @@ fn client_message() -> impl Strategy<Value = ClientMessage<'static>> {
         (any::<u64>(), code(CopyKind::from_code), any::<u64>())
             .prop_map(|(request_id, what, from)| ClientMessage::Copy { request_id, what, from }),
         (any::<u64>(), node(), 1..=u16::MAX).prop_map(|(request_id, node, port)| {
-            let (client, peer) = (format!("node-{port}:{port}").leak(), format!("[::1]:{port}").leak());
+            let client = format!("node-{port}:{port}").leak();
+            let peer = format!("[::1]:{port}").leak();
             match port % 2 {
                 0 => ClientMessage::AddMember { request_id, node, client, peer },
                 _ => ClientMessage::AddStandby { request_id, node, client, peer },
@@ -143,7 +144,8 @@ fn consumer_request() -> impl Strategy<Value = ClientMessage<'static>> {
         (text(255), [any::<u64>(); 6], [any::<bool>(); 4], counter()).prop_map(
             |(name, numbers, flags, offset)| {
                 let [request_id, worker, started_unix_ns, assigned, held, running] = numbers;
-                let ([is_shared, is_new, is_free, can_wait], offset) = (flags, Offset(offset));
+                let [is_shared, is_new, is_free, can_wait] = flags;
+                let offset = Offset(offset);
                 let work =
                     Work { request_id, name, is_shared, is_new, worker, started_unix_ns, ..Work::default() };
                 ClientMessage::Work(Work { assigned, held, running, offset, is_free, can_wait, ..work })
@@ -183,7 +185,9 @@ fn worker_message() -> impl Strategy<Value = ServerMessage<'static>> {
         (any::<u64>(), vec(row, 0..3))
             .prop_map(|(request_id, workers)| ServerMessage::Workers { request_id, workers }),
         fields().prop_map(|(other, [request_id, partitions, other_started_unix_ns], offset)| {
-            let (last_offset, other, filters_differ) = (Offset(offset), other.into(), offset % 2 == 0);
+            let last_offset = Offset(offset);
+            let other = other.into();
+            let filters_differ = offset % 2 == 0;
             ServerMessage::Assignment(Assignment {
                 request_id,
                 partitions,
@@ -525,7 +529,9 @@ fn member_message() -> impl Strategy<Value = ServerMessage<'static>> {
             ServerMessage::Copied { request_id, end, bytes: bytes.leak() }
         }),
         (any::<u64>(), counter().prop_map(Offset), text(99)).prop_map(|(request_id, offset, rows)| {
-            let (first_offset, next_offset, bytes) = (Offset(offset.0 / 2), offset, rows.as_bytes());
+            let first_offset = Offset(offset.0 / 2);
+            let next_offset = offset;
+            let bytes = rows.as_bytes();
             ServerMessage::TopicRows { request_id, first_offset, next_offset, bytes }
         }),
         (any::<u64>(), query_outcome())

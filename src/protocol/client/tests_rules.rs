@@ -84,7 +84,8 @@ fn events(count: u64) -> Vec<u8> {
 fn head_and_events_are_a_publish_frame() {
     let bytes = events(3);
     let publish = Publish { producer_id: ProducerId(1), epoch: Epoch(2), event_count: 3, bytes: &bytes };
-    let (mut whole, mut parts) = (Vec::new(), Vec::new());
+    let mut whole = Vec::new();
+    let mut parts = Vec::new();
     ClientMessage::Publish(publish).encode(GroupId(0), &mut whole);
     publish.encode_head(GroupId(0), &mut parts);
     parts.extend(&bytes);
@@ -124,7 +125,8 @@ fn noop(index: u64) -> Entry {
 
 #[test]
 fn entries_frame_is_verified_by_the_client() {
-    let (first, second) = (noop(1), noop(2));
+    let first = noop(1);
+    let second = noop(2);
     let tail = [first.bytes(), second.bytes()].concat();
     let entries = Entries {
         subscription: 9,

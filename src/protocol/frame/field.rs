@@ -124,7 +124,8 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn offer(&mut self) -> Result<ProtocolOffer, ProtocolError> {
-        let (protocol_min, protocol_max) = (self.u16("protocol_min")?, self.u16("protocol_max")?);
+        let protocol_min = self.u16("protocol_min")?;
+        let protocol_max = self.u16("protocol_max")?;
         if protocol_min > protocol_max {
             return Err(self.bad_field("protocol_max", u64::from(protocol_max)));
         }

@@ -86,7 +86,9 @@ impl FrameHeader {
         let Some((header, _)) = bytes.split_first_chunk::<FRAME_HEADER_BYTES>() else { return Ok(None) };
         let word =
             |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-        let (kind, flags, fixed_bytes) = (header[4], header[5], word(8));
+        let kind = header[4];
+        let flags = header[5];
+        let fixed_bytes = word(8);
         if flags != 0 {
             return Err(FrameError::UnknownFlags { kind, flags });
         }
@@ -223,7 +225,8 @@ impl<'o> FrameWriter<'o> {
             tail_bytes <= FRAME_BYTES_MAX && fixed_end + tail_bytes <= FRAME_BYTES_MAX,
             "a frame of {fixed_end} + {tail_bytes} bytes exceeds the limit"
         );
-        let (length, fixed_bytes) = ((fixed_end + tail_bytes) as u32, fixed_end - FRAME_HEADER_BYTES);
+        let length = (fixed_end + tail_bytes) as u32;
+        let fixed_bytes = fixed_end - FRAME_HEADER_BYTES;
         head[..4].copy_from_slice(&length.to_le_bytes());
         head[8..12].copy_from_slice(&(fixed_bytes as u32).to_le_bytes());
         let crc = crc32_of(&[head, rest]);

@@ -186,7 +186,9 @@ impl PeerHello {
         if !is_older {
             magic?;
         }
-        let (offer, cluster_id, from) = (f.offer()?, ClusterId(f.u128("cluster_id")?), f.node("from")?);
+        let offer = f.offer()?;
+        let cluster_id = ClusterId(f.u128("cluster_id")?);
+        let from = f.node("from")?;
         if is_older {
             return Err(ProtocolError::OlderRelease { node: from.0 });
         }

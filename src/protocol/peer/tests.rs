@@ -127,7 +127,8 @@ fn encode_again(read: &PeerFrame<'_>, out: &mut Vec<u8>) {
             entries,
         } => {
             let tail = tail_of(entries);
-            let (prev, sizes) = ((*prev, *prev_chain), (entries.len(), tail.len()));
+            let prev = (*prev, *prev_chain);
+            let sizes = (entries.len(), tail.len());
             encode_append_header(*group, *term, prev, *commit, *wants_reply, sizes, out);
             out.put(&tail);
         }
@@ -147,7 +148,8 @@ fn encode_again(read: &PeerFrame<'_>, out: &mut Vec<u8>) {
 
 /// A reply about the entries 8 and 9.
 fn fetched(state: CopyState, entry_count: usize, tail: &[u8]) -> Vec<u8> {
-    let (first, last) = (LogIndex(8), LogIndex(9));
+    let first = LogIndex(8);
+    let last = LogIndex(9);
     let mut bytes = Vec::new();
     encode_repair_header(
         GroupId(2),
@@ -233,7 +235,8 @@ fn checkpoint_parts_round_trip() {
 #[test]
 fn repair_messages_round_trip() {
     let made = entries(8, &[3, 4]);
-    let (first, last) = (LogIndex(8), LogIndex(9));
+    let first = LogIndex(8);
+    let last = LogIndex(9);
     let mut all = vec![(
         fetched(CopyState::Held, 2, &tail_of(&made)),
         RepairMessage::Fetched { question: 7, first, last, state: CopyState::Held },
@@ -263,7 +266,8 @@ fn repair_messages_round_trip() {
 fn pitfall_51_damaged_copies_are_rejected() {
     let made = entries(8, &[3, 4]);
     let whole = fetched(CopyState::Held, 2, &tail_of(&made));
-    let (fixed, tail) = (whole[16..16 + 29].to_vec(), tail_of(&made));
+    let fixed = whole[16..16 + 29].to_vec();
+    let tail = tail_of(&made);
     assert!(decode(&raw_frame(kind::FETCHED, &fixed, &tail)).is_ok());
     for bit in (0..tail.len() * 8).step_by(7) {
         let mut damaged = tail.clone();
@@ -345,7 +349,8 @@ fn entries_must_continue_the_log() {
     refused(&entries(8, &[2]), 0); // a term below prev's
     refused(&entries(8, &[10]), 0); // a term above the leader's
     refused(&entries(8, &[3, 5, 4]), 2);
-    let (first, other) = (entries(8, &[3, 3]), entries(8, &[4, 4]));
+    let first = entries(8, &[3, 3]);
+    let other = entries(8, &[4, 4]);
     refused(&[first[0].clone(), other[1].clone()], 1); // sound, but of another log
     refused(&[first[0].clone(), first[0].clone()], 1);
 }

@@ -33,7 +33,10 @@ pub(super) fn run_seed(seed: u64, voters: u16, learners: &[u16], faults: Faults)
 /// Raft paper 5.4.3, 5.5 and 5.6, figure 3: all five safety properties hold under random faults.
 #[test]
 fn cluster_survives_random_faults() {
-    let (mut committed, mut leaders, mut crashes, mut truncations) = (0, 0, 0, 0);
+    let mut committed = 0;
+    let mut leaders = 0;
+    let mut crashes = 0;
+    let mut truncations = 0;
     for seed in 0..1_000 {
         let voters = [3, 3, 5, 3, 4, 2, 7, 3][seed as usize % 8];
         let cluster = run_seed(seed, voters, &[], Faults::ROUGH);

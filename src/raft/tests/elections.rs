@@ -209,7 +209,8 @@ fn pitfall_9_node_with_lower_term_can_win() {
     for _ in 0..2 {
         low.timer_fired(TimerKind::Election);
         loop {
-            let (from_low, from_high) = (drain(&mut low).messages, drain(&mut high).messages);
+            let from_low = drain(&mut low).messages;
+            let from_high = drain(&mut high).messages;
             if from_low.is_empty() && from_high.is_empty() {
                 break;
             }

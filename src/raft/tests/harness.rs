@@ -185,7 +185,8 @@ impl Cluster {
     }
 
     pub(super) fn cut_link(&mut self, a: usize, b: usize, cut: bool) {
-        (self.cut[a][b], self.cut[b][a]) = (cut, cut);
+        self.cut[a][b] = cut;
+        self.cut[b][a] = cut;
     }
 
     pub(super) fn restart(&mut self, at: usize) {
@@ -295,7 +296,8 @@ impl Cluster {
             up.into_iter().for_each(|at| self.crash(at));
         }
         if self.prng.chance(self.faults.cut) {
-            let (a, b) = (self.prng.below(count as u64) as usize, self.prng.below(count as u64) as usize);
+            let a = self.prng.below(count as u64) as usize;
+            let b = self.prng.below(count as u64) as usize;
             self.cut[a][b] = true;
             self.cut[b][a] |= self.prng.chance(500_000);
         }
@@ -500,7 +502,8 @@ impl Cluster {
         let copies = 1 + u64::from(self.prng.chance(self.faults.double));
         for _ in 0..copies {
             let at = self.now + self.prng.between(1, self.faults.delay_max);
-            let (message, payloads) = (message.clone(), payloads.clone());
+            let message = message.clone();
+            let payloads = payloads.clone();
             self.flights.push(Flight { at, from, to, message, payloads });
         }
     }
@@ -508,7 +511,8 @@ impl Cluster {
     /// Checks that the state on which a message depends is on the sender's disk (PITFALLS 2, 4, 15).
     fn check_outgoing(&self, at: usize, to: NodeId, message: &Message) {
         let node = &self.nodes[at];
-        let (disk, raft) = (&node.disk, node.raft.as_ref().unwrap());
+        let disk = &node.disk;
+        let raft = node.raft.as_ref().unwrap();
         match *message {
             Message::PreVote { .. } | Message::TailQuery { .. } => {}
             Message::PreVoteReply { granted: true, .. } => {}
@@ -606,7 +610,8 @@ impl Cluster {
     pub(super) fn check_log_matching(&self) {
         for a in 0..self.nodes.len() {
             for b in 0..a {
-                let (a, b) = (&self.nodes[a].log, &self.nodes[b].log);
+                let a = &self.nodes[a].log;
+                let b = &self.nodes[b].log;
                 let shared = a.iter().zip(b).rposition(|(x, y)| x.term == y.term);
                 let upto = shared.map_or(0, |at| at + 1);
                 assert_eq!(a[..upto], b[..upto], "log matching");

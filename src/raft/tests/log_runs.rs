@@ -33,7 +33,9 @@ fn compare(runs: &TermRuns, model: &[Term], base: usize) {
 fn term_runs_match_a_vector() {
     for seed in 0..40 {
         let mut prng = Prng::new(seed);
-        let (mut runs, mut model, mut base) = (TermRuns::new(), Vec::<Term>::new(), 0);
+        let mut runs = TermRuns::new();
+        let mut model = Vec::<Term>::new();
+        let mut base = 0;
         for _ in 0..40 {
             match prng.below(10) {
                 0..=6 => {

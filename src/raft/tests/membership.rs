@@ -174,7 +174,8 @@ fn pitfall_48_replaced_incarnation_never_votes() {
 fn differs_4_2_1_learner_needs_its_configuration_entry() {
     let mut raft = without_third();
     raft.connection_changed(n(3));
-    let (named, last) = (raft.membership_index().get(), raft.last_id().index.get());
+    let named = raft.membership_index().get();
+    let last = raft.last_id().index.get();
     raft.step(n(3), accepted(1, last, named - 1));
     assert_eq!(
         raft.may_change(&members(3, &[])),

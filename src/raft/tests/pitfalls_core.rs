@@ -34,7 +34,9 @@ fn pitfall_16_reelected_leader_ignores_old_acknowledgements() {
         for from in [2, 3] {
             raft.step(n(from), accepted(term, 3, 3));
             raft.step(n(from), rejected(term, 2, id(1, 1)));
-            let (round, matched, stable) = (1, i(3), i(3));
+            let round = 1;
+            let matched = i(3);
+            let stable = i(3);
             raft.step(n(from), Message::HeartbeatReply { term: t(term), round, matched, stable });
         }
     }
@@ -173,13 +175,17 @@ fn pitfall_45_paused_leader_confirms_no_reads() {
     raft.log_stable(0, i(2));
     raft.read_index(7);
     for from in [2, 3] {
-        let (round, matched, stable) = (1, i(1), i(1));
+        let round = 1;
+        let matched = i(1);
+        let stable = i(1);
         raft.step(n(from), Message::HeartbeatReply { term: t(1), round, matched, stable });
     }
     let woken = drain(&mut raft);
     assert!(woken.reads.is_empty() && woken.commit_index.is_none(), "the replies are older than the read");
     // The others are in term 2, and the first reply to a newer heartbeat says so.
-    let (round, matched, stable) = (0, i(0), i(0));
+    let round = 0;
+    let matched = i(0);
+    let stable = i(0);
     raft.step(n(2), Message::HeartbeatReply { term: t(2), round, matched, stable });
     raft.read_index(8);
     let ready = drain(&mut raft);

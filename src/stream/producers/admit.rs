@@ -116,7 +116,8 @@ impl Producers {
 
     /// Registers the id of the event at this place of the current batch, from 0.
     pub fn stage_id(&mut self, key: IdKey, producer: ProducerId, sequence: Sequence, place: u64) {
-        let (index, offset) = (self.tail().index.next(), self.tail().next_offset.plus(place));
+        let index = self.tail().index.next();
+        let offset = self.tail().next_offset.plus(place);
         self.overlay.ids.add(index, IdRow { key, offset, producer, sequence, log_time_ns: 0 });
     }
 

@@ -132,8 +132,8 @@ impl Producers {
             }
             EntryKind::Configuration => configuration = Some(entry.configuration()?),
         }
-        let (remembered_names, had_ids_max) =
-            (self.table.log_state.remembers_names(), self.table.log_state.ids_max.is_some());
+        let remembered_names = self.table.log_state.remembers_names();
+        let had_ids_max = self.table.log_state.ids_max.is_some();
         self.table.log_state.advance(&header, configuration.as_ref());
         if !remembered_names && self.table.log_state.remembers_names() {
             self.table.mark_all_anonymous();

@@ -51,8 +51,10 @@ impl Producers {
         if existing.is_some_and(|id| self.is_active(id)) {
             return Ok(());
         }
-        let (mut active, mut known) = (self.table.active_count(), self.table.len());
-        let (active_max, known_max) = (log_state.producers_max as usize, log_state.names_max as usize);
+        let mut active = self.table.active_count();
+        let mut known = self.table.len();
+        let active_max = log_state.producers_max as usize;
+        let known_max = log_state.names_max as usize;
         let modified = self.overlay.modified();
         if active + modified.len() < active_max && known + modified.len() < known_max {
             return Ok(());

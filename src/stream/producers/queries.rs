@@ -130,7 +130,8 @@ impl Producers {
         let id = self.table.service()?;
         let producer = self.table.get(id)?;
         let ConsumerState { position, service, .. } = producer.consumer?;
-        let (name, next_output) = (&producer.name, producer.next_sequence);
+        let name = &producer.name;
+        let next_output = producer.next_sequence;
         Some(StoredService { id, name, saved: service?, next_offset: position, next_output })
     }
 

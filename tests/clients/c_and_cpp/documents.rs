@@ -54,7 +54,8 @@ fn check_first_program(mut command: Command, offset: usize) {
 #[test]
 fn first_program_can_be_built_after_installation() {
     let installed = installed();
-    let (cluster, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
+    let cluster = TestCluster::start(1);
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let dir = dir.path();
     check_first_program(command(installed, &compile(installed, dir, "rates.cpp"), &cluster), 1);
 
@@ -75,8 +76,10 @@ mod deep {
     #[test]
     fn first_program_can_be_built_with_fetch_content() {
         crate::needs::require(&["c++", "cmake"]);
-        let (cluster, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
-        let (dir, project) = (dir.path(), block("CMakeLists.txt"));
+        let cluster = TestCluster::start(1);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = dir.path();
+        let project = block("CMakeLists.txt");
         let fetched = project.replace("find_package(tercet 0.3 REQUIRED)\n", &block("FetchContent"));
         assert_ne!(project, fetched);
         fs::write(dir.join("CMakeLists.txt"), fetched).expect("a writable directory");
@@ -105,7 +108,8 @@ fn wait_event(cluster: &Cluster, topic: &str, body: &str) {
 #[test]
 fn consumers_work_until_sigterm() {
     let installed = installed();
-    let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
+    let nodes = TestCluster::start(1);
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let client = Cluster::new(&nodes.servers()).expect("addresses");
     let mut publisher = client.publisher("rates").expect("a leader");
     for (number, file) in ["alarms.cpp", "alarms.c", "service.cpp"].into_iter().enumerate() {
@@ -126,7 +130,8 @@ fn consumers_work_until_sigterm() {
 #[test]
 fn one_thread_serves_all_clients() {
     let installed = installed();
-    let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
+    let nodes = TestCluster::start(1);
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let client = Cluster::new(&nodes.servers()).expect("addresses");
     let program = compile(installed, dir.path(), "gateway.cpp");
     let mut publisher = client.publisher("p").expect("a leader");
@@ -146,7 +151,8 @@ fn one_thread_serves_all_clients() {
 #[test]
 fn polling_client_works_without_threads() {
     let installed = installed();
-    let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
+    let nodes = TestCluster::start(1);
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let program = compile_text(installed, dir.path(), "polling.cpp", &code_block(PAGE, "polling.cpp"));
     assert_eq!(check_fills(command(installed, &program, &nodes), &nodes), 1);
 }
@@ -154,7 +160,8 @@ fn polling_client_works_without_threads() {
 #[test]
 fn repeated_transfer_counts_once() {
     let installed = installed();
-    let (node, dir) = (LedgerNode::start(), tempfile::tempdir().expect("a temporary directory"));
+    let node = LedgerNode::start();
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let mut program = Command::new(compile(installed, dir.path(), "transfer.cpp"));
     program.env("LD_LIBRARY_PATH", installed.join("lib")).env("TERCET_SERVERS", &node.servers);
     for expected in ["20\n-20\n", "already stored\n20\n-20\n"] {
@@ -165,7 +172,8 @@ fn repeated_transfer_counts_once() {
 #[test]
 fn programs_with_tables_work() {
     let installed = installed();
-    let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
+    let nodes = TestCluster::start(1);
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let start = |file| spawn_program(&mut command(installed, &compile(installed, dir.path(), file), &nodes));
     assert_eq!(start("prices.cpp").wait().expect_code(0).text(), "EURUSD 1.0843\n");
     assert_eq!(start("price.c").wait().expect_code(0).text(), "1.0843\n");
@@ -173,7 +181,8 @@ fn programs_with_tables_work() {
         start("time.cpp").wait().expect_code(0).text().starts_with("cancelled in time\nwriting with token ")
     );
     let client = Cluster::new(&nodes.servers()).expect("addresses");
-    let (_running, mut publisher) = (start("risk.cpp"), client.publisher("desk").expect("a leader"));
+    let _running = start("risk.cpp");
+    let mut publisher = client.publisher("desk").expect("a leader");
     for quantity in ["700", "400", "-50"] {
         publisher
             .publish(Event::new("orders", quantity).with_attributes(&[("key", b"alice")]))
@@ -185,7 +194,8 @@ fn programs_with_tables_work() {
 #[test]
 fn mistakes_become_errors() {
     let installed = installed();
-    let (nodes, dir) = (TestCluster::start(1), tempfile::tempdir().expect("a temporary directory"));
+    let nodes = TestCluster::start(1);
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let program = compile_text(installed, dir.path(), "edges.cpp", include_str!("edges.cpp"));
     let mut command = command(installed, &program, &nodes);
     let ledger = LedgerNode::start();

@@ -12,7 +12,8 @@ use super::consumers::reject_as;
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
 
 pub(super) fn keep_briefly(settings: &mut Settings) {
-    (settings.log.retention_age_ns, settings.log.recycles_segments) = (Some(1_000_000_000), false);
+    settings.log.retention_age_ns = Some(1_000_000_000);
+    settings.log.recycles_segments = false;
 }
 
 pub(super) fn tercet(cluster: &TestCluster, command: &str) -> CommandOutput {
@@ -27,7 +28,8 @@ pub(super) fn client(cluster: &TestCluster) -> Cluster {
 pub(super) fn publish_orders(cluster: &TestCluster, keys: &[&str]) -> Vec<(u64, String)> {
     let mut publisher = client(cluster).anonymous_publisher().expect("a leader");
     let mut publish = |key: &&str| {
-        let (body, attributes) = (format!("order of {key}"), [("key", key.as_bytes())]);
+        let body = format!("order of {key}");
+        let attributes = [("key", key.as_bytes())];
         let ack = publisher.publish(Event::new("orders.new", &body).with_attributes(&attributes));
         publisher.publish(Event::new("prices", "1.0842")).expect("a price");
         (ack.expect("an order").offset.expect("a new event"), body)
@@ -112,7 +114,8 @@ fn readers_pass_from_the_archive_to_the_log() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --for 2600d").expect_code(0);
     tercet(&cluster, "topic keep stock --forever").expect_code(0);
-    let (nodes, mut orders) = (client(&cluster), publish_orders(&cluster, &["ada"]));
+    let nodes = client(&cluster);
+    let mut orders = publish_orders(&cluster, &["ada"]);
     let mut consumer = nodes.consumer("mailer", StartAt::Earliest, "orders.*").unwrap();
     assert_eq!(consumer.next(LIMIT).unwrap().map(|event| event.offset), Some(orders[0].0));
     consumer.flush().and_then(|()| consumer.release()).unwrap();
@@ -207,7 +210,8 @@ fn backups_carry_the_archive_and_its_erasures() {
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
     let mut orders = archive_orders(&cluster, &["customer-16"]);
     archive_orders(&cluster, &["customer-17"]);
-    let (backup, old) = (cluster.path("backup"), cluster.path("old"));
+    let backup = cluster.path("backup");
+    let old = cluster.path("old");
     tercet(&cluster, &format!("backup --output {}", backup.display())).expect_code(0);
     copy_dir(&cluster.nodes[0].data_dir.join("group-0/archive"), &old);
     let first_file = archive_files(&backup).remove(0);

@@ -142,7 +142,8 @@ fn standby_replaces_events_that_were_given_up() {
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     let standby = cluster.add_standby();
     cluster.wait_deleted(publish_order(&voter, "first"));
-    let (data_dir, before_loss) = (cluster.nodes[0].data_dir.clone(), cluster.path("before-loss"));
+    let data_dir = cluster.nodes[0].data_dir.clone();
+    let before_loss = cluster.path("before-loss");
     cluster.nodes[0].signal(Signal::STOP);
     copy_dir(&data_dir, &before_loss);
     cluster.nodes[0].signal(Signal::CONT);
@@ -236,7 +237,8 @@ fn free_full_disks(mebibytes: &[u32], command: &str) {
     }
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     tercet(&cluster, "topic keep audit --forever").expect_code(0);
-    let (servers, input) = (cluster.servers(), cluster.path("input"));
+    let servers = cluster.servers();
+    let input = cluster.path("input");
     fs::write(&input, random_lines(96)).expect("space for the input");
     let is_full = || tercet(&cluster, "status").stderr.contains("the cluster accepts no events: disk full");
     let mut audit = Vec::new();

@@ -159,7 +159,8 @@ fn unknown_setting_is_reported() {
 #[test]
 fn data_directory_must_be_a_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, file) = (dir.path().join("tercet.toml"), dir.path().join("file"));
+    let config = dir.path().join("tercet.toml");
+    let file = dir.path().join("file");
     let nodes = "[[nodes]]\nid = 1\nclient = \"127.0.0.1:9001\"\npeer = \"127.0.0.1:9101\"\n";
     std::fs::write(&config, format!("cluster = \"x\"\nnode_id = 1\ndata_dir = \"d\"\n{nodes}")).unwrap();
     std::fs::write(&file, "mine").unwrap();

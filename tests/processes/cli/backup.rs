@@ -24,7 +24,8 @@ fn publish(cluster: &TestCluster, lines: &[u8]) -> Value {
 #[test]
 fn restored_cluster_continues_the_log() {
     let mut cluster = TestCluster::start_with(3, |settings| {
-        (settings.log.retention_bytes, settings.log.retention_slack_bytes) = (Some(8 << 20), Some(0));
+        settings.log.retention_bytes = Some(8 << 20);
+        settings.log.retention_slack_bytes = Some(0);
     });
     let lines = large_lines();
     publish(&cluster, &lines);

@@ -204,7 +204,8 @@ fn node_and_load_stay_on_their_cores() {
 #[test]
 fn spinning_without_enough_cores_is_refused() {
     let cores = own_cores();
-    let (one, all) = (cores[0], join_cores(&cores));
+    let one = cores[0];
+    let all = join_cores(&cores);
     for (arguments, mode, expected) in [
         (
             format!("bench --spin --node-cores {one}"),

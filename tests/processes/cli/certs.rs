@@ -38,7 +38,8 @@ impl Certs {
 
     /// Runs `tercet certs --output certs` with these arguments. `CONFIG` stands for the configuration file.
     fn run(&self, arguments: &str) -> CommandOutput {
-        let (output, config) = (self.path("certs"), self.path("cluster.toml"));
+        let output = self.path("certs");
+        let config = self.path("cluster.toml");
         let config = config.to_str().expect("UTF-8");
         let arguments = arguments.split_whitespace().map(|word| if word == "CONFIG" { config } else { word });
         run(&["certs", "--output", output.to_str().expect("UTF-8")]
@@ -237,14 +238,16 @@ fn interrupted_run_is_continued() {
 
 #[test]
 fn wrong_files_are_reported_and_kept() {
-    let (certs, other) = (Certs::new(), Certs::new());
+    let certs = Certs::new();
+    let other = Certs::new();
     for certs in [&certs, &other] {
         certs.run("--config CONFIG --client billing").expect_code(0);
     }
     let replace = |name: &str, text: &str| {
         fs::write(certs.path("certs").join(name), text).expect("a writable file");
     };
-    let (ca, key) = (certs.read("ca.pem"), certs.read("ca-key.pem"));
+    let ca = certs.read("ca.pem");
+    let key = certs.read("ca-key.pem");
 
     fs::remove_file(certs.path("certs/ca-key.pem")).expect("a file");
     certs.run("--config CONFIG").expect_code(0);
@@ -336,7 +339,8 @@ fn certificates_follow_the_playbook() {
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     // The program checks the certificate of the own CA like a node.
     certs.set_nodes(1);
-    let (own, config) = (certs.path("own"), certs.path("cluster.toml"));
+    let own = certs.path("own");
+    let config = certs.path("cluster.toml");
     let check =
         ["certs", "--output", own.to_str().expect("UTF-8"), "--config", config.to_str().expect("UTF-8")];
     let checked = run(&check).expect_code(0);

@@ -50,7 +50,8 @@ fn files_of_the_security_section_are_checked() {
     let refused = |security: &str, message: &str| {
         check(TWO_NODES, security).expect_code(2).expect_line(message);
     };
-    let (authority, own) = (Authority::new(), "tls_cert = 'DIR/node-2.pem'\n");
+    let authority = Authority::new();
+    let own = "tls_cert = 'DIR/node-2.pem'\n";
     let pem = fs::read_to_string(authority.node(dir.path(), 2)).expect("a file");
     fs::set_permissions(file("node-2.pem"), Permissions::from_mode(0o600)).expect("an own file");
     // The settings don't say which node this is.

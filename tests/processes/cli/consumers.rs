@@ -185,7 +185,8 @@ pub fn reject(client: &Cluster, filter: &str, count: usize) {
 
 pub fn reject_as(client: &Cluster, name: &str, filter: &str, count: usize) {
     let mut consumer = client.consumer(name, StartAt::Earliest, filter).expect("a consumer");
-    let (waker, mut left) = (consumer.waker(), count);
+    let waker = consumer.waker();
+    let mut left = count;
     let ended = consumer.run(|_, _| {
         left -= 1;
         if left == 0 {
@@ -199,7 +200,8 @@ pub fn reject_as(client: &Cluster, name: &str, filter: &str, count: usize) {
 /// Topic, body, priority and attributes of all events that `scores/retry` has published.
 fn published_again(client: &Cluster) -> Vec<String> {
     let mut subscriber = client.subscribe(StartAt::Earliest, "").expect("a node");
-    let (end, mut found) = (client.last_offset().expect("a leader").unwrap_or(0), Vec::new());
+    let end = client.last_offset().expect("a leader").unwrap_or(0);
+    let mut found = Vec::new();
     while subscriber.position().offset <= end {
         let event = subscriber.next(Duration::from_millis(20)).expect("a node");
         let Some(event) = event.filter(|event| event.producer == "scores/retry") else { continue };

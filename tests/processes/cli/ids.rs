@@ -157,7 +157,8 @@ fn new_line_with_a_used_sequence_is_reported() {
 #[test]
 fn file_with_forgotten_ids_can_be_repeated() {
     let cluster = TestCluster::start_with(1, |settings| {
-        (settings.producers.max, settings.producers.names_max) = (100, 100);
+        settings.producers.max = 100;
+        settings.producers.names_max = 100;
     });
     let lines: String = (0..1000).map(|line| format!("{{\"id\":{}}}\n", line / 2)).collect();
     let arguments = [
@@ -181,7 +182,8 @@ fn file_with_forgotten_ids_can_be_repeated() {
 #[test]
 fn import_warns_of_a_small_table() {
     let cluster = TestCluster::start_with(1, |settings| {
-        (settings.producers.max, settings.producers.names_max) = (100, 100);
+        settings.producers.max = 100;
+        settings.producers.names_max = 100;
     });
     let lines: String = (0..1000).map(|id| format!("{{\"id\":{id}}}\n")).collect();
     publish_lines(&cluster, &lines).expect_code(0).expect_line("for imports, use --producer instead of --id");
@@ -196,7 +198,10 @@ fn count_duplicates(cluster: &TestCluster, ids: impl IntoIterator<Item = u64>) -
 }
 
 fn start_with_limit(max: u32) -> TestCluster {
-    TestCluster::start_with(1, |settings| (settings.producers.max, settings.producers.names_max) = (100, max))
+    TestCluster::start_with(1, |settings| {
+        settings.producers.max = 100;
+        settings.producers.names_max = max;
+    })
 }
 
 #[test]
@@ -276,8 +281,8 @@ fn first_event_of_an_id_can_be_kept() {
 #[test]
 fn repeated_file_shows_a_late_conflict() {
     let cluster = TestCluster::start(1);
-    let (servers, lines) =
-        (cluster.servers(), numbered(1..2000) + "{\"id\":7,\"n\":2}\n" + &numbered(2000..3000));
+    let servers = cluster.servers();
+    let lines = numbered(1..2000) + "{\"id\":7,\"n\":2}\n" + &numbered(2000..3000);
     let arguments =
         ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--producer", "p", "--json"];
     for _ in 0..2 {
@@ -292,7 +297,8 @@ fn known_ids_are_read_on_one_connection() {
     let cluster = TestCluster::start(1);
     count_duplicates(&cluster, 0..30_000);
     let accepted = || cluster.status()[0]["counters"]["conductor_accepted"].as_u64().expect("a counter");
-    let (servers, before) = (cluster.servers(), accepted());
+    let servers = cluster.servers();
+    let before = accepted();
     let arguments =
         ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--window", "7", "--json"];
     let lines = numbered((0..300).map(|line| line / 2 * 7919 % 30_000)) + "{\"id\":5,\"n\":2}\n";

@@ -14,7 +14,8 @@ use crate::cluster::{TestCluster, wait_for};
 type Held = Arc<Mutex<Option<Vec<(TcpStream, Vec<u8>)>>>>;
 
 fn forward(mut client: TcpStream, mut node: TcpStream, held: &Held) -> io::Result<()> {
-    let (mut answers, mut back) = (node.try_clone()?, client.try_clone()?);
+    let mut answers = node.try_clone()?;
+    let mut back = client.try_clone()?;
     std::thread::spawn(move || io::copy(&mut answers, &mut back));
     let mut buffer = vec![0; 1 << 16];
     loop {
@@ -32,13 +33,16 @@ fn forward(mut client: TcpStream, mut node: TcpStream, held: &Held) -> io::Resul
 
 /// `fail` makes a call whose rows arrive only after `repair`. Returns the value of the key `k` after that.
 fn deliver_late(fail: fn(&mut Table) -> bool, repair: fn(&mut Table) -> bool) -> Option<Vec<u8>> {
-    let (cluster, held) = (TestCluster::start(1), Held::new(Mutex::new(Some(Vec::new()))));
+    let cluster = TestCluster::start(1);
+    let held = Held::new(Mutex::new(Some(Vec::new())));
     let proxy = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = proxy.local_addr().expect("an address").to_string();
-    let (node, shared) = (cluster.servers(), Arc::clone(&held));
+    let node = cluster.servers();
+    let shared = Arc::clone(&held);
     std::thread::spawn(move || {
         for client in proxy.incoming().flatten() {
-            let (node, held) = (TcpStream::connect(&node), Arc::clone(&shared));
+            let node = TcpStream::connect(&node);
+            let held = Arc::clone(&shared);
             std::thread::spawn(move || forward(client, node?, &held));
         }
     });

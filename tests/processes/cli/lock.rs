@@ -15,7 +15,8 @@ use crate::needs::{Skip, require, skip};
 
 /// `$0` of the script is the file `out` beside the nodes.
 fn lock(cluster: &TestCluster, options: &[&str], script: &str) -> Running {
-    let (servers, file) = (cluster.servers(), cluster.path("out").display().to_string());
+    let servers = cluster.servers();
+    let file = cluster.path("out").display().to_string();
     let first = ["lock", "job", "--servers", &servers, "--timeout", "60s"];
     spawn_program(tercet().args(first).args(options).args(["--", "sh", "-c", script, &file]).process_group(0))
 }

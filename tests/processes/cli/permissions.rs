@@ -198,7 +198,8 @@ fn invalid_event_does_not_escape_the_permissions() {
     let mut client =
         RawClient::connect(cluster.nodes[0].client, dir.path().join("some.pem"), Purpose::Publisher);
     let (producer_id, epoch) = open_producer(&mut client, "some");
-    let (mut bytes, mut frame) = (event("secret", 1), Vec::new());
+    let mut bytes = event("secret", 1);
+    let mut frame = Vec::new();
     // Its `producer_slot`, which must be zero.
     bytes[24] = 1;
     ClientMessage::Publish(Publish { producer_id, epoch, event_count: 1, bytes: &bytes })

@@ -354,7 +354,8 @@ fn nothing_after_a_bad_event_is_published() {
 #[test]
 fn deleted_events_are_not_compared() {
     let cluster = TestCluster::start_with(1, |settings| {
-        (settings.log.retention_bytes, settings.log.retention_slack_bytes) = (Some(8 << 20), Some(0));
+        settings.log.retention_bytes = Some(8 << 20);
+        settings.log.retention_slack_bytes = Some(0);
     });
     let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--producer", "p", "--json"];
     run_with(&arguments, b"a\n").expect_code(0);

@@ -13,7 +13,8 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/REFERENCE.md");
 
 /// Compares the part of the page between two markers with `text`, or writes it.
 fn check_part(name: &str, text: &str, is_equal: impl Fn(&str, &str) -> bool) {
-    let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- end of {name} -->\n"));
+    let start = format!("<!-- {name} -->\n");
+    let end = format!("<!-- end of {name} -->\n");
     let page = fs::read_to_string(PAGE).expect("the page");
     let (before, rest) = page.split_once(&start).expect("a start marker");
     let (found, after) = rest.split_once(&end).expect("an end marker");
@@ -37,7 +38,8 @@ fn without_common_options(help: &str) -> String {
     let page = fs::read_to_string(PAGE).expect("the page");
     let (_, common) = page.split_once("\nCommon options:\n").expect("the common options");
     let common: Vec<String> = common.lines().take_while(|line| *line != "```").map(squeeze).collect();
-    let (mut shown, mut count) = (String::new(), 0);
+    let mut shown = String::new();
+    let mut count = 0;
     for line in help.lines() {
         let is_common = common.contains(&squeeze(line));
         count += usize::from(is_common);
@@ -83,7 +85,9 @@ fn every_metric_is_documented() {
     let mut text = "\n| metric | type | meaning |\n|---|---|---|\n".to_owned();
     for family in FAMILIES {
         let label = family.label().map_or(String::new(), |label| format!("{{{label}}}"));
-        let (name, kind, help) = (family.full_name(), family.kind(), family.help);
+        let name = family.full_name();
+        let kind = family.kind();
+        let help = family.help;
         text.push_str(&format!("| `{name}{label}` | {kind} | {help} |\n"));
     }
     text.push('\n');

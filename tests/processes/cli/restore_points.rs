@@ -68,8 +68,8 @@ fn backup_is_restored_to_an_index_offset_or_time() {
         cluster.publish("order\n");
         command(&cluster, &format!("table put prices EURUSD {price}")).expect_code(0);
         command(&cluster, "subscribe --consumer mailer --topic t --until-end").expect_code(0);
-        let (status, now) =
-            (&cluster.wait_in_sync()[0], SystemTime::now().duration_since(UNIX_EPOCH).unwrap());
+        let status = &cluster.wait_in_sync()[0];
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let time = format!("@{}.{:09}", now.as_secs(), now.subsec_nanos());
         points.push((
             status["last_index"].to_string(),
@@ -153,7 +153,8 @@ fn trimmed_log_reaches_back_to_its_older_checkpoint() {
     let mut cluster = TestCluster::start_trimmed();
     command(&cluster, "table put prices EURUSD 1").expect_code(0);
     command(&cluster, "subscribe --consumer mailer --topic other --until-end").expect_code(0);
-    let (index, before) = (cluster.wait_log_start()[0]["last_index"].to_string(), describe(&cluster));
+    let index = cluster.wait_log_start()[0]["last_index"].to_string();
+    let before = describe(&cluster);
     command(&cluster, "table put prices EURUSD 2").expect_code(0);
     assert_eq!(cluster.nodes[0].stop(), Some(0));
     let old = cluster.path("old").display().to_string();

@@ -166,7 +166,8 @@ fn refused_certificates_are_explained() {
 #[test]
 fn node_without_certificate_is_named() {
     let cluster = TestCluster::start(1);
-    let (files, server) = (Files::new(), cluster.server(0));
+    let files = Files::new();
+    let server = cluster.server(0);
     use_certificate(Some(files.client("billing")));
     let ended = run(&["member", "list", "--servers", &server]).expect_code(2);
     ended.expect_line(&format!(
@@ -293,7 +294,8 @@ fn key_that_everybody_can_read_is_reported_while_the_node_runs() {
 fn expired_file_does_not_replace_a_valid_one() {
     let files = Files::new();
     let cluster = files.start(1);
-    let (server, own) = (cluster.server(0), files.path().join("node-1.pem"));
+    let server = cluster.server(0);
+    let own = files.path().join("node-1.pem");
     let admin = files.path().join("admin.pem");
     fs::copy(&own, &admin).expect("a copy");
     use_certificate(Some(admin));
@@ -314,7 +316,8 @@ fn expired_file_does_not_replace_a_valid_one() {
 fn removed_ca_closes_its_connections() {
     let files = Files::new();
     let mut cluster = files.start(3);
-    let (old, new) = (&files.authority, Authority::new());
+    let old = &files.authority;
+    let new = Authority::new();
     let add_ca = |file: &Path, ca: &str| {
         fs::write(file, fs::read_to_string(file).expect("a file") + ca).expect("a file");
     };

@@ -32,7 +32,9 @@ fn notes(status: &Value) -> Vec<&str> {
 
 /// The nodes that a server names in its hello.
 fn members_for_clients(server: &str) -> Vec<u16> {
-    let (offer, purpose, mut bytes) = (ProtocolOffer::OURS, Purpose::Publisher, Vec::new());
+    let offer = ProtocolOffer::OURS;
+    let purpose = Purpose::Publisher;
+    let mut bytes = Vec::new();
     ClientMessage::Hello(ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "near" })
         .encode(GroupId(0), &mut bytes);
     let mut stream = TcpStream::connect(server).expect("a node");
@@ -120,7 +122,8 @@ fn only_promote_gives_a_standby_node_a_vote() {
 #[test]
 fn impossible_standby_node_changes_nothing() {
     let add = |cluster: &TestCluster, id: u16, timeout| {
-        let (client, peer) = (unused_address(), unused_address());
+        let client = unused_address();
+        let peer = unused_address();
         let id = id.to_string();
         member(
             cluster,
@@ -192,8 +195,8 @@ fn new_cluster_with_the_same_settings_does_not_erase_a_standby_node() {
 fn restore_warns_if_a_standby_node_gets_a_vote() {
     let mut cluster = TestCluster::start(1);
     let far = cluster.add_standby();
-    let (backup, dir) =
-        (cluster.path("backup").display().to_string(), cluster.path("new").display().to_string());
+    let backup = cluster.path("backup").display().to_string();
+    let dir = cluster.path("new").display().to_string();
     run(&["backup", "--output", &backup, "--servers", &cluster.server(0)]).expect_code(0);
     run(&["restore", "--input", &backup, "--config", cluster.nodes[far].config(), "--data-dir", &dir])
         .expect_code(0)

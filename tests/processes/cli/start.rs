@@ -92,7 +92,8 @@ fn node_of_another_cluster_is_named() {
     run(&["subscribe", "--until-end", "--servers", &cluster.server(stray)])
         .expect_code(3)
         .expect_line("node 3 still waits for its cluster");
-    let (servers, client) = (members.clone(), cluster.server(stray));
+    let servers = members.clone();
+    let client = cluster.server(stray);
     let add =
         ["member", "add", "--servers", &servers, "--node", "3", "--client", &client, "--peer", "127.0.0.1:1"];
     run(&add).expect_code(1).expect_line("node 3 runs with a data directory that belongs to another cluster");
@@ -204,7 +205,8 @@ fn files_belong_to_the_owner_of_the_directory() {
     let place = cluster.path("place");
     fs::create_dir(&place).unwrap();
     chown(&place, Some(OWNER), None).unwrap();
-    let (new, input) = (place.join("new/data"), node.data_dir.to_str().unwrap());
+    let new = place.join("new/data");
+    let input = node.data_dir.to_str().unwrap();
     let restore =
         ["restore", "--input", input, "--config", node.config(), "--data-dir", new.to_str().unwrap()];
     run(&restore).expect_code(0);
@@ -307,7 +309,9 @@ fn only_a_closed_terminal_stops_the_node() {
     require(&["nohup", "script", "setpriv", "setsid"]);
     let mut cluster = TestCluster::start(1);
     cluster.nodes[0].kill();
-    let (tercet, config, pid_file) = (TERCET.join(" "), cluster.nodes[0].config(), cluster.path("pid"));
+    let tercet = TERCET.join(" ");
+    let config = cluster.nodes[0].config();
+    let pid_file = cluster.path("pid");
     let node = format!("{tercet} node --die-with-parent --config {config} > /dev/null 2>&1");
     for (has_terminal, prefix, stops) in [(true, "", true), (true, "nohup", false), (false, "", false)] {
         let line = format!("echo $$ > {}; exec {prefix} {node}", pid_file.display());

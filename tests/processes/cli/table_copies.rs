@@ -92,12 +92,15 @@ fn unusable_input_is_named_or_skipped() {
 
 #[test]
 fn export_and_import_keep_any_bytes() {
-    let (from, to, mut prng) = (TestCluster::start(1), TestCluster::start(1), Prng::new(1));
+    let from = TestCluster::start(1);
+    let to = TestCluster::start(1);
+    let mut prng = Prng::new(1);
     let mut publisher = client(&from).publisher("p").expect("a leader");
     for _ in 0..5000 {
         // Half of them are UTF-8.
         let mut draw = |least| {
-            let (bytes, limit) = (prng.between(least, 20), 128 << prng.below(2));
+            let bytes = prng.between(least, 20);
+            let limit = 128 << prng.below(2);
             Vec::from_iter((0..bytes).map(|_| prng.below(limit) as u8))
         };
         publisher.put("t", draw(1), draw(0)).expect("a valid row");
@@ -137,7 +140,8 @@ mod deep {
     fn drop_of_full_tables_frees_disk_and_memory() {
         const ROWS: usize = 60_000;
         let cluster = TestCluster::start_with(1, |settings| {
-            (settings.log.retention_bytes, settings.tables.bytes_max) = (Some(8 << 20), ROWS as u64 * 1100);
+            settings.log.retention_bytes = Some(8 << 20);
+            settings.tables.bytes_max = ROWS as u64 * 1100;
             settings.log.recycles_segments = false;
         });
         let mut publisher = client(&cluster).publisher("p").expect("a leader");

@@ -64,7 +64,8 @@ fn thread_begins_with_the_first_row() {
 fn any_bytes_are_a_key_and_a_value() {
     let cluster = TestCluster::start(1);
     let mut odd = client(&cluster).table("odd").expect("a name");
-    let (largest_key, largest_value) = (vec![b'z'; 1024], vec![7; 1 << 20]);
+    let largest_key = vec![b'z'; 1024];
+    let largest_value = vec![7; 1 << 20];
     odd.put(b"a/%20 \0<b>\t\\\xff", b"two\nlines").expect("a leader");
     odd.put(&largest_key, &largest_value).expect("a leader");
     assert_eq!(printed(&cluster, "list odd --prefix a"), "a/%20 \\0<b>\\t\\\\\\xff\ttwo\\nlines\t1\n");
@@ -294,7 +295,8 @@ fn table_works_after_an_upgrade() {
 #[test]
 fn too_many_producers_are_no_conflict() {
     let cluster = TestCluster::start_with(1, |settings| {
-        (settings.producers.max, settings.producers.names_max) = (1, 1)
+        settings.producers.max = 1;
+        settings.producers.names_max = 1;
     });
     let mut only = client(&cluster).publisher("p").expect("a leader");
     only.publish(Event::new("plain", "")).expect("a leader");
@@ -308,7 +310,8 @@ fn counter(cluster: &TestCluster, name: &str) -> u64 {
 #[test]
 fn tables_share_their_connections() {
     let cluster = TestCluster::start(1);
-    let (client, before) = (client(&cluster), counter(&cluster, "dispatcher_clients_accepted"));
+    let client = client(&cluster);
+    let before = counter(&cluster, "dispatcher_clients_accepted");
     let mut tables = Vec::from_iter((0..5000).map(|name| client.table(&name.to_string()).expect("a name")));
     for table in tables.iter_mut().step_by(50) {
         table.put("k", "v").and_then(|_| table.get("k")).expect("a leader");
@@ -322,7 +325,8 @@ fn tables_share_their_connections() {
 fn connections_close_after_a_burst() {
     let cluster = TestCluster::start(1);
     let files = || std::fs::read_dir(format!("/proc/{}/fd", cluster.nodes[0].pid())).expect("a node").count();
-    let (client, barrier) = (client(&cluster), std::sync::Barrier::new(32));
+    let client = client(&cluster);
+    let barrier = std::sync::Barrier::new(32);
     let mut kept = client.table("t").expect("a name");
     kept.put("k", "v").expect("a leader");
     let before = files();
@@ -340,9 +344,10 @@ fn connections_close_after_a_burst() {
 #[test]
 fn refused_write_delays_no_other_table() {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2000);
-    let (client, hurried) = (client(&cluster), client(&cluster).with_timeout(Duration::from_millis(300)));
-    let (mut full, mut prices) =
-        (client.table("full").expect("a name"), client.table("prices").expect("a name"));
+    let hurried = client(&cluster).with_timeout(Duration::from_millis(300));
+    let client = client(&cluster);
+    let mut full = client.table("full").expect("a name");
+    let mut prices = client.table("prices").expect("a name");
     prices.put("k", [0; 1000]).expect("a leader");
     let mut keys = 0..;
     wait_for("full tables", || hurried.table("full").ok()?.put(keys.next()?.to_string(), "").err());
@@ -383,7 +388,8 @@ mod deep {
         printed(&cluster, "put t k 1");
         let servers = cluster.servers();
         let watch = |more: &[&str]| spawn(&[&["table", "watch", "t", "--servers", &servers], more].concat());
-        let (patient, limited) = (watch(&[]), watch(&["--timeout", "8s"]));
+        let patient = watch(&[]);
+        let limited = watch(&["--timeout", "8s"]);
         let subscriptions = |cluster: &TestCluster, count| {
             wait_for("watchers", || {
                 (super::counter(cluster, "delivery_subscriptions") >= count).then_some(())

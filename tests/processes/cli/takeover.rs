@@ -23,7 +23,8 @@ fn old_files_stay_in_a_subdirectory() {
     cluster.publish("order\n");
     cluster.wait_in_sync();
     cluster.nodes.iter_mut().for_each(|node| node.kill());
-    let (moved, alone) = (cluster.path("moved"), cluster.path("alone.toml"));
+    let moved = cluster.path("moved");
+    let alone = cluster.path("alone.toml");
     let node = &mut cluster.nodes[0];
     let old = node.data_dir.join("before");
     fs::rename(&node.data_dir, &moved).unwrap();

@@ -222,7 +222,8 @@ fn timers_fire_after_a_takeover() {
 
 #[test]
 fn copies_fire_no_timer_twice() {
-    let (original, copy) = (TestCluster::start(1), TestCluster::start(1));
+    let original = TestCluster::start(1);
+    let copy = TestCluster::start(1);
     command(&original, "publish --topic due --after 0s --producer p", "once").expect_code(0);
     assert_eq!(wait_fired(&original, "due", &[]), ["once"]);
     command(&original, "publish --topic due --after 1h --name far", "far").expect_code(0);
@@ -244,7 +245,8 @@ fn copies_fire_no_timer_twice() {
 
 #[test]
 fn imported_timers_fire_once_and_replace_none() {
-    let (original, copy) = (TestCluster::start(1), TestCluster::start(1));
+    let original = TestCluster::start(1);
+    let copy = TestCluster::start(1);
     for (cluster, body) in [(&original, "moved"), (&copy, "own")] {
         command(cluster, "publish --topic due --after 1h", body).expect_code(0);
     }

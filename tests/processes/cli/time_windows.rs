@@ -68,7 +68,8 @@ fn future_start_is_awaited() {
     let cluster = TestCluster::start(1);
     let servers = cluster.servers();
     let client = Cluster::new(&servers).expect("addresses");
-    let (from, to) = (clock(1.0), clock(1.2));
+    let from = clock(1.0);
+    let to = clock(1.2);
     let command =
         ["subscribe", "--json", "--servers", &servers, "--from", &text(from), "--until-time", &text(to)];
     let window = under_load(&client, || run(&command)).expect_code(0);
@@ -104,12 +105,14 @@ pub fn start_old_node(node: String, feature: u64) -> String {
     let address = listener.local_addr().expect("an address").to_string();
     let forward = move |client: TcpStream| -> io::Result<()> {
         let server = TcpStream::connect(&node)?;
-        let (mut requests, mut to_server) = (client.try_clone()?, server.try_clone()?);
+        let mut requests = client.try_clone()?;
+        let mut to_server = server.try_clone()?;
         std::thread::spawn(move || {
             let _ = io::copy(&mut requests, &mut to_server);
             to_server.shutdown(Shutdown::Both)
         });
-        let (mut answers, mut to_client) = (server, client);
+        let mut answers = server;
+        let mut to_client = client;
         // An old node doesn't send the message `starts`.
         read_frame(&mut answers)?;
         let mut hello = read_frame(&mut answers)?;
@@ -169,7 +172,8 @@ fn consecutive_windows_have_all_events() {
     for off in [-0.5, 0.0, 0.5] {
         let first = client.last_offset().expect("a leader").unwrap_or(0) + 1;
         let printed = under_load(&client, || {
-            let (mut from, mut printed) = (first.to_string(), Vec::new());
+            let mut from = first.to_string();
+            let mut printed = Vec::new();
             while printed.len() < 300 {
                 let to = text(clock(off + 0.1));
                 let command =

@@ -404,8 +404,10 @@ fn dead_letters_are_published_again_once() {
 
 /// Reads the bodies of events as an `EventSource` does, until there are `count`.
 fn read_event_source(web: &SocketAddr, path: &str, count: usize) -> Vec<String> {
-    let (agent, url) = (agent(), format!("http://{web}{path}"));
-    let (mut last_id, mut bodies) = (String::new(), Vec::new());
+    let agent = agent();
+    let url = format!("http://{web}{path}");
+    let mut last_id = String::new();
+    let mut bodies = Vec::new();
     while bodies.len() < count {
         let request = agent.get(&url).header("Accept", "text/event-stream").header("Last-Event-ID", &last_id);
         let Ok(answer) = request.call() else { continue };
@@ -430,7 +432,8 @@ fn nothing_is_lost_or_doubled_when_processes_die() {
     const COUNT: usize = 300;
     let mut cluster = TestCluster::start(3);
     let mut web = Web::start(&cluster, &["--allow-publish"]);
-    let (address, published) = (web.address, AtomicUsize::new(0));
+    let address = web.address;
+    let published = AtomicUsize::new(0);
     let expected: Vec<String> = (1..=COUNT).map(|number| number.to_string()).collect();
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -133,7 +133,8 @@ fn measure(dir: &Path, recycle: bool, time: Duration) -> Result<(f64, usize), Fa
     // As the batcher, on another thread.
     let (sealed, entries) = sync_channel(SEALED_AHEAD);
     let sealing = {
-        let (mut source, mut last) = (Source::new()?, first.clone());
+        let mut source = Source::new()?;
+        let mut last = first.clone();
         std::thread::spawn(move || {
             while let Ok(entry) = source.next(&last) {
                 last = entry.clone();
@@ -143,9 +144,11 @@ fn measure(dir: &Path, recycle: bool, time: Duration) -> Result<(f64, usize), Fa
             }
         })
     };
-    let (mut last, mut begun) = (first.clone(), Instant::now());
+    let mut last = first.clone();
+    let mut begun = Instant::now();
     let mut counted: Option<Instant> = None;
-    let (mut bytes, mut rolls) = (0_u64, 0);
+    let mut bytes = 0_u64;
+    let mut rolls = 0;
     let mut marks = VecDeque::new();
     let mut runs = TermRuns::new();
     runs.push(first.term());

@@ -149,7 +149,8 @@ impl Clients {
     fn start(program: &[OsString], cluster: &Cluster, args: &Args) -> LabResult<Self> {
         let servers: Vec<String> = cluster.servers().iter().map(ToString::to_string).collect();
         let length = ROUND * u32::from(args.rounds + 1);
-        let (mut clients, mut left) = (Self(Vec::new()), args.clients);
+        let mut clients = Self(Vec::new());
+        let mut left = args.clients;
         while left > 0 {
             let count = left.min(CLIENTS_PER_PROCESS);
             left -= count;

@@ -95,7 +95,8 @@ impl<C: Clock> Batcher<C> {
             return None;
         }
         let id = EntryId::new(self.cx.raft.term_at(applied.index)?, applied.index);
-        let (chain, next_offset) = (applied.chain, applied.next_offset);
+        let chain = applied.chain;
+        let next_offset = applied.next_offset;
         let log_time_ns = self.publishing.producers().log_time_ns();
         let mut image = ImageWriter::new(Checkpoint {
             cluster_id: self.cx.settings.cluster_id,
@@ -108,10 +109,12 @@ impl<C: Clock> Batcher<C> {
             producers: Vec::new(),
         });
         let bytes = image.append(|out| self.publishing.producers_mut().begin_state(out) + out.len());
-        let (log_start, runs) = (self.retention.log_start(), self.cx.raft.log().clone());
+        let log_start = self.retention.log_start();
+        let runs = self.cx.raft.log().clone();
         let end = LogBase { id, chain, next_offset, log_time_ns };
         let piece_bytes = choose_piece_bytes(bytes, self.cx.settings.limits.checkpoint_bytes_limit);
-        let (is_awaited, next_piece_ns) = (is_copy, self.cx.now_ns);
+        let is_awaited = is_copy;
+        let next_piece_ns = self.cx.now_ns;
         self.encoder.draft =
             Some(Draft { image, end, log_start, runs, is_copy, is_awaited, piece_bytes, next_piece_ns });
         Some(bytes)

@@ -143,7 +143,8 @@ impl<C: Clock> Batcher<C> {
         let ReceivedCheckpoint { image, base, checkpoint, configuration, producers, continues_log } =
             received;
         assert!(base.id == id, "the core installs the received checkpoint");
-        let (log_start, state_id) = (base.log_start(), checkpoint.id);
+        let log_start = base.log_start();
+        let state_id = checkpoint.id;
         tracing::info!(
             "restored from the leader's checkpoint (index {}); the log starts at index {}{}",
             state_id.index,

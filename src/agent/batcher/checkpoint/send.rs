@@ -52,7 +52,8 @@ impl<C: Clock> Batcher<C> {
         let (order, end) = self.take_checkpoint_copy()?;
         // The log has grown while the state was encoded.
         let base = if base.id.index > end.id.index { end } else { base };
-        let (start, id) = (base.log_start(), order.id);
+        let start = base.log_start();
+        let id = order.id;
         tracing::info!(
             "node {peer} needs entries that were trimmed: sending it the checkpoint at {id}, and the log from index {}",
             start.index

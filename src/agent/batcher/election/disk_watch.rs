@@ -147,7 +147,8 @@ impl DiskWatch {
         peers: &Peers,
         now_ns: u64,
     ) -> bool {
-        let (own, last) = (raft.stable_index(), log.last().index);
+        let own = raft.stable_index();
+        let last = log.last().index;
         if !raft.is_leader() {
             return own < last || members.hard_state().has_outstanding();
         }

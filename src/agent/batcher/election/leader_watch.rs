@@ -122,7 +122,8 @@ impl LeaderWatch {
         cx.counters.leader_changes.increment();
         let (leader, term) = new;
         let old = self.newest.replace(new);
-        let (Some((old, old_term)), Some(loss)) = (old, self.loss.take()) else {
+        let loss = self.loss.take();
+        let Some(((old, old_term), loss)) = old.zip(loss) else {
             tracing::info!("node {leader} is the leader (term {term})");
             return None;
         };

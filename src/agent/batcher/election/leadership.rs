@@ -38,7 +38,8 @@ impl<C: Clock> Batcher<C> {
         // Log messages contain the role and the term.
         self.update_gauges_now();
         self.services.iter_mut().for_each(Services::update_soon);
-        let (leads, newest) = (leader.map(|leader| (leader, term)), self.leader_watch.newest());
+        let leads = leader.map(|leader| (leader, term));
+        let newest = self.leader_watch.newest();
         if leads == newest {
             self.leader_watch.keep_leader();
         } else {

@@ -110,8 +110,8 @@ impl Timers {
     }
 
     fn length_ns(&mut self, kind: TimerKind) -> u64 {
-        let (normal_ns, interval_ns) =
-            (self.settings.election_timeout_ns(), self.settings.heartbeat_interval_ns);
+        let normal_ns = self.settings.election_timeout_ns();
+        let interval_ns = self.settings.heartbeat_interval_ns;
         let raised_ns = self.settings.raised_detection_ns().filter(|_| self.patience == Patience::Raised);
         let factor = self.factor(self.patience);
         let base_ns = raised_ns.map_or(normal_ns * factor, |longest_ns| longest_ns - interval_ns);

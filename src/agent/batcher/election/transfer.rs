@@ -74,7 +74,8 @@ impl LeadershipTransfer {
         let first = self.asked.map_or(target, |(first, _)| first);
         if self.asked.is_some() && target == first {
             // All have declined.
-            (self.asked, self.next_ask_ns) = (None, now_ns + REFUSAL_INTERVAL_NS);
+            self.asked = None;
+            self.next_ask_ns = now_ns + REFUSAL_INTERVAL_NS;
             return None;
         }
         self.asked = Some((first, target));
@@ -84,7 +85,8 @@ impl LeadershipTransfer {
 
     /// This node accepts new clients, or does not lead.
     pub const fn forget_refusals(&mut self) {
-        (self.asked, self.next_ask_ns) = (None, 0);
+        self.asked = None;
+        self.next_ask_ns = 0;
     }
 
     /// Whether the core has started the transfer.
@@ -155,7 +157,9 @@ mod tests {
 
     #[test]
     fn transfer_starts_when_the_target_is_close_and_ends_with_a_leader() {
-        let (own, target, third) = (NodeId(1), NodeId(2), NodeId(3));
+        let own = NodeId(1);
+        let target = NodeId(2);
+        let third = NodeId(3);
         let request = Request { target, deadline_ns: 100, reply_to: None, is_started: false };
         let step = |request: Request, leader, is_close, now| request.next_step(leader, own, is_close, now);
         assert_eq!(step(request, Some(own), false, 99), Step::Wait);

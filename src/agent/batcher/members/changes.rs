@@ -147,8 +147,8 @@ impl Members {
         if is_standby && newest.is_voter(node) {
             return Err(ChangeOutcome::IsVoter);
         }
-        let (is_member, becomes_standby) =
-            (newest.member(node).is_some(), is_standby && !newest.is_standby(node));
+        let is_member = newest.member(node).is_some();
+        let becomes_standby = is_standby && !newest.is_standby(node);
         if is_member && !becomes_standby && newest.addresses.get(&node) == Some(&addresses) {
             return Ok(None);
         }

@@ -26,12 +26,14 @@ impl Configurations {
     /// When the entry is not after the last configuration.
     pub fn push(&mut self, index: LogIndex, configuration: Configuration) {
         assert!(index > self.index, "configurations follow each other: {index} after {}", self.index);
-        (self.index, self.newest) = (index, configuration);
+        self.index = index;
+        self.newest = configuration;
     }
 
     /// A truncation has removed the configuration in force. An older one takes its place.
     pub fn restore(&mut self, index: LogIndex, configuration: Configuration) {
-        (self.index, self.newest) = (index, configuration);
+        self.index = index;
+        self.newest = configuration;
     }
 
     pub fn set_committed(&mut self, entry: Entry) {
@@ -215,7 +217,8 @@ pub mod tests {
     #[test]
     fn only_voter_waits_if_another_node_has_led() {
         let missing = |voters, has_other_leader| {
-            let (configuration, own) = (configuration(voters, &[]), own(&[], has_other_leader));
+            let configuration = configuration(voters, &[]);
+            let own = own(&[], has_other_leader);
             let membership = membership_of(&configuration, &own).unwrap();
             (missing_voters(&configuration, &own), membership.is_waiting_for_voters())
         };

@@ -50,7 +50,8 @@ impl Members {
     /// A start that has only dialled can be a copy of the data directory. So it is not stored, and the conductor holds its stream
     /// back. A copy can also have taken the peer's address. Then the earlier start stays for as long as it sends messages.
     fn judge_start(&mut self, contact: Contact, peers: &Peers, cx: &mut Context) {
-        let (peer, start) = (contact.peer, contact.identity.start);
+        let peer = contact.peer;
+        let start = contact.identity.start;
         if contact.has_rival && is_sending(peer, peers, cx.now_ns) {
             return decide_contact(contact, ContactVerdict::Copy, cx);
         }

@@ -195,7 +195,8 @@ mod tests {
 
     #[test]
     fn peer_is_contacted_once_its_pin_is_durable() {
-        let (incarnation, start) = (Incarnation(7), StartId::default());
+        let incarnation = Incarnation(7);
+        let start = StartId::default();
         let pins = [2, 3].map(|peer| (NodeId(peer), Pin { incarnation, start })).into();
         let mut writer = HardStateWriter::new(StoredHardState { pins, ..StoredHardState::default() });
         assert_eq!(writer.contacted(), [NodeId(2), NodeId(3)]);

@@ -243,7 +243,8 @@ impl Members {
     }
 
     fn own(&self, term: Term, raft: &Raft) -> Own {
-        let (id, incarnation) = (self.own, self.incarnation);
+        let id = self.own;
+        let incarnation = self.incarnation;
         let has_other_leader = raft.hard_state().has_other_leader(id, term);
         Own { id, incarnation, contacted: self.hard_state.contacted(), has_other_leader }
     }

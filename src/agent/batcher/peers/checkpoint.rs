@@ -90,9 +90,11 @@ impl CheckpointSender {
     fn next_chunk(&mut self, term: Term) -> Option<(SenderCommand, Option<LogIndex>)> {
         let outgoing = self.outgoing.as_mut()?;
         let Outgoing { id, base, position, .. } = *outgoing;
-        let (image, total) = (Arc::clone(&outgoing.image), outgoing.image.len());
+        let image = Arc::clone(&outgoing.image);
+        let total = outgoing.image.len();
         let end = total.min(position + CHECKPOINT_CHUNK_BYTES_MAX);
-        let (total_bytes, at) = (total as u64, position as u64);
+        let total_bytes = total as u64;
+        let at = position as u64;
         let chunk = CheckpointChunk { term, id, base, total_bytes, position: at };
         outgoing.position = end;
         let is_last = end == total;

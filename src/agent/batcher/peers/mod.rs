@@ -167,7 +167,8 @@ impl Peers {
     /// The peer has closed its connections and refuses others.
     pub fn went_down(&mut self, node: NodeId) {
         if let Some(slot) = self.slot_of(node) {
-            (self.slots[slot].is_down, self.slots[slot].was_down) = (true, true);
+            self.slots[slot].is_down = true;
+            self.slots[slot].was_down = true;
         }
     }
 

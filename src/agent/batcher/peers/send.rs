@@ -117,7 +117,9 @@ impl Peers {
     fn collect_entries(&mut self, slot: usize, plan: &SendPlan, cx: &Context) -> Vec<Entry> {
         let limit = cx.settings.limits.append_bytes_limit;
         let catch_up = &mut self.slots[slot].catch_up;
-        let (mut entries, mut bytes, mut index) = (Vec::new(), 0, plan.first);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut index = plan.first;
         while index <= plan.last {
             let Some(entry) = catch_up.take(index).or_else(|| cx.log.entries().get(index).cloned()) else {
                 break;
@@ -141,7 +143,8 @@ impl Peers {
         if peer.catch_up.has_request() || upto < first {
             return;
         }
-        let (purpose, bytes_max) = (CatchUpPurpose::Replication, CATCH_UP_BYTES);
+        let purpose = CatchUpPurpose::Replication;
+        let bytes_max = CATCH_UP_BYTES;
         let request = CatchUpRequest { purpose, peer: peer.id(), first, upto, bytes_max };
         if cx.rings.to_reader.push(request).is_ok() {
             peer.catch_up.set_requested(first);

@@ -73,7 +73,8 @@ impl<C> Publishing<C> {
     /// The state of a checkpoint replaces this one. The log continues after `base`.
     pub fn install(&mut self, producers: Producers, state: LogPosition, base: LogIndex) {
         self.ahead = (state.index != base).then_some(state);
-        (self.producers, self.due.states) = (producers, None);
+        self.producers = producers;
+        self.due.states = None;
         self.waiters = Waiters::new(base);
     }
 

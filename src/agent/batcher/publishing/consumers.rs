@@ -126,7 +126,8 @@ impl<C: Clock> Publishing<C> {
         obstacle: Option<(RequestErrorCode, String)>,
         cx: &mut Context,
     ) {
-        let (connection, request_id) = (frame.outputs.connection, frame.request_id);
+        let connection = frame.outputs.connection;
+        let request_id = frame.request_id;
         if !accepts_events(cx) {
             cx.reply(BatcherReply::NotLeader { connection });
         } else if let Some((code, text)) = obstacle {
@@ -226,7 +227,8 @@ impl<C: Clock> Publishing<C> {
             );
             return None;
         }
-        let (first, name) = (frame.next_sequence, self.producers.name_of(id).unwrap_or_default());
+        let first = frame.next_sequence;
+        let name = self.producers.name_of(id).unwrap_or_default();
         let dead_letters = count_dead_letters(events, consumer_of(name));
         let outputs = Outputs {
             id,

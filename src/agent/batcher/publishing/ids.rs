@@ -30,7 +30,9 @@ impl<C: Clock> Publishing<C> {
         (admit, key): (Admit, Option<IdKey>),
         cx: &mut Context,
     ) -> bool {
-        let (connection, id, sequence) = (frame.connection, frame.producer_id, event.sequence);
+        let connection = frame.connection;
+        let id = frame.producer_id;
+        let sequence = event.sequence;
         let original = key.and_then(|key| self.producers.find_id(key));
         let is_own =
             original.is_some_and(|original| (original.producer, original.sequence) == (id, sequence));
@@ -58,7 +60,8 @@ impl<C: Clock> Publishing<C> {
             return true;
         };
         // The id may have been forgotten since the first request, and stored again in a later entry.
-        let (applied, last) = (cx.log.applied(), cx.log.last());
+        let applied = cx.log.applied();
+        let last = cx.log.last();
         let stored_by = match run.first_offset {
             offset if offset < applied.next_offset => applied.index,
             offset if offset < last.next_offset => last.index,
@@ -81,7 +84,8 @@ impl<C: Clock> Publishing<C> {
         (key, sequence): (Option<IdKey>, Sequence),
         following: &[u8],
     ) -> usize {
-        let (mut added, mut bytes) = ((key, sequence), 0);
+        let mut added = (key, sequence);
+        let mut bytes = 0;
         let mut events = raw_events(following);
         loop {
             if let (Some(key), sequence) = added {

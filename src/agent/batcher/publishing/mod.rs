@@ -262,7 +262,8 @@ impl<C: Clock> Publishing<C> {
         end: usize,
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
-        let (connection, id) = (frame.connection, frame.producer_id);
+        let connection = frame.connection;
+        let id = frame.producer_id;
         if !self.may_use(frame) {
             return Err(PublishErrorCode::NotAllowed);
         }
@@ -330,7 +331,8 @@ impl<C: Clock> Publishing<C> {
         following: &[u8],
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
-        let (id, epoch) = (frame.producer_id, frame.epoch);
+        let id = frame.producer_id;
+        let epoch = frame.epoch;
         let name = self.producers.name_of(id);
         let fits = |name| self.batch.events.fits_from(&ProducerRef { id, epoch, name }, event.encoded.len());
         // The sequences that its duplicates have used up come first.
@@ -446,7 +448,8 @@ impl<C: Clock> Publishing<C> {
     pub fn start_leading(&mut self, cx: &Context) {
         self.elected_ns = cx.now_ns;
         self.producers.drop_overlay();
-        let (state, last) = (self.position(&cx.log).index, cx.log.last().index);
+        let state = self.position(&cx.log).index;
+        let last = cx.log.last().index;
         let mut index = cx.log.applied().index.max(state).next();
         while index <= last {
             let entry = cx.log.entries().get(index).expect("entries that are not applied are in memory");
@@ -498,7 +501,8 @@ fn refuse_events(
     cx: &mut Context,
 ) {
     let count = frame.last_sequence.next().since(sequence).min(u64::from(u16::MAX)) as u16;
-    let (connection, producer_id) = (frame.connection, frame.producer_id);
+    let connection = frame.connection;
+    let producer_id = frame.producer_id;
     let counters = &cx.counters;
     let refused = match code {
         PublishErrorCode::SequenceGap { .. } => &counters.refused_gap,

@@ -61,7 +61,8 @@ impl OpenPositions {
 impl<C: Clock> Publishing<C> {
     /// After `Admit::Append`: the event is not stored, and neither is a later copy.
     pub(super) fn use_up_sequence(&mut self, frame: &PublishFrame, sequence: Sequence, cx: &Context) {
-        let (id, position) = (frame.producer_id, Offset(sequence.next().0));
+        let id = frame.producer_id;
+        let position = Offset(sequence.next().0);
         self.producers.stage_skip(id);
         let to = ConsumerPosition { id, epoch: frame.epoch, attempts: 0, position };
         self.batch.positions.add_skip(to, cx.now_ns + cx.settings.batch.delay_max_ns);

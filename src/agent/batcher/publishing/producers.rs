@@ -182,7 +182,8 @@ impl<C: Clock> Publishing<C> {
         if known.is_some_and(|known| !is_right(&known)) {
             return cx.refuse(reply_to, refusal.0, refusal.1);
         }
-        let (id, reply) = (known.map(|known| known.id), reply(known));
+        let id = known.map(|known| known.id);
+        let reply = reply(known);
         let Some(id) = id else { return cx.answer(connection, &reply) };
         self.programs.remove(id);
         match self.append_request(cx, |context| encode_delete_producer(context, id)) {

@@ -61,7 +61,8 @@ impl Programs {
         }
         // Late requests of an old connection don't matter.
         if connection.generation >= program.connection.generation {
-            (program.connection, program.has_died) = (connection, false);
+            program.connection = connection;
+            program.has_died = false;
         }
     }
 

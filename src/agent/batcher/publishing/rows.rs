@@ -109,8 +109,8 @@ impl<C: Clock> Publishing<C> {
         self.conditions.note_taken(events);
         self.due.note_taken(events);
         if !self.states.is_empty() {
-            let (writer, last) =
-                (self.producers.name_of(producer).unwrap_or(TIMERS_PRODUCER), self.last_taken());
+            let writer = self.producers.name_of(producer).unwrap_or(TIMERS_PRODUCER);
+            let last = self.last_taken();
             self.states.note_taken(events, consumer_of(writer), last, cx.now_ns);
         }
     }

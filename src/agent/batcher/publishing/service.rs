@@ -27,7 +27,9 @@ impl<C: Clock> Publishing<C> {
     pub fn add_service_outputs(&mut self, id: ProducerId, outputs: &ServiceOutputs, cx: &mut Context) {
         let service = self.producers.find_service().filter(|service| service.id == id && accepts_events(cx));
         let Some(service) = service.filter(|service| service.next_sequence == outputs.first) else { return };
-        let (first, count, events) = (outputs.first, outputs.count.into(), &outputs.bytes[..]);
+        let first = outputs.first;
+        let count = outputs.count.into();
+        let events = &outputs.bytes[..];
         let dead_letters = count_dead_letters(events, service.name);
         let has_rows = checked_events(events).any(|event| event.row().is_some());
         let outputs =

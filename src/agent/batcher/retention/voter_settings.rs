@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn new_leader_waits_for_settings_of_voters() {
-        let (soon, late) = ((50, 50 + ABSENCE_NS_MAX - 1), (50, 50 + ABSENCE_NS_MAX));
+        let soon = (50, 50 + ABSENCE_NS_MAX - 1);
+        let late = (50, 50 + ABSENCE_NS_MAX);
         assert_eq!(judge_voter(None, None, soon), VoterSettings::Expected, "it may still connect");
         assert_eq!(judge_voter(None, None, late), VoterSettings::Ignored);
         assert_eq!(judge_voter(None, Some((start(1), true, 60)), late), VoterSettings::Expected);

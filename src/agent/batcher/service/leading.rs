@@ -86,7 +86,8 @@ impl Services {
                 self.choose_saver(other, view);
             }
             if let Some((saver, request)) = self.saves.request {
-                (report.saver, report.request) = (Some(saver), request);
+                report.saver = Some(saver);
+                report.request = request;
             }
         } else {
             self.saves.request = None;
@@ -135,12 +136,14 @@ impl Services {
 
     fn choose_saver(&mut self, other: Option<LogClaim>, view: &View<'_>) {
         use ServiceCondition::{Behind, Paused, Running};
-        let (own, now_ns) = (view.cx.settings.node_id, view.cx.now_ns);
+        let own = view.cx.settings.node_id;
+        let now_ns = view.cx.now_ns;
         if now_ns < self.saves.pause_end_ns || view.confirmed_commit().is_none() {
             return;
         }
         self.saves.request = None;
-        let (Some(stored), Some(claim)) = (view.stored(), self.find_claim(view)) else { return };
+        let Some(stored) = view.stored() else { return };
+        let Some(claim) = self.find_claim(view) else { return };
         let space = Space::measure(claim, other, view);
         let Some(reason) = self.find_reason_to_save(&stored, &space, view) else { return };
         if self.estimate_state_bytes().is_some() && space.would_fill_majority() {
@@ -174,7 +177,8 @@ impl Services {
         space: &Space,
         view: &View<'_>,
     ) -> Option<&'static str> {
-        let (first, bytes) = (stored.saved.next_index, stored.saved.bytes);
+        let first = stored.saved.next_index;
+        let bytes = stored.saved.bytes;
         // The segments also show what was written before this node's start.
         let grown_bytes = self.saves.grown_bytes.max(view.retention.bytes_from(first).saturating_sub(bytes));
         let lacks_state = |(_, report): (NodeId, &ServiceReport)| {
@@ -266,7 +270,8 @@ impl Services {
         &'a self,
         view: &View<'a>,
     ) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
-        let (raft, last) = (&view.cx.raft, view.cx.log.last().index);
+        let raft = &view.cx.raft;
+        let last = view.cx.log.last().index;
         self.reports(view).filter(move |(node, report)| {
             let is_close =
                 raft.progress(*node).is_some_and(|peer| last.since(peer.stable()) <= SUCCESSOR_LAG_MAX);

@@ -171,7 +171,8 @@ impl LocalService {
         }
         self.save.take_if(|save| !save.note_applied(entry, part, cx.now_ns));
         if part.is_some_and(StatePart::is_last) {
-            (self.save_at, self.save_problem) = (None, None);
+            self.save_at = None;
+            self.save_problem = None;
         }
     }
 
@@ -248,11 +249,14 @@ impl Services {
                 ServiceEvent::Saving(mut started) => {
                     let clocks = [cx.now_ns, publishing.clock().unix_ns()];
                     started.part.save = clocks.into_iter().fold(cx.settings.seed, fold64);
-                    (local.save, local.save_at) =
-                        (Some(Save::new(self.kind, started, self.limits.part_bytes, cx.now_ns)), None);
+                    local.save = Some(Save::new(self.kind, started, self.limits.part_bytes, cx.now_ns));
+                    local.save_at = None;
                 }
                 // Its state may be wrong, and its outputs may never be written.
-                ServiceEvent::Stopped(text) => (local.defect, local.save) = (Some(text), None),
+                ServiceEvent::Stopped(text) => {
+                    local.defect = Some(text);
+                    local.save = None;
+                }
             }
             self.next_update_ns = 0;
         }
@@ -311,8 +315,10 @@ impl Services {
 
     /// Why these tables take no puts now. If they don't know their size, they could grow without a limit.
     pub fn find_refusal_of_puts(&self, view: &View<'_>) -> Option<(PublishErrorCode, String)> {
-        let (local, bytes_max) = (self.local.as_ref()?, view.cx.settings.limits.tables_bytes_max);
-        let ((phase, next_index, _), (_, bytes)) = (local.rings.progress.get(), local.rings.progress.size());
+        let local = self.local.as_ref()?;
+        let bytes_max = view.cx.settings.limits.tables_bytes_max;
+        let (phase, next_index, _) = local.rings.progress.get();
+        let (_, bytes) = local.rings.progress.size();
         let is_new = view.stored()?.saved.first_part == LogIndex::ZERO && !view.lacks_state();
         let is_behind = (phase != Phase::Running && !is_new)
             || !local.is_ready
@@ -388,7 +394,8 @@ impl Services {
     }
 
     fn update_counters(&self, local: &mut LocalService, report: &ServiceReport, view: &View<'_>) {
-        let (counters, now_ns) = (&self.counters, view.cx.now_ns);
+        let counters = &self.counters;
+        let now_ns = view.cx.now_ns;
         let stored = view.stored();
         counters.condition.set(report.condition as u64);
         counters.offset.set(report.offset.0);
@@ -406,7 +413,8 @@ impl Services {
     /// Sends the service what has changed.
     pub fn send_assignment(&mut self, view: &View<'_>) {
         let Some(local) = &mut self.local else { return };
-        let (producers, raft) = (view.producers, &view.cx.raft);
+        let producers = view.producers;
+        let raft = &view.cx.raft;
         let assignment = view.stored().filter(|stored| stored.name == local.name).map(|stored| {
             let last = local.assignment.filter(|last| last.id == stored.id);
             let newest = producers.find_service().filter(|newest| newest.id == stored.id && raft.is_leader());
@@ -430,7 +438,9 @@ impl Services {
 }
 
 fn find_condition(local: &LocalService, phase: Phase, view: &View<'_>) -> (ServiceCondition, Option<String>) {
-    let (producers, node, name) = (view.producers, view.cx.settings.node_id, &local.name);
+    let producers = view.producers;
+    let node = view.cx.settings.node_id;
+    let name = &local.name;
     if local.defect.is_some() {
         return (ServiceCondition::Stopped, local.defect.clone());
     }
@@ -473,7 +483,8 @@ fn update_readiness(
     if !local.is_confirmed {
         let confirmed = view.confirmed_commit();
         local.ready_at = confirmed.map_or(local.ready_at, |commit| commit.max(local.ready_at));
-        (local.is_confirmed, local.is_ready) = (confirmed.is_some(), false);
+        local.is_confirmed = confirmed.is_some();
+        local.is_ready = false;
     }
     // A new cluster has only its first entry, and no leader until all nodes run.
     let is_early = view.cx.now_ns < view.cx.started_ns + LEADER_WAIT_NS && local.ready_at != LogIndex(1);

@@ -223,7 +223,8 @@ impl Services {
 
     /// The leader or a connection has changed.
     pub const fn update_soon(&mut self) {
-        (self.next_update_ns, self.next_report_ns) = (0, 0);
+        self.next_update_ns = 0;
+        self.next_report_ns = 0;
     }
 
     /// A part for this node as leader.
@@ -280,7 +281,8 @@ impl Services {
     /// Returns the first event that no node's service has applied.
     pub fn finish_update(&mut self, view: &View<'_>) -> Offset {
         self.send_assignment(view);
-        let (stored, counters) = (view.stored(), &self.counters);
+        let stored = view.stored();
+        let counters = &self.counters;
         counters.saved_at.set(stored.map_or(0, |stored| stored.saved.next_index.0));
         let has_saver =
             self.saves.is_unfinished() || self.reports(view).any(|(_, report)| report.saver.is_some());
@@ -376,7 +378,8 @@ impl Services {
                 Err(text) => text,
             },
         };
-        let (request_id, text) = (reply_to.request_id, &text[..]);
+        let request_id = reply_to.request_id;
+        let text = &text[..];
         let outcome =
             if is_misnamed { QueryOutcome::Failed { text } } else { QueryOutcome::Unavailable { text } };
         cx.answer(reply_to.connection, &ServerMessage::QueryReply { request_id, outcome });

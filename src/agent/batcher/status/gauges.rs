@@ -176,8 +176,9 @@ impl<C: Clock> Batcher<C> {
         self.gauges.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
         self.announce_old_node();
         self.check_disks_of_voters();
-        let (term, leader, applied) =
-            (self.cx.raft.term(), self.cx.raft.leader(), self.cx.log.applied().index);
+        let term = self.cx.raft.term();
+        let leader = self.cx.raft.leader();
+        let applied = self.cx.log.applied().index;
         let missing = self.known_commit().map(|commit| commit.0.saturating_sub(applied.0));
         self.archiving.warn_of_stale_reads(leader.is_some(), self.cx.now_ns);
         let is_leader = self.cx.raft.is_leader();

@@ -37,7 +37,8 @@ impl BatchClock {
 
     /// The first event joins a batch.
     pub const fn open(&mut self, received_ns: u64, now_ns: u64) {
-        (self.received_ns, self.opened_ns) = (received_ns, now_ns);
+        self.received_ns = received_ns;
+        self.opened_ns = now_ns;
     }
 
     /// The batch becomes the entry at `index`. `offset` is that of its first event.
@@ -61,7 +62,8 @@ impl BatchClock {
     /// Takes the batches up to `commit`, which were committed just now.
     pub fn commit(&mut self, commit: LogIndex, now_ns: u64) -> Vec<EventTimes> {
         let (node_id, flush_ns) = self.last_report;
-        let (mut times, mut report_network_ns) = (Vec::new(), None);
+        let mut times = Vec::new();
+        let mut report_network_ns = None;
         while let Some(batch) = self.sealed.pop_front_if(|batch| batch.index <= commit) {
             let waited_ns = now_ns.saturating_sub(batch.sealed_ns);
             // The report is about the oldest batch. The others have the same time on the network, but a shorter flush.

@@ -41,7 +41,8 @@ impl<C: Clock> Batcher<C> {
     /// `None` unless this is a standby node.
     pub fn standby_report(&self) -> Option<StandbyReport> {
         self.is_standby().then(|| {
-            let (log, stable) = (&self.cx.log, self.cx.raft.stable_index());
+            let log = &self.cx.log;
+            let stable = self.cx.raft.stable_index();
             // An entry that has left the memory is readable.
             let next_offset = log
                 .entries()

@@ -107,7 +107,8 @@ impl<C: Clock> Batcher<C> {
             let passing = self.find_passing(name, u64::MAX);
             SearchedConsumer { name: name.to_owned(), filter, positions, passing, result }
         };
-        let (upto, log_time_ns) = (self.cx.log.readable().0, self.cx.log.log_time_ns(self.cx.now_ns));
+        let upto = self.cx.log.readable().0;
+        let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
         WaitingSearch { reply_to, consumers: names.map(plan).collect(), upto, end, log_time_ns }
     }
 
@@ -122,7 +123,8 @@ impl<C: Clock> Batcher<C> {
                 .collect(),
         };
         let count = if split_partition(rows.first()?.name).is_some() { PARTITIONS } else { 1 };
-        let (mut texts, mut positions) = (Vec::new(), vec![Offset(COUNTER_MAX); count]);
+        let mut texts = Vec::new();
+        let mut positions = vec![Offset(COUNTER_MAX); count];
         for row in rows {
             let partition = split_partition(row.name).map_or(0, |(_, partition)| partition);
             positions[partition] =

@@ -139,7 +139,8 @@ impl<C: Clock> Batcher<C> {
         limited: Option<&LimitedClient>,
         has_writes: bool,
     ) {
-        let (producers, name) = (self.publishing.producers(), str::from_utf8(read.key).unwrap_or_default());
+        let producers = self.publishing.producers();
+        let name = str::from_utf8(read.key).unwrap_or_default();
         // The name and those of its partitions follow this prefix.
         let prefix = &name[..name.floor_char_boundary(name.len().saturating_sub(1))];
         let consumers = producers.consumers_after(prefix).take_while(|known| known.name.starts_with(prefix));

@@ -139,8 +139,10 @@ impl<C: Clock> Batcher<C> {
     fn plan_reserve(&mut self, has_rules: bool, is_archive_full: bool) {
         let segment_bytes = self.cx.registry.value(names::SEGMENT_BYTES).filter(|bytes| *bytes > 0);
         self.upkeep.segment_bytes = segment_bytes.filter(|_| has_rules);
-        let (Some(segment_bytes), Some(own)) = (segment_bytes, self.report_of(self.cx.settings.node_id))
-        else {
+        let Some(segment_bytes) = segment_bytes else {
+            return;
+        };
+        let Some(own) = self.report_of(self.cx.settings.node_id) else {
             return;
         };
         let expired = self.find_expired();

@@ -118,7 +118,9 @@ impl Division {
         worker.is_stuck = worker.report.late_at == report.late_at;
         // It has found that another one had opened them, which may still have to report.
         let lost = worker.share & worker.report.held & !report.held;
-        (worker.share, worker.report, worker.held) = (worker.share & !lost, report, report.held & self.all);
+        worker.share &= !lost;
+        worker.report = report;
+        worker.held = report.held & self.all;
         worker.granted &= report.held;
         self.unknown = self.unknown & !report.held | lost;
         self.update(now_ns);

@@ -241,11 +241,12 @@ impl Group {
                 (other.address.clone().into(), other.work.started_unix_ns)
             });
             let mut filters = self.programs.values().map(|program| program.work.filter_crc);
-            let (resets, filters_differ) =
-                (self.resets, filters.next().is_some_and(|first| filters.any(|other| other != first)));
+            let resets = self.resets;
+            let filters_differ = filters.next().is_some_and(|first| filters.any(|other| other != first));
             let Some(program) = self.programs.get_mut(&id) else { continue };
             program.is_answered = true;
-            let (request_id, last_offset) = (program.work.request_id, Offset(commit_tail.last_offset()));
+            let request_id = program.work.request_id;
+            let last_offset = Offset(commit_tail.last_offset());
             let reply = Assignment {
                 request_id,
                 partitions,

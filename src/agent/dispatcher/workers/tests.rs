@@ -60,8 +60,9 @@ impl Bench {
             let others = self.programs.iter().filter(is_other).fold(0, |all, (_, work)| all | work.held);
             let work = self.programs.get_mut(&slot).unwrap();
             assert_eq!(reply.partitions & others, 0, "another worker holds it");
-            (work.assigned, work.held, work.can_wait) =
-                (reply.partitions, reply.partitions | work.running, true);
+            work.assigned = reply.partitions;
+            work.held = reply.partitions | work.running;
+            work.can_wait = true;
             self.send(slot);
         }
     }
@@ -77,7 +78,8 @@ impl Bench {
     /// The worker begins an event of its lowest partition.
     fn begin(&mut self, number: u32, offset: u64) {
         let work = self.programs.get_mut(&number).unwrap();
-        (work.running, work.offset) = (work.held & work.held.wrapping_neg(), Offset(offset));
+        work.running = work.held & work.held.wrapping_neg();
+        work.offset = Offset(offset);
         self.send(number);
     }
 
@@ -97,7 +99,8 @@ fn new_worker_gets_its_part_and_nothing_else_moves() {
         let before = bench.sets();
         bench.join(number);
         assert!(before.iter().zip(bench.sets()).all(|(before, now)| now & !before == 0));
-        let (counts, part) = (bench.counts(), 64 / number);
+        let counts = bench.counts();
+        let part = 64 / number;
         assert!(counts.iter().all(|count| (part..=part + 1).contains(count)), "{counts:?}");
         assert_eq!(counts.iter().sum::<u32>(), 64);
     }
@@ -123,7 +126,8 @@ fn returning_worker_waits_for_the_event_of_another() {
     bench.frozen.push(2);
     bench.pass(3100);
     bench.begin(1, 50);
-    let (returning, running) = (bench.programs[&2], bench.programs[&1].running);
+    let returning = bench.programs[&2];
+    let running = bench.programs[&1].running;
     assert_eq!((bench.counts(), returning.held & running), (vec![64, 32], running));
     bench.workers.report(connection(2), &returning, String::new, bench.now_ms * NS_PER_MS);
     let replies = bench.workers.take_replies();
@@ -135,10 +139,10 @@ fn returning_worker_waits_for_the_event_of_another() {
 fn standby_takes_over_from_a_closed_or_silent_program() {
     let mut bench = Bench::with(3, false);
     // The first one is far behind, and between two events.
-    bench
-        .programs
-        .iter_mut()
-        .for_each(|(number, work)| (work.offset, work.is_free) = (Offset(1), *number > 1));
+    bench.programs.iter_mut().for_each(|(number, work)| {
+        work.offset = Offset(1);
+        work.is_free = *number > 1;
+    });
     bench.pass(10_000);
     assert_eq!(bench.counts(), [1, 0, 0]);
     bench.close(1);
@@ -284,7 +288,8 @@ fn workers_learn_that_their_filters_differ() {
 #[test]
 fn every_partition_gets_a_worker_in_the_end() {
     for seed in 0..200 {
-        let (mut prng, mut bench) = (Prng::new(seed), Bench::with(0, seed % 4 > 0));
+        let mut prng = Prng::new(seed);
+        let mut bench = Bench::with(0, seed % 4 > 0);
         for step in 1..60 {
             let some = bench.programs.keys().nth(prng.below(6) as usize).copied();
             match (prng.below(5), some) {
@@ -292,7 +297,8 @@ fn every_partition_gets_a_worker_in_the_end() {
                 (1, Some(number)) if bench.programs[&number].running == 0 => bench.begin(number, step.into()),
                 (1 | 2, Some(number)) => {
                     let work = bench.programs.get_mut(&number).unwrap();
-                    (work.running, work.is_free) = (0, prng.below(2) == 0);
+                    work.running = 0;
+                    work.is_free = prng.below(2) == 0;
                 }
                 (3, _) => bench.pass(prng.below(2000)),
                 _ => bench.join(step),

@@ -172,7 +172,8 @@ impl Removals {
 /// Whether the backup in `dir` has files of unknown origin that the previous one lacks. They can stand in place of its right events.
 fn has_new_unknown_files(previous: &Path, dir: &Path) -> bool {
     let list = |dir| Marks::new(&RealDisk, &group_dir(dir, GroupId(0))).find_unmarked();
-    let (Ok(old), Ok(new)) = (list(previous), list(dir)) else { return true };
+    let Ok(old) = list(previous) else { return true };
+    let Ok(new) = list(dir) else { return true };
     // The directory has the checksums of all blocks, so it changes with the events.
     let to_content = |file: &FileName| (file.header.span(), file.header.directory_crc);
     let known = BTreeSet::from_iter(old.iter().map(to_content));

@@ -112,7 +112,8 @@ fn print(options: &ClusterOptions, consumers: &[ConsumerStatus], json: &Value) -
 
 fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome {
     let cluster = cluster(options)?;
-    let (found, workers) = (cluster.consumer_status(name)?, cluster.consumer_workers(name)?);
+    let found = cluster.consumer_status(name)?;
+    let workers = cluster.consumer_workers(name)?;
     let printed =
         print(options, std::slice::from_ref(&found), &consumer_with_workers_json(&found, &workers))?;
     if options.json {
@@ -139,7 +140,8 @@ fn find_state(cluster: &Cluster, name: &str) -> Option<String> {
 
 fn reset(options: &ConsumerResetOptions) -> Outcome {
     let ConsumerResetOptions { consumer: ConsumerOptions { name, cluster: options }, to } = options;
-    let (to, cluster) = (ReadFrom::parse("--to", to)?, cluster(options)?);
+    let to = ReadFrom::parse("--to", to)?;
+    let cluster = cluster(options)?;
     if matches!(to, ReadFrom::Time(time) if time > SystemTime::now()) {
         return Err(Failure::usage(
             "the time in --to is in the future; use latest to continue with the next event",
@@ -184,7 +186,8 @@ fn delete(options: &ConsumerOptions) -> Outcome {
     if options.cluster.json {
         output::print_json(&consumer_json(&deleted))?;
     } else {
-        let (name, position) = (deleted.name.escape_debug(), position(&deleted));
+        let name = deleted.name.escape_debug();
+        let position = position(&deleted);
         output::print_stdout(format_args!("consumer '{name}' is deleted; its position was {position}\n"))?;
     }
     Ok(ExitCode::SUCCESS)

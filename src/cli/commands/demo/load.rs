@@ -67,7 +67,8 @@ pub fn run(
         let wait = if sent_count < due { WAIT } else { pace.until(sent_count, start.elapsed()).min(WAIT) };
         let polled = sent.and_then(|()| {
             let acks = publisher.poll(wait)?;
-            let (now, killed) = (start.elapsed(), killed.load(Ordering::SeqCst));
+            let now = start.elapsed();
+            let killed = killed.load(Ordering::SeqCst);
             for ack in acks {
                 seen.gaps.record_ack(now);
                 record_ack(&mut seen, &ack, &pace, now, killed);

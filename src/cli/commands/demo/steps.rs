@@ -173,7 +173,8 @@ impl<'a> Demo<'a> {
         self.begin_step("killing the leader (kill -9) under load and restarting it")?;
         let mut publisher = self.client()?.publisher(load::PRODUCER)?;
         self.interrupt.add_waker(publisher.waker());
-        let (plan, interrupt) = (self.load, self.interrupt);
+        let plan = self.load;
+        let interrupt = self.interrupt;
         let killed = AtomicBool::new(false);
         let start = Instant::now() + Duration::from_millis(20);
         let (seen, kill) = std::thread::scope(|scope| {
@@ -182,7 +183,8 @@ impl<'a> Demo<'a> {
             let kill = self.kill_and_restart(start, &killed);
             (load.join(), kill)
         });
-        let (seen, kill) = (seen.map_err(|_| Failure::new(FAILED, "the load thread panicked"))?, kill?);
+        let seen = seen.map_err(|_| Failure::new(FAILED, "the load thread panicked"))?;
+        let kill = kill?;
         self.interrupt.check()?;
         if let Some(error) = seen.failure {
             return Err(error.into());
@@ -249,8 +251,10 @@ impl<'a> Demo<'a> {
         }
         self.report_load(seen, kill);
         let sum = |of: fn(&Faults) -> u64| faults.iter().map(of).sum::<u64>();
-        let (lost, doubled) = (sum(|f| f.lost), sum(|f| f.doubled));
-        let (misplaced, damaged) = (sum(|f| f.misplaced), sum(|f| f.damaged));
+        let lost = sum(|f| f.lost);
+        let doubled = sum(|f| f.doubled);
+        let misplaced = sum(|f| f.misplaced);
+        let damaged = sum(|f| f.damaged);
         for (name, count) in
             [("lost", lost), ("doubled", doubled), ("misplaced", misplaced), ("damaged", damaged)]
         {
@@ -268,7 +272,8 @@ impl<'a> Demo<'a> {
     }
 
     fn report_load(&mut self, seen: &LoadResult, kill: &LeaderKill) {
-        let (sent, acknowledged) = (seen.offsets.len() as u64, seen.acknowledged());
+        let sent = seen.offsets.len() as u64;
+        let acknowledged = seen.acknowledged();
         let outage = seen.gaps.longest(kill.at, Duration::MAX);
         let slowest = Duration::from_nanos(seen.all.max_ns());
         self.report.add_number("rate_per_s", self.load.rate);
@@ -307,8 +312,10 @@ impl<'a> Demo<'a> {
             clean,
             format!("all nodes stopped cleanly in {:.0} ms", ms(begun.elapsed())),
         );
-        let (index, checksum) = (status.log_checksum_index, status.log_checksum);
-        let (mut good, mut entries) = (0, 0);
+        let index = status.log_checksum_index;
+        let checksum = status.log_checksum;
+        let mut good = 0;
+        let mut entries = 0;
         let mut found = Vec::new();
         for node in &self.cluster.nodes {
             let mut at_index = None;

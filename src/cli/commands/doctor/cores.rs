@@ -26,7 +26,8 @@ pub struct Cores {
 /// The process that has locked the data directory.
 pub fn find_node(host: &Host, data_dir: &Path) -> Option<u32> {
     let lock = data_dir.join(LOCK_NAME).metadata().ok()?;
-    let (major, minor) = (rustix::fs::major(lock.dev()), rustix::fs::minor(lock.dev()));
+    let major = rustix::fs::major(lock.dev());
+    let minor = rustix::fs::minor(lock.dev());
     let wanted = format!("{major:02x}:{minor:02x}:{}", lock.ino());
     host.read("proc/locks")?.lines().find_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
         [_, "FLOCK", _, "WRITE", pid, file, ..] if file == wanted => pid.parse().ok(),

@@ -83,8 +83,10 @@ pub struct Gaps {
 /// Reads the clock all the time. Two reads take about 50 ns.
 pub fn scheduler_gaps(duration: Duration) -> Gaps {
     const GAP: Duration = Duration::from_micros(10);
-    let (started, mut last, mut longest, mut lost) =
-        (Instant::now(), Instant::now(), Duration::ZERO, Duration::ZERO);
+    let started = Instant::now();
+    let mut last = Instant::now();
+    let mut longest = Duration::ZERO;
+    let mut lost = Duration::ZERO;
     while started.elapsed() < duration {
         let now = Instant::now();
         let gap = now - last;

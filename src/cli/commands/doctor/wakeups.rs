@@ -29,7 +29,8 @@ pub fn checks(host: &Host, cores: &Cores, threads: Option<&ThreadSettings>) -> V
 /// Checks the pinned cores, or else all usable ones. Most virtual machines have no sleep states.
 fn check_sleep_states(host: &Host, cores: &Cores, pinned: &[usize]) -> Option<Check> {
     let cores = if pinned.is_empty() { cores.list_used(&[]) } else { pinned.to_vec() };
-    let (mut has_states, mut deep) = (false, BTreeSet::new());
+    let mut has_states = false;
+    let mut deep = BTreeSet::new();
     for core in cores {
         let read = |state: u32, file: &str| {
             host.read(&format!("sys/devices/system/cpu/cpu{core}/cpuidle/state{state}/{file}"))

@@ -49,7 +49,8 @@ impl Checked {
     pub(super) fn read(needs: &mut ArchiveNeeds, data_dir: &Path) -> Result<Option<Self>, Failure> {
         let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(None) };
         warn_of_losses(&archive.rules().lost, Span::new(Offset::ZERO, NEVER));
-        let (damage, (files, bytes)) = (find_damage(&mut archive)?, archive.measure());
+        let damage = find_damage(&mut archive)?;
+        let (files, bytes) = archive.measure();
         Ok(Some(Self {
             files,
             bytes,

@@ -178,7 +178,9 @@ fn configuration_json(configuration: &Configuration) -> Value {
 
 fn write_text(out: &mut impl Write, entry: &EntryView<'_>) -> io::Result<()> {
     let header = entry.header();
-    let (index, term, kind) = (header.index, header.term, kind_text(header.kind));
+    let index = header.index;
+    let term = header.term;
+    let kind = kind_text(header.kind);
     let contents = match header.kind {
         EntryKind::Noop | EntryKind::BeginTables => Ok(String::new()),
         EntryKind::Events => {
@@ -219,7 +221,9 @@ fn write_text(out: &mut impl Write, entry: &EntryView<'_>) -> io::Result<()> {
     let Ok(events) = entry.events() else { return Ok(()) };
     for (offset, event) in &events {
         let producer = events.producers().get(event.producer_slot).map_or("?", |producer| producer.name);
-        let (topic, sequence, bytes) = (event.topic, event.sequence, event.body.len());
+        let topic = event.topic;
+        let sequence = event.sequence;
+        let bytes = event.body.len();
         writeln!(out, "  {offset} {topic} '{producer}' #{sequence} {bytes} B: {}", shown(event.body))?;
     }
     Ok(())

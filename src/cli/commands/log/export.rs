@@ -26,7 +26,8 @@ impl<W: Write> Export<W> {
     /// Only counts the events of an entry that is not wanted.
     pub fn entry(&mut self, entry: &EntryView<'_>, is_wanted: bool) {
         let Ok(events) = entry.events() else { return };
-        let (index, written_unix_ns) = (entry.header().index, entry.header().timestamp_unix_ns);
+        let index = entry.header().index;
+        let written_unix_ns = entry.header().timestamp_unix_ns;
         for (offset, event) in &events {
             if !self.offsets.contains(&offset.0) || self.failure.is_some() {
                 continue;

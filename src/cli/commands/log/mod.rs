@@ -68,8 +68,8 @@ pub fn verify(options: &LogOptions) -> Outcome {
     warn_of_copied_files(data_dir);
     // The check reports what is wrong with these files.
     let checkpoints = read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default();
-    let (mut needs, mut search) =
-        (ArchiveNeeds::new(&checkpoints), PointSearch::new(Until::End, checkpoints));
+    let mut needs = ArchiveNeeds::new(&checkpoints);
+    let mut search = PointSearch::new(Until::End, checkpoints);
     let checked = check(data_dir, &mut |entry, _| {
         search.note(entry);
         needs.note(entry);

@@ -118,7 +118,8 @@ pub fn to_text(data_dir: &Path, report: &VerifyReport, oldest: &Result<Point, No
 }
 
 fn write_text(out: &mut String, data_dir: &Path, report: &VerifyReport) -> std::fmt::Result {
-    let (recovery, last) = (&report.recovery, report.last);
+    let recovery = &report.recovery;
+    let last = report.last;
     let owner = match report.identity.node_id.0 {
         node @ ..=NODE_ID_MAX => format!("node {node}"),
         _ => "backup".to_owned(),

@@ -56,7 +56,8 @@ pub fn run<D: Disk + Clone + 'static>(
     let node = extend(Node::builder(settings)).accept_loss(options.accept_loss).start_on(disk.clone())?;
     let monitor = node.monitor().clone();
     log_lines::set_leadership(move || monitor.leadership());
-    let (mut was_ready, mut has_started) = (false, false);
+    let mut was_ready = false;
+    let mut has_started = false;
     while signals.pending().next().is_none() && !node.has_stopped() {
         let is_ready = node.is_ready();
         if is_ready && !was_ready {

@@ -50,7 +50,8 @@ impl Confirmations {
             true => end("the reader of stdout has ended"),
             false => explain_write_error(&error),
         })?;
-        let (stdin, stdout) = (io::stdin(), io::stdout());
+        let stdin = io::stdin();
+        let stdout = io::stdout();
         let mut byte = [0];
         while byte != *b"\n" {
             interrupt.check()?;

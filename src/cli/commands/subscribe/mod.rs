@@ -279,7 +279,8 @@ impl Output {
             }
             self.confirm(source, interrupt)?;
             if source.position() != position || position == 0 {
-                (self.last_progress, self.is_noted) = (Instant::now(), false);
+                self.last_progress = Instant::now();
+                self.is_noted = false;
             } else if let Some(end) = self.end.committed_last() {
                 self.check_progress(end, source.last_offset().unwrap_or(0))?;
             } else if let Some(end) = source.last_offset()

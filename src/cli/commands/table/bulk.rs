@@ -57,7 +57,8 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
         return Err(Failure::usage("stdout is closed; redirect it to a file or a pipe"));
     }
     let (mut rows, offset) = table.list_with_offset(prefix)?;
-    let (name, mut piece) = (table.name(), Vec::new());
+    let name = table.name();
+    let mut piece = Vec::new();
     if rows.is_empty() {
         let line = format!("the table '{name}' has no such rows; `tercet table list` shows all tables");
         return Err(Failure::new(FAILED, line));

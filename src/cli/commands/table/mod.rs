@@ -193,7 +193,8 @@ pub fn run(command: &TableCommand) -> Outcome {
         } => {
             let value = if value == "-" && !literal { read_value()? } else { value.as_bytes().to_vec() };
             interrupt.check()?;
-            let (key, has_condition) = (key.as_bytes(), if_offset.is_some() || *if_absent);
+            let key = key.as_bytes();
+            let has_condition = if_offset.is_some() || *if_absent;
             let expiry = expire.map(DueTime::from).or(expire_at.map(DueTime::from));
             let written = write(table, cluster, |it| match (expiry, has_condition) {
                 (None, false) => it.put(key, value),
@@ -266,7 +267,8 @@ fn write(
 
 /// False: the key has no row.
 fn get(options: &RowOptions, offset: Option<u64>) -> Result<bool, Failure> {
-    let (mut table, key) = (connect(&options.cluster)?.table(&options.table)?, options.key.as_bytes());
+    let mut table = connect(&options.cluster)?.table(&options.table)?;
+    let key = options.key.as_bytes();
     let row = match offset {
         Some(offset) => table.get_at(key, offset)?,
         None => table.get(key)?,
@@ -333,7 +335,8 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
         // If this fails, the next change ends the wait.
         let _ = waker.wake();
     });
-    let (mut out, mut warned) = (Vec::new(), None::<Instant>);
+    let mut out = Vec::new();
+    let mut warned = None::<Instant>;
     loop {
         let change = watcher.next(if out.is_empty() { Duration::MAX } else { Duration::ZERO });
         match &change {

@@ -26,7 +26,8 @@ pub fn draw(frame: &mut Frame<'_>, history: &History) {
         return frame.render_widget("asking the nodes …", frame.area());
     };
     let below_nodes = list_notes(history, sample, frame.area().width.into());
-    let (stages, slowest) = (stages(history), slowest_events(history));
+    let stages = stages(history);
+    let slowest = slowest_events(history);
     let details = stages.height().max(slowest.height()) as u16;
     let rows = sample.rows.len() as u16 + 1;
     let [summary, _, bars, _, nodes, notes, _, below] = Layout::vertical([
@@ -108,7 +109,8 @@ fn draw_bars(frame: &mut Frame<'_>, area: Rect, history: &History) {
     let columns = [Constraint::Fill(1), Constraint::Length(2), Constraint::Fill(1)];
     let [left, _, right] = Layout::horizontal(columns).areas(area);
     let rates = |of: fn(&(u64, u64)) -> u64| history.rates.iter().map(of).collect::<Vec<u64>>();
-    let (events, times) = (rates(|rate| rate.0), rates(|rate| rate.1));
+    let events = rates(|rate| rate.0);
+    let times = rates(|rate| rate.1);
     let highest = |rates: &[u64]| rates.iter().copied().max().unwrap_or(0) as f64;
     let titles = [
         format!("events/s, up to {}", show::count(highest(&events))),

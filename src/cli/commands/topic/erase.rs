@@ -263,7 +263,8 @@ impl Target<'_> {
 
     /// A timer publishes its event at another offset, and retention soon deletes the only trace of which one that is.
     fn refuse_waiting_timer(&self, rows: &Rows) -> Result<(), Failure> {
-        let (Erased::Offset(offset), Some(timer)) = (self.erased, rows.timers.first()) else { return Ok(()) };
+        let Erased::Offset(offset) = self.erased else { return Ok(()) };
+        let Some(timer) = rows.timers.first() else { return Ok(()) };
         let what = format!(
             "offset {offset} is the timer '{}', whose event will get another offset; use `tercet timer cancel`, and then erase again",
             timer.escape_debug()

@@ -289,7 +289,8 @@ fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {
     }
     let mut text = output::table(&rows);
     for member in members.iter().filter(|_| !rules.rules.is_empty()) {
-        let (node, report) = (member.node, &member.report);
+        let node = member.node;
+        let report = &member.report;
         let files = format!("{} with {}", counted(report.files, "file", "files"), show_bytes(report.bytes));
         text += &match count_missing(report) {
             None => format!("node {node}: no report\n"),

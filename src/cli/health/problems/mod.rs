@@ -180,7 +180,8 @@ impl<'a> ClusterView<'a> {
         found.extend(self.check_clock(status.node_id));
         found.extend(self.check_connections(status));
         found.extend(self.check_standbys(status));
-        let (bytes, age) = (names::RETENTION_BYTES, names::RETENTION_AGE_NS);
+        let bytes = names::RETENTION_BYTES;
+        let age = names::RETENTION_AGE_NS;
         found.extend(self.check_retention(status, ("log.retention_bytes", bytes), size_text));
         let other_age = self.check_retention(status, ("log.retention_age", age), duration_text);
         found.extend(other_age.or_else(|| self.check_slack_age(status)));
@@ -342,7 +343,8 @@ impl<'a> ClusterView<'a> {
     ) -> Option<Finding> {
         let voters = self.answers.iter().filter(|other| !is_standby(other));
         let other = voters.max_by_key(|other| counter(other, name))?;
-        let (own, largest) = (counter(status, name), counter(other, name));
+        let own = counter(status, name);
+        let largest = counter(other, name);
         (0 < own && own < largest).then(|| {
             let largest = if largest == u64::MAX { "not set".to_owned() } else { show(largest) };
             let note = format!("{setting} is {} here, but {largest} on node {}", show(own), other.node_id);
@@ -400,7 +402,8 @@ impl<'a> ClusterView<'a> {
 }
 
 fn check_disk(status: &NodeStatus) -> Option<Finding> {
-    let (free, size) = (counter(status, names::DISK_FREE_BYTES), counter(status, names::DISK_SIZE_BYTES));
+    let free = counter(status, names::DISK_FREE_BYTES);
+    let size = counter(status, names::DISK_SIZE_BYTES);
     let flush_us = counter(status, names::FLUSH_MEAN_US);
     let half_timeout_us = counter(status, names::ELECTION_TIMEOUT_US) / 2;
     let flush_us_max = if half_timeout_us > 0 { FLUSH_US_MAX.min(half_timeout_us) } else { FLUSH_US_MAX };
@@ -434,7 +437,8 @@ fn check_disk(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_damage(status: &NodeStatus) -> Option<Finding> {
-    let (damaged, repaired) = (entries_to_repair(status), counter(status, names::REPAIRED_BEFORE_START));
+    let damaged = entries_to_repair(status);
+    let repaired = counter(status, names::REPAIRED_BEFORE_START);
     if damaged > 0 {
         let advice = "It fetches them from other nodes, which must run";
         Some(finding(format!("repairing {damaged} damaged entries"), advice, "corruption-reported.md"))
@@ -452,7 +456,8 @@ fn check_damage(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_load(status: &NodeStatus) -> Option<Finding> {
-    let (clients, limit) = (counter(status, names::CLIENTS), counter(status, names::CLIENTS_MAX));
+    let clients = counter(status, names::CLIENTS);
+    let limit = counter(status, names::CLIENTS_MAX);
     let raised_ms = counter(status, names::RAISED_DETECTION_MS);
     let refused = counter(status, names::REFUSED_LATELY);
     let advice =

@@ -103,7 +103,8 @@ fn certificate_is_renewed_in_time() {
         let counters: Vec<_> = counters.iter().map(at).collect();
         problems_of(&counters, &[]).into_iter().map(|problem| problem.note).collect::<Vec<_>>()
     };
-    let (day, none) = (86_400, [""; 0]);
+    let day = 86_400;
+    let none = [""; 0];
     let expires = |end, renewal| notes(&[("certificate_end", end), ("certificate_renewal", renewal)]);
     assert_eq!(expires(day, day / 2), none);
     assert_eq!(expires(day + 3_610, -day), ["its certificate expires in 1d 1h"]);
@@ -193,7 +194,8 @@ fn missing_connection_is_reported_only_between_running_nodes() {
     let found = problems_of(&[], &cut);
     assert_eq!(found[0].note, "no connection to node 3: connection refused");
     let mut rows = rows(vec![status(1, NodeRole::Leader, &[]), status(2, NodeRole::Follower, &cut)]);
-    let (server, text) = ("127.0.0.1:3".parse().unwrap(), "connection refused".to_owned());
+    let server = "127.0.0.1:3".parse().unwrap();
+    let text = "connection refused".to_owned();
     rows.push(("node-3:3".to_owned(), Err(Error::Unreachable { server, text })));
     let found = find_problems(&rows);
     assert_eq!((found.len(), found[0].server.as_str()), (1, "node-3:3"));

@@ -95,7 +95,8 @@ fn verify(
     anchors: &[TrustAnchor<'_>],
     time: Duration,
 ) -> Result<(), webpki::Error> {
-    let (time, usage) = (UnixTime::since_unix_epoch(time), KeyUsage::client_auth());
+    let time = UnixTime::since_unix_epoch(time);
+    let usage = KeyUsage::client_auth();
     let parsed = EndEntityCert::try_from(der)?;
     parsed.verify_for_usage(ALL_VERIFICATION_ALGS, anchors, &[], time, usage, None, None).map(drop)
 }
@@ -151,7 +152,8 @@ pub fn issue(
     if let Holder::Node(_) = holder {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
-    let (key, ca_params) = (create_key()?, ca_params(ca_key, now));
+    let key = create_key()?;
+    let ca_params = ca_params(ca_key, now);
     let certificate = params.signed_by(&key, &Issuer::from_params(&ca_params, ca_key))?;
     Ok(certificate.pem() + &key.serialize_pem())
 }

@@ -50,7 +50,8 @@ pub fn create(
         let path = dir.join(format!("{}.pem", holder.name()));
         let found = read_certificate(&path, Some(holder))?;
         if found.as_ref().is_some_and(|found| !found.certificate.is_for(holder)) {
-            let (path, name) = (path.display(), holder.name());
+            let path = path.display();
+            let name = holder.name();
             return Err(Failure::usage(format!(
                 "{path} is not a certificate of '{name}'; move it away, and try again"
             )));
@@ -85,7 +86,8 @@ fn lock(dir: &Path) -> io::Result<File> {
 
 /// Returns the CA. Creates it if it doesn't exist.
 fn open_ca(dir: &Path, now: Duration) -> Result<CertificateFile, Failure> {
-    let (path, key_path) = (dir.join("ca.pem"), dir.join("ca-key.pem"));
+    let path = dir.join("ca.pem");
+    let key_path = dir.join("ca-key.pem");
     if let Some(found) = read_certificate(&path, None)? {
         return Ok(found);
     }

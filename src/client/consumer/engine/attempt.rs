@@ -79,7 +79,8 @@ impl Engine {
         let Some(found) = self.find_event(readers, deadline, true)? else {
             return self.receive(readers).map(|()| None);
         };
-        (self.held.stage, self.size) = (Stage::Returned, None);
+        self.held.stage = Stage::Returned;
+        self.size = None;
         self.held.events.clear();
         self.hold(found);
         self.note_event(found.offset);
@@ -117,7 +118,9 @@ impl Engine {
             return self.receive(readers).map(|()| None);
         }
         let first = self.held.events[0];
-        (self.held.stage, self.held.number, self.held.before) = (Stage::Attempt, self.held.number + 1, 0);
+        self.held.stage = Stage::Attempt;
+        self.held.number += 1;
+        self.held.before = 0;
         if self.held.events.len() == 1 {
             // Counted at the start, so that a panic counts even if the program catches it.
             let attempts = self.attempts(first.partition);
@@ -141,7 +144,8 @@ impl Engine {
 
     /// The empty outputs of the event at this place of the attempt.
     pub fn outputs_of(&self, place: usize, event: &StoredEvent<'_>) -> Outputs {
-        let (Found { partition, offset, .. }, number) = (self.held.events[place], self.held.number);
+        let Found { partition, offset, .. } = self.held.events[place];
+        let number = self.held.number;
         let later = self.held.events.len() - 1 - place;
         let state = self.state.as_ref().map(|state| state.of_event(event, partition, (number, later)));
         let outputs = self.leader.outputs_of(partition, offset, self.held.before);
@@ -320,7 +324,8 @@ impl Engine {
         if !self.end_attempt()? {
             return Ok(());
         }
-        let (open, mut due) = (self.partitions.all_in(State::Open), 0);
+        let open = self.partitions.all_in(State::Open);
+        let mut due = 0;
         for (place, outputs) in all.into_iter().enumerate() {
             let found = self.held.events[place];
             if open & 1 << found.partition != 0 {
@@ -339,7 +344,8 @@ impl Engine {
 
     /// The event is done, and its outputs are written with the new position. Returns its partition if that must be sent now.
     fn finish(&mut self, readers: &mut Readers, found: Found, mut outputs: Outputs) -> u64 {
-        let (partition, has_outputs) = (found.partition, !outputs.is_empty());
+        let partition = found.partition;
+        let has_outputs = !outputs.is_empty();
         readers.pass(found, &mut self.partitions);
         self.partitions.finish_event(partition, found.offset);
         self.partitions.count_event(partition);
@@ -365,7 +371,9 @@ impl Engine {
         if !self.end_attempt()? {
             return Ok(());
         }
-        let (found, count, now_ns) = (self.held.events[0], self.held.events.len(), self.leader.now_ns());
+        let found = self.held.events[0];
+        let count = self.held.events.len();
+        let now_ns = self.leader.now_ns();
         self.search.note_failure(count, is_rejected);
         if count > 1 {
             self.reports.on_failed_batch(now_ns, self.leader.requests().worker().name(), found, error);
@@ -402,7 +410,8 @@ impl Engine {
 
     /// The event comes again after a pause. Meanwhile the other partitions go on. `before`: its attempts without the failed one.
     fn retry_later(&mut self, readers: &mut Readers, found: Found, before: u32) {
-        let (copy, pause) = (self.copy_of(readers, found), self.attempts(found.partition).pause());
+        let copy = self.copy_of(readers, found);
+        let pause = self.attempts(found.partition).pause();
         let retry_ns = self.leader.now_ns() + ns(pause);
         self.partitions.set_failure(found.partition, Some(Failure { before, retry_ns }));
         readers.pass(found, &mut self.partitions);
@@ -418,7 +427,8 @@ impl Engine {
         is_rejected: bool,
     ) -> Result<(), Error> {
         let copy = self.copy_of(readers, found);
-        let (event, name) = (copy.event().expect("it was checked"), self.leader.requests().worker().name());
+        let event = copy.event().expect("it was checked");
+        let name = self.leader.requests().worker().name();
         let outputs =
             self.leader.outputs_of(found.partition, found.offset, self.attempts(found.partition).count());
         let mut outputs = outputs.with_time(self.leader.cluster().system.unix_ns());
@@ -455,7 +465,8 @@ impl Engine {
     fn end_events(&mut self) {
         self.held.events.clear();
         self.held.copies.clear();
-        (self.held.stage, self.held.bytes) = (Stage::Empty, 0);
+        self.held.stage = Stage::Empty;
+        self.held.bytes = 0;
         self.partitions.end_events();
         self.worker_mut().set_running(0);
     }

@@ -83,7 +83,8 @@ impl Engine {
             self.forget_old_passing(readers);
             let requests = self.leader.requests();
             if !requests.worker().is_shared() {
-                let (name, id) = (requests.worker().name(), requests.advances()[0].producer_id());
+                let name = requests.worker().name();
+                let id = requests.advances()[0].producer_id();
                 readers.front_mut().exclude_outputs(name, Some(id));
             }
             readers.arrange(&mut self.partitions);
@@ -256,7 +257,8 @@ impl Engine {
             .filter(|_| newest.is_some() && !filter.matches_all())
             .and_then(|cluster| cluster.count_deleted(filter.text(), position, Offset(first_offset)))
             .filter(|events| *events > 0);
-        let (position, filter) = (position.0, filter.text().to_owned());
+        let position = position.0;
+        let filter = filter.text().to_owned();
         Err(Error::DeletedUnread { name, position, first_offset, filter, matching })
     }
 }

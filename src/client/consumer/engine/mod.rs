@@ -130,7 +130,8 @@ impl Engine {
     }
 
     fn check_invariants(&self) {
-        let (partitions, requests) = (&self.partitions, self.leader.requests());
+        let partitions = &self.partitions;
+        let requests = self.leader.requests();
         partitions.check_invariants();
         requests.check_invariants();
         let unused = partitions.all_in(State::Open) & !partitions.running();
@@ -251,7 +252,8 @@ impl Engine {
         while self.has_news() {
             self.take_answers()?;
             self.leader.requests_mut().cancel_unwanted_opens();
-            let (assigned, requests) = (self.worker().lease().assigned(), self.leader.requests());
+            let assigned = self.worker().lease().assigned();
+            let requests = self.leader.requests();
             self.partitions.change(!requests.opening(), State::Opening, State::Closed);
             self.partitions.change(!requests.storing(), State::Leaving, State::Closed);
             let unassigned = self.partitions.all_in(State::Open) & !assigned & !self.partitions.running();
@@ -274,8 +276,11 @@ impl Engine {
 
     /// Whether [`follow`](Self::follow) has something to do.
     fn has_news(&self) -> bool {
-        let (partitions, requests, worker) = (&self.partitions, self.leader.requests(), self.worker());
-        let (assigned, held) = (worker.lease().assigned(), partitions.held());
+        let partitions = &self.partitions;
+        let requests = self.leader.requests();
+        let worker = self.worker();
+        let assigned = worker.lease().assigned();
+        let held = partitions.held();
         let is_answered = requests.has_lost()
             || partitions.all_in(State::Opening) != requests.opening()
             || partitions.all_in(State::Leaving) & !requests.storing() != 0;
@@ -337,8 +342,10 @@ impl Engine {
         let last = self.worker().refusal().map_or(self.worker().last_offset(), |_| Offset(u64::MAX));
         self.partitions.open(partition, opened, position, (self.leader.now_ns() + COUNTED_NS, last));
         // The program may read its own outputs at the next event.
-        (self.takeover, self.is_draining) = (Takeover::Opened, true);
-        (self.done_since_opening, self.stored_ns) = (0, self.leader.now_ns());
+        self.takeover = Takeover::Opened;
+        self.is_draining = true;
+        self.done_since_opening = 0;
+        self.stored_ns = self.leader.now_ns();
         self.has_new_partition = true;
         self.worker_mut().note_opened(position);
         self.standby.upgrade().iter().for_each(|standby| standby.note_takeover());
@@ -521,7 +528,8 @@ impl Engine {
         self.warn_of_unstored_work();
         self.leader.leave();
         self.partitions = Partitions::new(self.leader.requests().advances().len());
-        (self.changes, self.mode) = (self.worker().changes(), Mode::Released);
+        self.changes = self.worker().changes();
+        self.mode = Mode::Released;
         readers.pause(&mut self.partitions);
         self.arrange(readers);
         self.leader.check()
@@ -529,7 +537,8 @@ impl Engine {
 
     /// Ends this consumer as if another program had replaced it.
     pub fn fence(&mut self, readers: &mut Readers) -> Error {
-        let (name, epoch) = (self.worker().name().to_owned(), self.leader.requests().advances()[0].epoch().0);
+        let name = self.worker().name().to_owned();
+        let epoch = self.leader.requests().advances()[0].epoch().0;
         self.release(readers).err().unwrap_or_else(|| self.leader.end(Error::ConsumerFenced { name, epoch }))
     }
 }

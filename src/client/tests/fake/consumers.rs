@@ -58,7 +58,8 @@ impl StoredConsumer {
         if let Some((code, text)) = self.refuse {
             return ServerMessage::RequestError { request_id, code, text };
         }
-        (self.epoch, self.is_reset) = (self.epoch + 1, reset_to > Offset::ZERO);
+        self.epoch += 1;
+        self.is_reset = reset_to > Offset::ZERO;
         if self.is_reset {
             self.steps.push(Step { position: reset_to.0, attempts: 0, outputs: Vec::new() });
         }

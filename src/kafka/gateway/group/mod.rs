@@ -145,7 +145,8 @@ impl Group {
 
     /// Whether a member that joins again needs no rebalance. The leader joins again to cause one, unless it has restarted.
     fn keeps_assignment(&self, place: usize, member: &Member, protocol_type: &str) -> bool {
-        let (earlier, protocol) = (&self.members[place], &self.protocol);
+        let earlier = &self.members[place];
+        let protocol = &self.protocol;
         let is_same = earlier.protocols == member.protocols;
         if self.phase != Phase::Stable || protocol_type != self.protocol_type {
             return false;
@@ -313,7 +314,8 @@ impl Group {
     fn begin(&mut self, phase: Phase, now: Duration) {
         self.phase = phase;
         for member in self.members.iter_mut().filter(|member| member.is_waiting) {
-            (member.is_waiting, member.last_seen) = (false, now);
+            member.is_waiting = false;
+            member.last_seen = now;
         }
     }
 }

@@ -85,8 +85,8 @@ fn member_that_never_joins_is_removed() {
 
 #[test]
 fn instance_replaces_its_earlier_member() {
-    let (mut group, instance) =
-        (Group::default(), |id| Caller { instance_id: Some("host"), ..caller(id, 2) });
+    let mut group = Group::default();
+    let instance = |id| Caller { instance_id: Some("host"), ..caller(id, 2) };
     for id in ["old", "new"] {
         group.join(&request(instance(""), &["range"]), named(id), ms(0)).unwrap();
     }
@@ -99,8 +99,8 @@ fn instance_replaces_its_earlier_member() {
 
 #[test]
 fn instance_restarts_without_a_rebalance() {
-    let (mut group, instance) =
-        (Group::default(), |id| Caller { instance_id: Some("host"), ..caller(id, 1) });
+    let mut group = Group::default();
+    let instance = |id| Caller { instance_id: Some("host"), ..caller(id, 1) };
     let join = |subscription| Join { protocols: vec![("range", subscription)], ..request(instance(""), &[]) };
     // A version, the topic `t`, and the rest.
     group.join(&join(b"\0\0\0\0\0\x01\0\x01t owns t"), named("old"), ms(0)).unwrap();
@@ -156,7 +156,8 @@ impl Client {
 #[test]
 fn members_settle_after_crashes_and_pauses() {
     for seed in 0..200 {
-        let (mut prng, mut group) = (Prng::new(seed), Group::default());
+        let mut prng = Prng::new(seed);
+        let mut group = Group::default();
         let new_client = || Client { id: String::new(), step: Step::Join };
         let mut clients: Vec<_> = (0..prng.between(1, 5)).map(|_| new_client()).collect();
         let mut now = 0;

@@ -17,7 +17,8 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// Checks another gateway for ever.
 pub fn watch(brokers: &Brokers, place: usize) {
-    let (address, mut open) = (&brokers.addresses[place], None);
+    let address = &brokers.addresses[place];
+    let mut open = None;
     loop {
         let checked = match open.take().map(check) {
             Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
@@ -53,7 +54,8 @@ fn check(mut stream: TcpStream) -> io::Result<TcpStream> {
     let header =
         Header { key: Api::ApiVersions as i16, version: 0, correlation_id: 0, client_id: CHECK_CLIENT_ID };
     stream.write_all(&header.begin_request().finish().concat())?;
-    let (mut length, mut response) = ([0; 4], [0; RESPONSE_BYTES_MAX]);
+    let mut length = [0; 4];
+    let mut response = [0; RESPONSE_BYTES_MAX];
     stream.read_exact(&mut length)?;
     let response = response.get_mut(..u32::from_be_bytes(length) as usize);
     stream.read_exact(response.ok_or_else(|| io::Error::other("another program has this port"))?)?;

@@ -105,7 +105,8 @@ pub fn serve(
         Access::Anonymous(account) => Login::Done(Arc::clone(account)),
         Access::Logins(_) => Login::Missing,
     };
-    let (publishing, fetching) = (Publishing::new(gateway, number, accepted), Fetching::new(gateway, number));
+    let publishing = Publishing::new(gateway, number, accepted);
+    let fetching = Fetching::new(gateway, number);
     let client = format!("a client at {host}");
     let mut connection =
         Connection { gateway, socket, needs_tls, host, accepted, client, login, publishing, fetching };
@@ -132,7 +133,8 @@ pub fn serve(
 
 impl Connection<'_> {
     fn run(&mut self) -> Result<std::convert::Infallible, End> {
-        let (opened, mut inbox) = (Instant::now(), Inbox::default());
+        let opened = Instant::now();
+        let mut inbox = Inbox::default();
         let mut last_request = opened;
         loop {
             self.publishing.poll()?;
@@ -190,7 +192,8 @@ impl Connection<'_> {
         if self.client.starts_with("a client") {
             self.client = format!("client '{}' at {}", shown(header.client_id), self.host);
         }
-        let (request, mut w) = (Request::decode(&header, &mut reader)?, header.begin_response());
+        let request = Request::decode(&header, &mut reader)?;
+        let mut w = header.begin_response();
         let is_check = request == Request::ApiVersions && header.client_id == CHECK_CLIENT_ID;
         if self.needs_tls && !self.socket.uses_tls() && !is_check {
             return Err(End::NoTls);
@@ -295,7 +298,8 @@ impl Connection<'_> {
         client_id: &str,
         w: &mut Writer,
     ) {
-        let (groups, coordinator) = (Groups { gateway: self.gateway, account }, &self.gateway.coordinator);
+        let groups = Groups { gateway: self.gateway, account };
+        let coordinator = &self.gateway.coordinator;
         match request {
             Request::JoinGroup(join) => {
                 let name = groups.find(join.caller.group);

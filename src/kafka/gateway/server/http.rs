@@ -57,8 +57,9 @@ fn check_ready(gateway: &Gateway) -> Result<(), String> {
 }
 
 fn render(Server { gateway, connections, .. }: &Server) -> String {
-    let (counts, (groups, members), brokers) =
-        (&gateway.counts, gateway.coordinator.count(), &gateway.brokers);
+    let counts = &gateway.counts;
+    let (groups, members) = gateway.coordinator.count();
+    let brokers = &gateway.brokers;
     let counters: [(_, &AtomicU64, _); 6] = [
         ("requests_total", &counts.requests, "Requests of clients and of other gateways"),
         ("published_records_total", &counts.published_records, "Records that were sent to the cluster"),

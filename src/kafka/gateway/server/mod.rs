@@ -87,7 +87,8 @@ impl Server {
         name: &str,
         work: impl FnOnce(&Arc<Self>) + Send + 'static,
     ) -> std::io::Result<()> {
-        let (server, thread) = (Arc::clone(self), std::thread::Builder::new().name(name.to_owned()));
+        let server = Arc::clone(self);
+        let thread = std::thread::Builder::new().name(name.to_owned());
         thread.stack_size(STACK_BYTES).spawn(move || work(&server)).map(drop)
     }
 

@@ -11,7 +11,8 @@ fn in_every_role() -> Vec<Raft> {
     follower.step(n(2), heartbeat(2, 0, 1));
     let mut asking = node(1, members(3, &[]), &[1, 2]);
     asking.timer_fired(TimerKind::Election);
-    let (candidate, leader) = (candidate(3, &[1]), leader(3, &[1]));
+    let candidate = candidate(3, &[1]);
+    let leader = leader(3, &[1]);
     let mut all = vec![follower, asking, candidate, leader];
     all.iter_mut().for_each(|raft| drop(drain(raft)));
     let roles: Vec<Role> = all.iter().map(Raft::role).collect();
@@ -160,7 +161,8 @@ fn paper_5_1_election_raises_term_by_one() {
 #[test]
 fn differs_5_1_pre_vote_changes_no_term() {
     for mut raft in in_every_role() {
-        let (before, hard) = (raft.role(), *raft.hard_state());
+        let before = raft.role();
+        let hard = *raft.hard_state();
         raft.step(n(3), pre_vote(9, id(8, 99)));
         raft.step(n(3), pre_vote_reply(9));
         raft.step(n(3), Message::TimeoutNow { term: t(9) });

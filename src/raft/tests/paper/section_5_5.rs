@@ -136,7 +136,8 @@ fn differs_5_5_restart_adopts_the_last_entrys_term() {
 /// Raft paper 5.6: safety does not depend on timing: timers that expire at random cause elections, but no other harm.
 #[test]
 fn paper_5_6_safety_needs_no_timing() {
-    let (mut leaders, mut committed) = (0, 0);
+    let mut leaders = 0;
+    let mut committed = 0;
     for seed in 3_000..3_040 {
         let faults = Faults { spurious_timer: 200_000, delay_max: 12, ..Faults::NONE };
         let cluster = run_seed(seed, 3, &[], faults);
@@ -153,7 +154,8 @@ fn paper_5_6_stray_timer_changes_no_term() {
     follower.step(n(1), heartbeat(1, 0, 1));
     for mut raft in [follower, super::candidate(3, &[1]), super::leader(3, &[1])] {
         drain(&mut raft);
-        let (term, role) = (raft.term(), raft.role());
+        let term = raft.term();
+        let role = raft.role();
         for kind in TimerKind::ALL {
             for _ in 0..3 {
                 raft.timer_fired(kind);

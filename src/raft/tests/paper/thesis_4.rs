@@ -21,7 +21,9 @@ fn thesis_4_1_consecutive_majorities_share_a_node() {
     };
     let disjoint = |a: u32, b: u32| majorities(a).any(|one| majorities(b).any(|other| one & other == 0));
     for voters in 1..=6u32 {
-        let (before, more, two_more) = ((1 << voters) - 1, (1 << (voters + 1)) - 1, (1 << (voters + 2)) - 1);
+        let before = (1 << voters) - 1;
+        let more = (1 << (voters + 1)) - 1;
+        let two_more = (1 << (voters + 2)) - 1;
         assert!(!disjoint(before, more) && !disjoint(more, before));
         // For example three and five voters: two of the old ones, and three of the others.
         assert_eq!(disjoint(before, two_more), voters % 2 == 1, "{voters} and two more");

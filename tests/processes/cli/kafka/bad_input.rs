@@ -60,7 +60,8 @@ fn bombs() -> [Vec<u8>; 4] {
 fn bad_batches_store_nothing() {
     let cluster = TestCluster::start(1);
     let gateway = Gateway::start(&cluster);
-    let (mut client, two) = (gateway.connect(), batch(&["a", "b"]));
+    let mut client = gateway.connect();
+    let two = batch(&["a", "b"]);
     let mut damaged = two.clone();
     damaged[67] ^= 1;
     let largest = "x".repeat(EVENT_BODY_BYTES_MAX);

@@ -19,7 +19,11 @@ fn assigned(gateway: &Gateway, group: &str) -> Option<Vec<i32>> {
     client
         .send(&super::raw::request(tercet::kafka::wire::Api::DescribeGroups, 0, |w| w.i32(1).string(group)));
     client.receive(|r| {
-        let (_, _, state, _, _) = (r.take(6)?, r.string()?, r.string()?, r.string()?, r.string()?);
+        let _ = r.take(6)?;
+        let _ = r.string()?;
+        let state = r.string()?;
+        let _ = r.string()?;
+        let _ = r.string()?;
         let assignments =
             r.array(|r| Ok((r.string()?, r.string()?, r.string()?, r.bytes()?, r.bytes()?).4))?;
         let topics = |bytes: &&[u8]| tercet::kafka::wire::Reader::new(&bytes[2..]).i32();
@@ -31,7 +35,8 @@ fn assigned(gateway: &Gateway, group: &str) -> Option<Vec<i32>> {
 fn members_share_topics_and_take_over() {
     let cluster = TestCluster::start(1);
     let mut gateways = Gateway::start_two(&cluster);
-    let (group, mut client) = (gateways[0].own_name(), gateways[0].connect());
+    let group = gateways[0].own_name();
+    let mut client = gateways[0].connect();
     let options = format!("-G {group} {QUICK} -X partition.assignment.strategy=roundrobin");
     let [killed, survivor] = [0, 1].map(|place| gateways[place].spawn_kcat(&format!("{options} a b")));
     wait_for("a topic for each member", || (assigned(&gateways[0], &group)? == [1, 1]).then_some(()));
@@ -59,7 +64,8 @@ fn members_share_topics_and_take_over() {
 fn only_the_coordinator_answers() {
     let cluster = TestCluster::start(1);
     let [mut first, second] = Gateway::start_two(&cluster);
-    let (group, mut client) = (first.own_name(), second.connect());
+    let group = first.own_name();
+    let mut client = second.connect();
     wait_for("a refusal", || (client.committed(&group, "t") == Err(16)).then_some(()));
     first.kill();
     wait_for("an answer", || (client.committed(&group, "t") == Ok(-1)).then_some(()));
@@ -114,7 +120,9 @@ fn first_commit_does_not_undo_that_of_another_gateway() {
 fn offsets_are_positions_of_consumers() {
     let cluster = TestCluster::start(1);
     let gateway = Gateway::start(&cluster);
-    let (mut client, tool, name) = (gateway.connect(), (-1, String::new()), "kafka/my%20group/t");
+    let mut client = gateway.connect();
+    let tool = (-1, String::new());
+    let name = "kafka/my%20group/t";
     cluster.publish("1\n2\n3\n");
     assert_eq!(client.committed("my group", "t"), Ok(-1));
     for offset in [3, 2] {
@@ -198,7 +206,8 @@ mod deep {
     fn group_reads_everything_while_leaders_and_gateways_fail() {
         let mut cluster = with_short_retention(3, 256 << 20);
         let mut gateways = Gateway::start_two(&cluster);
-        let (group, servers) = (gateways[0].own_name(), cluster.servers());
+        let group = gateways[0].own_name();
+        let servers = cluster.servers();
         let options = format!(
             "-b {},{} -G {group} {QUICK} -E -X socket.timeout.ms=4000",
             gateways[0].address, gateways[1].address
@@ -212,8 +221,8 @@ mod deep {
                 crate::cluster::spawn(&["publish", "--servers", &servers, "--topic", "orders"]);
             publisher.feed(lines.as_bytes());
             publisher.wait().expect_code(0);
-            let (end, name) =
-                (super::super::offsets(cluster, "orders").pop(), format!("kafka/{group}/orders"));
+            let end = super::super::offsets(cluster, "orders").pop();
+            let name = format!("kafka/{group}/orders");
             wait_for("a commit", || {
                 let shown = run(&["consumer", "show", "--servers", &servers, &name, "--json"]);
                 (!shown.text().is_empty() && shown.json()["position"].as_u64() > end).then_some(())
@@ -261,7 +270,8 @@ mod deep {
     fn quiet_topic_holds_no_segment() {
         let cluster = with_short_retention(1, 64 << 20);
         let mut gateway = Gateway::start(&cluster);
-        let (mut client, name) = (gateway.connect(), "kafka/g/quiet");
+        let mut client = gateway.connect();
+        let name = "kafka/g/quiet";
         let member = client.join("g");
         assert_eq!(client.produce("quiet", &batch(&["first"])), Ok(1));
         assert_eq!(client.commit("g", &member, "quiet", 2), Ok(()));

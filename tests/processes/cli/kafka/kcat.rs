@@ -9,7 +9,8 @@ use crate::cluster::TestCluster;
 #[test]
 fn records_come_back_with_each_codec() {
     let cluster = TestCluster::start(1);
-    let (gateway, long) = (Gateway::start(&cluster), "value ".repeat(500));
+    let gateway = Gateway::start(&cluster);
+    let long = "value ".repeat(500);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let options =
             format!("-P -t {codec} -z {codec} -K : -Z -H a=1 -H b -H a=2 -H key=k -H tercet.id=7 -d msg");

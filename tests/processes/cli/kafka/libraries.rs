@@ -106,7 +106,8 @@ mod deep {
             let numbers: Vec<_> =
                 (0..result["count"].as_u64().expect("a count")).map(|number| number.to_string()).collect();
             for topic in &topics {
-                let (mut stored, mut seen) = (bodies(&cluster, topic), HashSet::new());
+                let mut stored = bodies(&cluster, topic);
+                let mut seen = HashSet::new();
                 stored.retain(|body| seen.insert(body.clone()) || !may_repeat);
                 assert!(stored == numbers, "events are lost, doubled or reordered");
             }
@@ -229,7 +230,8 @@ mod deep {
 
     #[test]
     fn confluent_kafka_works() {
-        let (library, cluster) = (Library::install(CONFLUENT), TestCluster::start(1));
+        let library = Library::install(CONFLUENT);
+        let cluster = TestCluster::start(1);
         library.spawn(&["tools", &Gateway::start(&cluster).address]).wait().expect_code(0);
         library.check_records(Some("TRANSACTIONAL_ID_AUTHORIZATION_FAILED"));
         library.check_failures();
@@ -237,9 +239,10 @@ mod deep {
 
     #[test]
     fn kafka_python_3_works() {
-        let (library, cluster) = (Library::install(KAFKA_PYTHON), TestCluster::start(1));
-        let (gateway, mut python) =
-            (Gateway::start(&cluster), Command::new(library.dir.path().join("bin/python")));
+        let library = Library::install(KAFKA_PYTHON);
+        let cluster = TestCluster::start(1);
+        let gateway = Gateway::start(&cluster);
+        let mut python = Command::new(library.dir.path().join("bin/python"));
         let checked =
             spawn_program(python.arg(script("versions.py")).arg(&gateway.address)).wait().expect_code(0);
         assert_eq!(checked.json(), Api::ALL.iter().map(|api| api.versions().len()).sum::<usize>() - 1);

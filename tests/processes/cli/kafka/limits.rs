@@ -9,8 +9,8 @@ use crate::cluster::{TestCluster, wait_for};
 
 #[test]
 fn announced_requests_need_no_memory() {
-    let (cluster, maximum) =
-        (TestCluster::start(1), rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum);
+    let cluster = TestCluster::start(1);
+    let maximum = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     let _ = rustix::process::setrlimit(
         rustix::process::Resource::Nofile,
         rustix::process::Rlimit { current: maximum, maximum },
@@ -51,8 +51,8 @@ fn few_open_files_lower_the_limits() {
 fn more_topics_than_publishers_and_subscribers() {
     let cluster = TestCluster::start(1);
     let gateway = Gateway::start(&cluster);
-    let (mut client, mut topics) =
-        (gateway.connect(), (0..300).map(|number| (format!("t{number}"), 1)).collect::<Vec<_>>());
+    let mut client = gateway.connect();
+    let mut topics = (0..300).map(|number| (format!("t{number}"), 1)).collect::<Vec<_>>();
     assert!(client.fetch_all(&topics).iter().all(|fetched| *fetched == Ok((vec![], 1))));
     for sequence in [0, 1] {
         let requests = topics
@@ -62,7 +62,8 @@ fn more_topics_than_publishers_and_subscribers() {
         assert!(topics.iter().all(|_| client.produced().is_ok()));
     }
     // No topic ever becomes quiet, and each gets its turn.
-    let (mut sent, mut counts) = (2, vec![0; topics.len()]);
+    let mut sent = 2;
+    let mut counts = vec![0; topics.len()];
     wait_for("events of each topic", || {
         client.send(
             &topics
@@ -74,7 +75,8 @@ fn more_topics_than_publishers_and_subscribers() {
         for (place, fetched) in client.fetch_all(&topics).into_iter().enumerate() {
             for (offset, value) in fetched.expect("records").0 {
                 assert_eq!(value, counts[place].to_string());
-                (topics[place].1, counts[place]) = (offset + 1, counts[place] + 1);
+                topics[place].1 = offset + 1;
+                counts[place] = counts[place] + 1;
             }
         }
         counts.iter().all(|count| *count > 2).then_some(())

@@ -28,7 +28,8 @@ fn nodes_check_the_permissions_of_a_login() {
     let (cluster, logins) = start_cluster(dir.path());
     let gateway = Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--logins", &logins]);
     cluster.publish("private\n");
-    let (mut client, tool) = (gateway.connect(), (-1, String::new()));
+    let mut client = gateway.connect();
+    let tool = (-1, String::new());
     assert_eq!(client.log_in("billing", "secret"), Ok(()));
     let batches = [
         ("invoices.a", batch(&["1"])),
@@ -66,7 +67,8 @@ fn changed_permissions_hide_no_events() {
     let dir = tempfile::tempdir().expect("a directory");
     let (cluster, logins) = start_cluster(dir.path());
     let gateway = Gateway::start_at(&cluster, &unused_address(), &["--logins", &logins]);
-    let (mut client, file) = (gateway.connect(), dir.path().join("clients.toml"));
+    let mut client = gateway.connect();
+    let file = dir.path().join("clients.toml");
     assert_eq!(client.log_in("billing", "secret"), Ok(()));
     let narrow = fs::read_to_string(&file).expect("a file");
     let wide = narrow.replace("read = [", "read = ['t', ");
@@ -98,7 +100,8 @@ fn client_without_the_password_gets_nothing() {
     }
     // After version 0 of the handshake, the token has no header, and a success is an empty frame.
     for password in ["other", "secret"] {
-        let (mut client, token) = (gateway.connect(), format!("\0billing\0{password}"));
+        let mut client = gateway.connect();
+        let token = format!("\0billing\0{password}");
         assert_eq!(client.ask(&request(Api::SaslHandshake, 0, |w| w.string("PLAIN"))), Ok(()));
         client.send(&[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat());
         assert_eq!(client.is_closed(), password == "other");
@@ -123,12 +126,14 @@ fn client_without_the_password_gets_nothing() {
 
 #[test]
 fn kcat_logs_in_with_tls() {
-    let (dir, authority) = (tempfile::tempdir().expect("a directory"), Authority::new());
+    let dir = tempfile::tempdir().expect("a directory");
+    let authority = Authority::new();
     let (cluster, logins) = start_cluster(dir.path());
-    let (cert, ca) =
-        (authority.issue(dir.path(), "listen.pem", &["127.0.0.1"]), dir.path().join("listen-ca.pem"));
+    let cert = authority.issue(dir.path(), "listen.pem", &["127.0.0.1"]);
+    let ca = dir.path().join("listen-ca.pem");
     fs::write(&ca, &authority.pem).expect("a file");
-    let (addresses, cert) = ([unused_address(), unused_address()], cert.display().to_string());
+    let addresses = [unused_address(), unused_address()];
+    let cert = cert.display().to_string();
     let options =
         ["--allow-publish", "--logins", &logins, "--listen-cert", &cert, "--gateways", &addresses.join(",")];
     let first = Gateway::start_at(&cluster, &addresses[0], &options);
@@ -153,9 +158,11 @@ fn kcat_logs_in_with_tls() {
 
 #[test]
 fn certificate_is_replaced_without_a_restart() {
-    let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::start(1));
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::start(1);
     let issue = |ca: &str| {
-        let (authority, ca) = (Authority::new(), dir.path().join(ca));
+        let authority = Authority::new();
+        let ca = dir.path().join(ca);
         fs::write(&ca, &authority.pem).expect("a file");
         let list = format!("-L -m 2 -X security.protocol=SSL -X ssl.ca.location={}", ca.display());
         (authority.issue(dir.path(), "listen.pem", &["127.0.0.1"]), list)

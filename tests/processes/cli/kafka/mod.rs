@@ -156,8 +156,8 @@ fn bodies(cluster: &TestCluster, topic: &str) -> Vec<String> {
 
 fn with_short_retention(nodes: u16, slack_bytes: u64) -> TestCluster {
     TestCluster::start_with(nodes, |settings| {
-        (settings.log.retention_bytes, settings.log.retention_slack_bytes) =
-            (Some(8 << 20), Some(slack_bytes));
+        settings.log.retention_bytes = Some(8 << 20);
+        settings.log.retention_slack_bytes = Some(slack_bytes);
     })
 }
 
@@ -220,7 +220,8 @@ fn gateway_is_read_only_and_needs_no_cluster() {
     cluster.nodes[0].kill();
     let http = unused_address();
     let get = |path: &str| {
-        let (mut stream, mut answer) = (TcpStream::connect(&http).expect("a port"), String::new());
+        let mut stream = TcpStream::connect(&http).expect("a port");
+        let mut answer = String::new();
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n")
             .and_then(|()| stream.read_to_string(&mut answer))
             .expect("an answer");

@@ -12,7 +12,8 @@ use crate::cluster::{TestCluster, run, signal_pid, wait_for};
 fn repeated_batches_are_stored_once() {
     let cluster = TestCluster::start(1);
     let [mut first, second] = Gateway::start_two(&cluster);
-    let (mut one, mut other) = (first.connect(), second.connect());
+    let mut one = first.connect();
+    let mut other = second.connect();
     let batches = [stamped(0, &["a", "b"]), stamped(2, &["c"]), stamped(3, &["d"]), stamped(4, &["e"])];
     assert_eq!([0, 0, 1].map(|place| one.produce("t", &batches[place])), [Ok(1), Ok(1), Ok(3)]);
     assert_eq!(one.produce("t", &batches[3]), Err(45));
@@ -66,7 +67,8 @@ fn other_records_with_old_sequences_are_refused() {
 fn new_epoch_starts_at_zero_and_fences_the_old_one() {
     let cluster = TestCluster::start(1);
     let [first, second] = Gateway::start_two(&cluster);
-    let (mut one, mut other) = (first.connect(), second.connect());
+    let mut one = first.connect();
+    let mut other = second.connect();
     assert_eq!(one.produce("t", &stamped(0, &["a"])), Ok(1));
     assert_eq!(other.produce("t", &stamped_by((7, 1), 1, &["c"])), Err(45));
     assert_eq!(other.produce("t", &stamped_by((7, 1), 0, &["b"])), Ok(2));
@@ -78,7 +80,8 @@ fn new_epoch_starts_at_zero_and_fences_the_old_one() {
 
 #[test]
 fn requests_in_the_sockets_of_a_frozen_gateway_have_no_effect() {
-    let (cluster, tool) = (TestCluster::start(1), (-1, String::new()));
+    let cluster = TestCluster::start(1);
+    let tool = (-1, String::new());
     let gateway = Gateway::start(&cluster);
     let mut open = gateway.connect();
     assert_eq!((open.produce("t", &batch(&["v1"])), open.commit("g", &tool, "t", 2)), (Ok(1), Ok(())));
@@ -123,7 +126,8 @@ fn idle_producers_make_room() {
 fn responses_keep_the_order_of_requests() {
     let cluster = TestCluster::start(1);
     let gateway = Gateway::start(&cluster);
-    let (mut client, numbers) = (gateway.connect(), 0..300);
+    let mut client = gateway.connect();
+    let numbers = 0..300;
     let requests = numbers.clone().map(|number| match number % 3 {
         0 => produce_request(-1, "a", &stamped(number / 3, &[number.to_string()])),
         1 => produce_request(1, "b", &batch(&[number.to_string()])),

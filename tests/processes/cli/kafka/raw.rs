@@ -18,7 +18,8 @@ pub fn batch(values: &[impl AsRef<[u8]>]) -> Vec<u8> {
 /// Overwrites bytes of a batch, and corrects its length and checksum.
 pub fn changed(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
     batch[at..at + bytes.len()].copy_from_slice(bytes);
-    let (length, checksum) = (batch.len() as u32 - 12, crc32c::crc32c(&batch[21..]));
+    let length = batch.len() as u32 - 12;
+    let checksum = crc32c::crc32c(&batch[21..]);
     batch[8..12].copy_from_slice(&length.to_be_bytes());
     batch[17..21].copy_from_slice(&checksum.to_be_bytes());
     batch
@@ -81,10 +82,15 @@ fn read_records(batch: &[u8]) -> Result<Vec<(u64, String)>, Malformed> {
     if batch.is_empty() || batch[22] != 0 {
         return Ok(Vec::new());
     }
-    let (base, mut r, mut all) = (Reader::new(batch).i64()?, Reader::new(&batch[61..]), Vec::new());
+    let base = Reader::new(batch).i64()?;
+    let mut r = Reader::new(&batch[61..]);
+    let mut all = Vec::new();
     while !r.rest().is_empty() {
         let mut record = Reader::new(r.varint_bytes()?.unwrap_or_default());
-        let (_, _, delta, _) = (record.i8()?, record.varint()?, record.varint()?, record.varint_bytes()?);
+        let _ = record.i8()?;
+        let _ = record.varint()?;
+        let delta = record.varint()?;
+        let _ = record.varint_bytes()?;
         let value = String::from_utf8_lossy(record.varint_bytes()?.unwrap_or_default());
         all.push(((base + delta) as u64, value.into_owned()));
     }
@@ -138,12 +144,14 @@ impl Client {
             .i8(creates.into())
         }));
         self.receive(|r| {
-            let (_, brokers) =
-                (r.i32()?, r.array(|r| Ok((r.i32()?, r.string()?, r.i32()? as u16, r.string()?)))?);
+            let _ = r.i32()?;
+            let brokers = r.array(|r| Ok((r.i32()?, r.string()?, r.i32()? as u16, r.string()?)))?;
             let port_of = |id| brokers.iter().find(|broker| broker.0 == id).expect("a listed gateway").2;
             let _cluster = (r.string()?, r.i32()?);
             let topics = r.array(|r| {
-                let (code, name, _) = (r.i16()?, r.string()?, r.i8()?);
+                let code = r.i16()?;
+                let name = r.string()?;
+                let _ = r.i8()?;
                 let leaders = r.array(|r| Ok(port_of((r.take(6)?, r.i32()?, r.take(16)?).1)))?;
                 Ok((name.to_owned(), result(code, ()).map(|()| leaders[0])))
             })?;
@@ -173,8 +181,12 @@ impl Client {
         self.receive(|r| {
             r.i32()?;
             r.array(|r| {
-                let (_, _, code, end, _, batch) =
-                    (r.string()?, r.take(8)?, r.i16()?, r.i64()?, r.take(12)?, r.bytes()?);
+                let _ = r.string()?;
+                let _ = r.take(8)?;
+                let code = r.i16()?;
+                let end = r.i64()?;
+                let _ = r.take(12)?;
+                let batch = r.bytes()?;
                 Ok(result(code, (read_records(batch)?, end as u64)))
             })
         })
@@ -282,7 +294,10 @@ impl Client {
     pub fn committed(&mut self, group: &str, topic: &str) -> Result<i64, i16> {
         self.send(&request(Api::OffsetFetch, 1, |w| w.string(group).i32(1).string(topic).i32(1).i32(0)));
         self.receive(|r| {
-            let (_, offset, _, code) = (first_partition(r)?, r.i64()?, r.string()?, r.i16()?);
+            let _ = first_partition(r)?;
+            let offset = r.i64()?;
+            let _ = r.string()?;
+            let code = r.i16()?;
             Ok(result(code, offset))
         })
     }

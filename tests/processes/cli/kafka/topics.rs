@@ -16,7 +16,8 @@ const SUBTRACT: i8 = 3;
 fn created_topics_exist_at_all_gateways() {
     let cluster = TestCluster::start(1);
     let [first, second] = Gateway::start_two(&cluster);
-    let (mut one, mut other) = (first.connect(), second.connect());
+    let mut one = first.connect();
+    let mut other = second.connect();
     assert_eq!(one.create("only-validated", "delete", true), Ok(()));
     assert_eq!(
         [one.create("state", "compact", false), other.create("state", "delete", false)],
@@ -35,7 +36,8 @@ fn created_topics_exist_at_all_gateways() {
 fn changelog_is_unknown_and_refused_with_retention() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(8 << 20));
     let gateway = Gateway::start(&cluster);
-    let (mut client, topic) = (gateway.connect(), ["app-counts-changelog".to_owned()]);
+    let mut client = gateway.connect();
+    let topic = ["app-counts-changelog".to_owned()];
     assert_eq!(client.metadata(Some(&topic), false).1[0].1, Err(3));
     assert_eq!(client.create(&topic[0], "compact", false), Err(40));
     assert_eq!(client.setting("t", "retention.bytes"), (8 << 20).to_string());
@@ -47,7 +49,8 @@ fn changelog_is_unknown_and_refused_with_retention() {
 fn compacted_topic_is_kept_for_ever() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     let start = || Gateway::start_at(&cluster, &unused_address(), &["--allow-publish", "--allow-keep"]);
-    let (gateway, topic) = (start(), "app-changelog");
+    let gateway = start();
+    let topic = "app-changelog";
     let mut client = gateway.connect();
     assert_eq!(
         [topic, "app-repartition"].map(|name| client.create(name, "compact", false)),
@@ -112,7 +115,8 @@ fn topic_exists_although_the_tables_are_full() {
         matches!(put, Err(tercet::Error::TablesFull { .. })).then_some(())
     });
     let gateway = Gateway::start(&cluster);
-    let (mut client, topic) = (gateway.connect(), ["app-changelog".to_owned()]);
+    let mut client = gateway.connect();
+    let topic = ["app-changelog".to_owned()];
     assert_eq!(client.create(&topic[0], "compact", false), Ok(()));
     assert!(client.metadata(Some(&topic), false).1[0].1.is_ok());
     gateway.wait_log("cannot use the table 'kafka/topics'");
@@ -142,7 +146,8 @@ fn only_the_first_record_exceeds_the_limit_of_a_fetch() {
 #[test]
 fn delete_of_a_row_is_a_null_value() {
     let cluster = TestCluster::start(1);
-    let (gateway, servers) = (Gateway::start(&cluster), cluster.servers());
+    let gateway = Gateway::start(&cluster);
+    let servers = cluster.servers();
     run(&["table", "put", "--servers", &servers, "prices", "tea", ""]).expect_code(0);
     run(&["table", "delete", "--servers", &servers, "prices", "tea"]).expect_code(0);
     assert_eq!(gateway.kcat("-C -t prices -e -f %k,%S\\n", ""), "tea,0\ntea,-1\n");

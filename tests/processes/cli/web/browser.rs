@@ -112,7 +112,8 @@ fn page_shows_a_cluster() {
 
 #[test]
 fn page_shows_what_is_wrong() {
-    let (browser, mut cluster) = (Browser::start(), TestCluster::start(3));
+    let browser = Browser::start();
+    let mut cluster = TestCluster::start(3);
     let web = Web::start(&cluster, &[]);
     cluster.publish("bad order\n");
     browser.open(&web.url("/#topics"));

@@ -18,7 +18,8 @@ fn request_with_a_known_key_is_stored_once() {
             read(servers[at].send("POST", &path, &[("Idempotency-Key", key)], body.as_bytes()));
         (status, serde_json::from_str::<Value>(&text).expect("JSON"))
     };
-    let (first, second) = (post(0, "", "8e03", "order"), post(1, "", "\"8e03\"", "order"));
+    let first = post(0, "", "8e03", "order");
+    let second = post(1, "", "\"8e03\"", "order");
     assert_eq!((first.0, second.0), (200, 200), "{first:?}");
     assert_eq!((&first.1["first_offset"], &second.1["first_offset"]), (&1.into(), &1.into()), "{second:?}");
     assert_eq!(post(1, "", "8e03", "other order").0, 422);

@@ -31,7 +31,8 @@ impl Nginx {
 
     fn start(locations: &str) -> Self {
         crate::needs::require(&["nginx"]);
-        let (address, dir) = (unused_address(), tempfile::tempdir().expect("a temporary directory"));
+        let address = unused_address();
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|name| format!("{name}_temp_path {name};"));
         let settings = format!(
@@ -79,7 +80,8 @@ fn nginx_forwards_events_and_broken_answers() {
 
 #[test]
 fn event_source_outlasts_a_restart_behind_nginx() {
-    let (browser, cluster) = (Browser::start(), TestCluster::start(1));
+    let browser = Browser::start();
+    let cluster = TestCluster::start(1);
     let mut web = Web::start(&cluster, &[]);
     let nginx = Nginx::start_as_documented(&web);
     browser.open(&nginx.url("/page.css"));
@@ -123,9 +125,11 @@ mod deep {
 
     #[test]
     fn readers_get_each_event_once() {
-        let (browser, cluster) = (Browser::start(), TestCluster::start(1));
+        let browser = Browser::start();
+        let cluster = TestCluster::start(1);
         let mut web = Web::start(&cluster, &[]);
-        let (nginx, plain) = (Nginx::start_as_documented(&web), Nginx::start_plain(&web));
+        let nginx = Nginx::start_as_documented(&web);
+        let plain = Nginx::start_plain(&web);
         let dir = nginx.dir.path();
         install(dir);
         let path = "/v1/events?topic=t";
@@ -151,10 +155,12 @@ mod deep {
             "Chromium" => browser.run("return text").as_str().expect("a text").to_owned(),
             file => fs::read_to_string(dir.join(file)).unwrap_or_default(),
         };
-        let (names, mut expected) = (["node", "out1", "out2", "out3", "out4", "Chromium"], String::new());
+        let names = ["node", "out1", "out2", "out3", "out4", "Chromium"];
+        let mut expected = String::new();
         for round in 0..RESTARTS {
             let numbers = round * EVENTS / RESTARTS..(round + 1) * EVENTS / RESTARTS;
-            let (before, lines) = (expected.len(), numbers.map(|it| format!("{it} grüße\u{2028}data: x\n")));
+            let before = expected.len();
+            let lines = numbers.map(|it| format!("{it} grüße\u{2028}data: x\n"));
             expected.extend(lines);
             std::thread::scope(|scope| {
                 scope.spawn(|| cluster.publish(&expected[before..]));

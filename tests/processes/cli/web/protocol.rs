@@ -76,7 +76,8 @@ fn position_is_a_named_event() {
 fn no_character_ends_a_json_line() {
     const TEXT: &str = "grüße\u{2028}data: x\u{2029}y\u{85}";
     let mut cluster = TestCluster::start(1);
-    let (web, servers) = (Web::start(&cluster, &["--allow-publish"]), cluster.servers());
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let servers = cluster.servers();
     assert_eq!(web.post("/v1/events?topic=t&producer=a%E2%80%A8b&sequence=1", TEXT).0, 200);
     assert_eq!(web.bodies("/v1/events"), [TEXT]);
     let mut outputs =

@@ -120,7 +120,8 @@ fn conditions_follow_the_rfc() {
         ("N", "", [400; 6]),
     ] {
         for (at, expected) in expected.into_iter().enumerate() {
-            let (method, offset) = (["GET", "PUT", "DELETE"][at % 3], web.put(ROW, "old").replace('"', ""));
+            let method = ["GET", "PUT", "DELETE"][at % 3];
+            let offset = web.put(ROW, "old").replace('"', "");
             let before = (at < 3).then_some("old");
             if before.is_none() {
                 web.ask("DELETE", ROW, &[], "");
@@ -339,7 +340,8 @@ fn deleted_changes_leave_no_gap() {
 
 #[test]
 fn page_shows_rows_as_text() {
-    let (browser, (cluster, web)) = (Browser::start(), start());
+    let browser = Browser::start();
+    let (cluster, web) = start();
     fill(&cluster, "..", 450, "v");
     let mut table = Cluster::new(&cluster.servers()).expect("addresses").table(MARKUP).expect("a name");
     for key in [&b"a/%41 \0"[..], b"\xff\xfe", MARKUP.as_bytes()] {
@@ -399,7 +401,8 @@ fn lines_become_rows() {
 #[test]
 fn page_shows_full_tables_first() {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 2048);
-    let (web, browser) = (Web::start(&cluster, &["--allow-publish"]), Browser::start());
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let browser = Browser::start();
     web.put(ROW, &"x".repeat(2000));
     let state = Cluster::new(&cluster.servers()).and_then(|client| client.table("t")).expect("a name");
     let _consumer = state.consumer("sums", tercet::StartAt::Latest, &["orders"]).expect("a leader");

@@ -55,8 +55,9 @@ fn write(line: String) {
 
 /// Nobody may read stderr any more. That is no reason to end the program, which may not ignore SIGPIPE.
 fn show(line: &str) {
-    let (mut pipe, mut before, mut pending) =
-        (MaybeUninit::uninit(), MaybeUninit::uninit(), MaybeUninit::uninit());
+    let mut pipe = MaybeUninit::uninit();
+    let mut before = MaybeUninit::uninit();
+    let mut pending = MaybeUninit::uninit();
     // SAFETY: each set is initialized before it is read, and only this thread's signals change.
     unsafe {
         libc::sigemptyset(pipe.as_mut_ptr());

@@ -103,7 +103,8 @@ extern "C" fn tercet_table_get(
     row: Out<*const Row>,
 ) -> c_int {
     guard(|| {
-        let (mut reader, key) = (Handle::lock(table)?, data(&key)?);
+        let mut reader = Handle::lock(table)?;
+        let key = data(&key)?;
         let found = if offset == 0 { reader.table.get(key) } else { reader.table.get_at(key, offset) }?;
         let shown = reader.show(found.into_iter().collect());
         put(row, shown);
@@ -197,8 +198,8 @@ extern "C" fn tercet_table_lock(
 ) -> c_int {
     guard(|| {
         let lock = lock.ok_or_else(|| bad_input("the place for the handle is NULL"))?.write(None);
-        let (expiry, wait) =
-            (Duration::from_millis(expiry_ms.try_into().unwrap_or(0)), timeout(to_ns(wait_ms)));
+        let expiry = Duration::from_millis(expiry_ms.try_into().unwrap_or(0));
+        let wait = timeout(to_ns(wait_ms));
         *lock = Handle::lock(table)?.table.lock(data(&key)?, expiry, wait)?.map(|held| Box::new(Lock(held)));
         Ok(lock.is_some().into())
     })

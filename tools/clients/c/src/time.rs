@@ -36,8 +36,8 @@ pub fn time_of(due: &Due) -> Result<DueTime, Error> {
 }
 
 pub fn due_of(due: &Due) -> Result<client::Due, Error> {
-    let (unnamed, has_name) =
-        (client::Due::from(time_of(due)?), !due.name.data.is_null() || due.name.size > 0);
+    let unnamed = client::Due::from(time_of(due)?);
+    let has_name = !due.name.data.is_null() || due.name.size > 0;
     Ok(if has_name { unnamed.named(data(&due.name)?) } else { unnamed })
 }
 

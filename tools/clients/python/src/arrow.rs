@@ -22,7 +22,8 @@ impl Buffer {
     /// Python passes a place for the view.
     unsafe fn __getbuffer__(slf: &Bound<'_, Self>, view: *mut ffi::Py_buffer, flags: c_int) -> PyResult<()> {
         let bytes = &slf.get().0;
-        let (data, length) = (bytes.as_ptr().cast_mut().cast(), bytes.len().cast_signed());
+        let data = bytes.as_ptr().cast_mut().cast();
+        let length = bytes.len().cast_signed();
         // SAFETY: the view is read-only, and keeps `slf`, whose bytes never change or move.
         let filled = unsafe { ffi::PyBuffer_FillInfo(view, slf.as_ptr(), data, length, 1, flags) };
         if filled == 0 { Ok(()) } else { Err(PyErr::fetch(slf.py())) }

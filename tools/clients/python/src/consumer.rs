@@ -129,8 +129,8 @@ impl Consumer {
         // `KeyError('price')` has the text `'price'`.
         let text = error.str().ok().filter(|text| *text != "" && !error.is_instance_of::<PyKeyError>());
         let text = text.map_or_else(|| error.repr(), Ok)?;
-        let (text, is_rejected) =
-            (text.to_string_lossy().into_owned(), error.is_instance(class(py, "Reject")?.as_any())?);
+        let text = text.to_string_lossy().into_owned();
+        let is_rejected = error.is_instance(class(py, "Reject")?.as_any())?;
         let reason = Some(error).filter(|error| error.is_instance_of::<PyBaseException>());
         self.worker.with(|Worker { consumer, .. }| {
             call_for(py, reason, || match is_rejected {
@@ -355,7 +355,9 @@ impl Consumer {
         error: &Bound<'_, PyAny>,
         trace: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let (own, py, _) = (slf.get(), slf.py(), trace);
+        let own = slf.get();
+        let py = slf.py();
+        let _ = trace;
         if !kind.is_none() && !error.is_instance_of::<PyException>() {
             // Ctrl-C is no failure of the attempt. The program's exception matters more than an error here.
             let _ = own.call(py, client::Consumer::abandon);

@@ -102,7 +102,8 @@ impl Event {
     fn change(&self, py: Python<'_>) -> PyResult<Option<Change>> {
         let pairs: Vec<(String, Vec<u8>)> = self.attributes(py).extract()?;
         let attributes = pairs.iter().map(|(name, value)| (&name[..], &value[..]));
-        let (topic, producer) = (self.topic.to_str(py)?, self.producer.to_str(py)?);
+        let topic = self.topic.to_str(py)?;
+        let producer = self.producer.to_str(py)?;
         let change =
             client::Change::from_parts((topic, producer, self.offset), attributes, self.body.as_bytes(py));
         let is_expiry =
@@ -117,7 +118,8 @@ impl Event {
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        let (topic, body) = (self.topic.bind(py).repr()?, self.body.bind(py).repr()?);
+        let topic = self.topic.bind(py).repr()?;
+        let body = self.body.bind(py).repr()?;
         Ok(format!("Event(offset={}, topic={topic}, body={body})", self.offset))
     }
 }

@@ -29,7 +29,8 @@ pub struct Handle<T: Send> {
 
 impl<T: Send> Handle<T> {
     pub fn new(kind: &'static str, waker: Waker, client: T) -> Self {
-        let (client, process) = (Mutex::new(Some(client)), std::process::id());
+        let client = Mutex::new(Some(client));
+        let process = std::process::id();
         Self { client, waker, is_stopped: AtomicBool::new(false), turns: AtomicU32::new(0), process, kind }
     }
 

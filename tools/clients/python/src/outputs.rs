@@ -41,7 +41,8 @@ impl Outputs {
     }
 
     pub fn of_batch(batch: Batch) -> impl Iterator<Item = Self> {
-        let (count, batch) = (batch.len(), Arc::new(Mutex::new(Some(batch))));
+        let count = batch.len();
+        let batch = Arc::new(Mutex::new(Some(batch)));
         (0..count).map(move |place| Self(Owner::Batch(Arc::clone(&batch), place)))
     }
 
@@ -118,7 +119,8 @@ impl Outputs {
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<()> {
-        let (options, due) = (Options { attributes, priority, timestamp_ns }, due_of(after, at, name)?);
+        let options = Options { attributes, priority, timestamp_ns };
+        let due = due_of(after, at, name)?;
         options.with_event(topic, &body, |event| {
             self.with(|outputs| outputs.send_later(event, due)).map_err(to_exception)
         })

@@ -106,7 +106,8 @@ impl Publisher {
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<Ack> {
-        let (options, due) = (Options { attributes, priority, timestamp_ns }, due_of(after, at, name)?);
+        let options = Options { attributes, priority, timestamp_ns };
+        let due = due_of(after, at, name)?;
         let publisher = self.get()?;
         options.with_event(topic, &body, |event| Ok(call(py, || publisher.publish_later(event, due))?.into()))
     }
@@ -126,7 +127,8 @@ impl Publisher {
         priority: u8,
         timestamp_ns: Option<u64>,
     ) -> PyResult<u64> {
-        let (options, due) = (Options { attributes, priority, timestamp_ns }, due_of(after, at, name)?);
+        let options = Options { attributes, priority, timestamp_ns };
+        let due = due_of(after, at, name)?;
         options.with_event(topic, &body, |event| self.send_event(py, event, Timing::Later(&due)))
     }
 
@@ -160,7 +162,8 @@ impl Publisher {
     /// `send_many` for a list or a tuple. `_loops.py` has the rest.
     fn _send_list(&self, py: Python<'_>, topic: &str, bodies: &Bound<'_, PyAny>) -> PyResult<usize> {
         let publisher = self.get()?;
-        let (mut rest, mut count) = (bodies.try_iter()?, 0);
+        let mut rest = bodies.try_iter()?;
+        let mut count = 0;
         loop {
             let bodies: Vec<Bound<'_, PyAny>> =
                 rest.by_ref().take(EVENTS_AT_A_TIME).collect::<PyResult<_>>()?;

@@ -29,7 +29,8 @@ struct Reader {
 
 impl Subscriber {
     pub fn new(subscriber: client::Subscriber, has_end: bool, is_start_deleted: bool) -> Self {
-        let (waker, texts) = (subscriber.waker(), Texts::default());
+        let waker = subscriber.waker();
+        let texts = Texts::default();
         let reader = Reader { subscriber, texts, has_end, is_start_deleted, has_unfinished_table: false };
         Self(Handle::new("subscriber", waker, reader))
     }

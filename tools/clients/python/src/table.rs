@@ -249,7 +249,8 @@ impl Row {
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        let (key, value) = (PyBytes::new(py, &self.key).repr()?, PyBytes::new(py, &self.value).repr()?);
+        let key = PyBytes::new(py, &self.key).repr()?;
+        let value = PyBytes::new(py, &self.value).repr()?;
         Ok(format!("Row(key={key}, value={value}, offset={})", self.offset))
     }
 }

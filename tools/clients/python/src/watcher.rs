@@ -124,7 +124,8 @@ impl Change {
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        let (key, value) = (PyBytes::new(py, &self.key).repr()?, PyBytes::new(py, &self.value).repr()?);
+        let key = PyBytes::new(py, &self.key).repr()?;
+        let value = PyBytes::new(py, &self.value).repr()?;
         Ok(format!("Change(kind='{}', key={key}, value={value}, offset={})", self.kind, self.offset))
     }
 }

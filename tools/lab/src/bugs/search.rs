@@ -62,11 +62,14 @@ impl Search<'_> {
 
     /// Prints a row for the bug. Returns whether it was found often enough.
     fn find(&self, bug: &str, profile: &'static str) -> LabResult<bool> {
-        let (started, mut found, mut tries, mut invariant) = (Instant::now(), 0, 0, String::new());
+        let started = Instant::now();
+        let mut found = 0;
+        let mut tries = 0;
+        let mut invariant = String::new();
         while found < self.args.finds && tries < TRIES_MAX * self.args.finds {
             if let Some(violated) = self.try_seed(bug, profile, self.args.seed + tries)? {
-                (found, invariant) =
-                    (found + 1, format!("seed {} breaks '{violated}'", self.args.seed + tries));
+                invariant = format!("seed {} breaks '{violated}'", self.args.seed + tries);
+                found += 1;
             }
             tries += 1;
         }
@@ -84,7 +87,8 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     let only = only.map_err(LabError::Environment)?;
     let bugs: Vec<_> = BUGS.iter().filter(|bug| only.is_empty() || only.contains(&bug.0)).collect();
     let search = Search { args, correct_runs: Mutex::default() };
-    let (next, missed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let missed = Mutex::new(Vec::new());
     let find_next = || {
         while let Some((bug, _, profile)) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
             let is_found = search.find(bug, profile).unwrap_or_else(|error| {

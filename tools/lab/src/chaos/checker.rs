@@ -133,11 +133,13 @@ fn read_node(
     interrupt: &Interrupt,
     checked: &mut Checked,
 ) -> LabResult<Vec<Seen>> {
-    let (end, violations) = (record.statuses[0].last_offset.unwrap_or(0), &mut checked.violations);
+    let end = record.statuses[0].last_offset.unwrap_or(0);
+    let violations = &mut checked.violations;
     let mut comparisons: Vec<Comparison<'_>> =
         acknowledged.iter().map(|offsets| Comparison::new(offsets, size)).collect();
-    let (mut seen, mut unknown, mut results) =
-        (Vec::new(), 0, Results::new(record.has_workers, &record.worker_faults));
+    let mut seen = Vec::new();
+    let mut unknown = 0;
+    let mut results = Results::new(record.has_workers, &record.worker_faults);
     check::read_from(client, "", StartAt::Offset(1), end, interrupt, |event| {
         let writer = writer_number(event.producer);
         seen.push(Seen { offset: event.offset, writer, sequence: event.sequence });

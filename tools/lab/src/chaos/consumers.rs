@@ -73,7 +73,8 @@ pub fn run(args: &ConsumerArgs) -> LabResult<ExitCode> {
 
 /// None to two results.
 fn results(event: &StoredEvent<'_>) -> impl Iterator<Item = String> {
-    let (producer, sequence) = (event.producer.to_owned(), event.sequence);
+    let producer = event.producer.to_owned();
+    let sequence = event.sequence;
     (0..sequence % 3).map(move |part| format!("{producer} {sequence} {part}"))
 }
 
@@ -114,7 +115,8 @@ impl Consumers {
             arguments.extend([SHARED.into(), "--share".into()]);
             arguments.extend(takeover.map(|time| format!("--takeover-ms={}", time.as_millis()).into()));
             let watcher = takeover.map(|_| cluster.client()).transpose()?;
-            let (supervisor, stop) = (Supervisor::new(lab.to_owned(), arguments, watcher), Arc::clone(&stop));
+            let supervisor = Supervisor::new(lab.to_owned(), arguments, watcher);
+            let stop = Arc::clone(&stop);
             let thread = std::thread::Builder::new().name("workers".to_owned());
             threads.push(thread.spawn(move || supervisor.run(workers, Prng::new(!seed), &stop))?);
         }
@@ -224,7 +226,8 @@ impl Results {
                 partition.into_iter().for_each(|partition| self.measure(partition, input_written, written));
             }
             expected => {
-                let (found, expected) = (String::from_utf8_lossy(event.body), expected.map(|(text, _)| text));
+                let found = String::from_utf8_lossy(event.body);
+                let expected = expected.map(|(text, _)| text);
                 let difference =
                     format!("{} has published '{found}' instead of {expected:?}", event.producer);
                 self.difference.get_or_insert(difference);

@@ -101,12 +101,14 @@ impl Injector {
             pause(calm, loads, interrupt)?;
             let started = SystemTime::now();
             // Draw everything before the cluster's state has any influence, so that a seed repeats its faults.
-            let (mut first, mut second) = (self.draw(cluster)?, self.draw(cluster)?);
+            let mut first = self.draw(cluster)?;
+            let mut second = self.draw(cluster)?;
             if matches!(second, Fault::Delay(_)) {
                 // A delay applies to all links, so it would end an earlier cut.
                 std::mem::swap(&mut first, &mut second);
             }
-            let (both, held) = (self.chance(30), self.ms(100, 1_500));
+            let both = self.chance(30);
+            let held = self.ms(100, 1_500);
             let wait_caught_up = self.chance(70);
             self.inject(cluster, first)?;
             if both && first != Fault::RollingRestart && second != Fault::RollingRestart {
@@ -124,11 +126,13 @@ impl Injector {
 
     /// The seed decides the kind and the place of the fault. The current leader may replace the place.
     fn draw(&mut self, cluster: &Cluster) -> LabResult<Fault> {
-        let (kind, wants_leader) = (self.prng.below(100), self.chance(50));
+        let kind = self.prng.below(100);
+        let wants_leader = self.chance(50);
         let ids = cluster.ids();
         let place = self.prng.below(ids.len() as u64) as usize;
         let next = 1 + self.prng.below(ids.len() as u64 - 1) as usize;
-        let (delay, stall) = (self.ms(1, 25), self.ms(20, 900));
+        let delay = self.ms(1, 25);
+        let stall = self.ms(20, 900);
         let leader = if wants_leader {
             let rows = cluster.statuses(&ids)?;
             rows.iter().max_by_key(|row| row.term).and_then(|row| row.leader_id)

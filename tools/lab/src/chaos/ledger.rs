@@ -25,8 +25,9 @@ pub(super) fn run(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -
     plan.program[1] = if args.slow { WITH_SLOW_LEDGER } else { WITH_LEDGER }.into();
     let mut run = Run::start(args, plan, seed, interrupt)?;
     let reference = run.keep_after_error(Run::run_ledger)?;
-    let (faults, orders, outputs) =
-        (run.injector.counts.values().sum::<u64>(), reference.offsets.len(), reference.outputs);
+    let faults = run.injector.counts.values().sum::<u64>();
+    let orders = reference.offsets.len();
+    let outputs = reference.outputs;
     let [saved, loaded] = ["to save the service's state", "has loaded its state"]
         .map(|line| run.cluster.nodes.iter().map(|node| node.count_in_log(line)).sum::<usize>());
     let statuses = run.cluster.statuses(&run.cluster.ids())?;
@@ -66,7 +67,8 @@ impl Run<'_> {
     fn with_orders(&mut self, reference: Reference, work: Phases<Self>) -> LabResult<Reference> {
         let orders =
             Orders::start(&self.cluster.client()?, reference, self.args.rate, self.args.size as usize)?;
-        let (mut ledger, (working, ended)) = (self.cluster.client()?.service(LEDGER)?, channel::<()>());
+        let mut ledger = self.cluster.client()?.service(LEDGER)?;
+        let (working, ended) = channel::<()>();
         let is_slow = self.args.slow;
         let asker = std::thread::spawn(move || {
             while is_slow && ended.recv_timeout(SLOW_QUERY_PAUSE) == Err(RecvTimeoutError::Timeout) {
@@ -96,7 +98,8 @@ impl Run<'_> {
 
     /// The restored cluster knows the last order of the backup. It doesn't know the next one, which the old cluster has stored.
     fn restore_ledger(&mut self, reference: &Reference) -> LabResult<()> {
-        let (next, size) = (reference.offsets.len() as u64, self.args.size as usize);
+        let next = reference.offsets.len() as u64;
+        let size = self.args.size as usize;
         let is_duplicate = |cluster: &Cluster, order| {
             let mut publisher = cluster.client()?.publisher("probe")?;
             send_order(&mut publisher, order, size)?;

@@ -318,7 +318,9 @@ fn show(args: &Args, seed: u64, elapsed: Duration, injector: &Injector, record: 
         terms
     );
     for (times, what) in takeovers.iter().zip(["killed", "frozen"]).filter(|(times, _)| times["count"] != 0) {
-        let (count, p50, p99) = (&times["count"], &times["p50_ms"], &times["p99_ms"]);
+        let count = &times["count"];
+        let p50 = &times["p50_ms"];
+        let p99 = &times["p99_ms"];
         let _ = writeln!(text, "others continued for {count} {what} workers: p50 {p50} ms, p99 {p99} ms");
     }
     let _ = writeln!(

@@ -28,7 +28,8 @@ fn transfer_of(order: u64) -> [u64; 3] {
 
 /// Sends an order, and waits only for space in the window.
 pub fn send_order(publisher: &mut Publisher, order: u64, size: usize) -> LabResult<()> {
-    let ([from, to, amount], id) = (transfer_of(order), order.to_string());
+    let [from, to, amount] = transfer_of(order);
+    let id = order.to_string();
     let body = format!("{:size$}", format!("{order} {from} {to} {amount} "));
     publisher.send(Event::new(TRANSFERS, &body).with_attributes(&[(ID_ATTRIBUTE, id.as_bytes())]))?;
     Ok(())
@@ -95,13 +96,15 @@ pub struct Orders {
 impl Orders {
     /// Continues after the orders of `reference`.
     pub fn start(cluster: &Cluster, reference: Reference, rate: u32, size: usize) -> LabResult<Self> {
-        let (cluster, first) = (cluster.clone().with_timeout(CLIENT_TIMEOUT), reference.offsets.len() as u64);
+        let cluster = cluster.clone().with_timeout(CLIENT_TIMEOUT);
+        let first = reference.offsets.len() as u64;
         let progress = Arc::new(Progress {
             acknowledged: [first; PUBLISHERS].map(AtomicU64::new),
             end: u64::MAX.into(),
         });
         let publish = |place: usize| {
-            let (publisher, progress) = (cluster.publisher(&format!("shop-{place}"))?, Arc::clone(&progress));
+            let publisher = cluster.publisher(&format!("shop-{place}"))?;
+            let progress = Arc::clone(&progress);
             Ok(std::thread::spawn(move || publish(publisher, place, &progress, rate, size)))
         };
         let publishers = (0..PUBLISHERS).map(publish).collect::<LabResult<_>>()?;
@@ -142,8 +145,10 @@ fn publish(
     rate: u32,
     size: usize,
 ) -> LabResult<Vec<Ack>> {
-    let (first, begun) = (progress.acknowledged[place].load(Ordering::Relaxed), Instant::now());
-    let (mut acks, mut next) = (Vec::new(), first);
+    let first = progress.acknowledged[place].load(Ordering::Relaxed);
+    let begun = Instant::now();
+    let mut acks = Vec::new();
+    let mut next = first;
     loop {
         let end = progress.end.load(Ordering::Relaxed);
         let slowest =

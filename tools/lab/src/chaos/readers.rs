@@ -62,7 +62,9 @@ impl Reader {
     /// Those of [`Cluster::subscribe`].
     pub fn start(cluster: &Cluster, size: usize) -> LabResult<Self> {
         let subscriber = cluster.subscribe(StartAt::Earliest, "")?;
-        let (received, position, stop) = (Arc::default(), Arc::default(), Arc::default());
+        let received = Arc::default();
+        let position = Arc::default();
+        let stop = Arc::default();
         let work = Work {
             subscriber,
             size,

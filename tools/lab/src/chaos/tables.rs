@@ -50,7 +50,8 @@ fn number_of(value: Option<&[u8]>) -> u64 {
 
 pub(super) fn run(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -> LabResult<ExitCode> {
     let plan = Plan { retention_age_ns: Some(10 * NS_PER_S), ..plan(args, lab) };
-    let (mut run, totals) = (Run::start(args, plan, seed, interrupt)?, Totals::default());
+    let mut run = Run::start(args, plan, seed, interrupt)?;
+    let totals = Totals::default();
     let (rows, counter) = run.keep_after_error(|run| {
         run.with_clients(&totals, Run::change_members)?;
         let backup = run.back_up()?;
@@ -82,8 +83,10 @@ pub(super) fn run(args: &Args, lab: PathBuf, seed: u64, interrupt: &Interrupt) -
 impl Run<'_> {
     /// Runs the clients during `work`, and then checks the tables.
     fn with_clients(&mut self, totals: &Totals, work: Phases<Self>) -> LabResult<(usize, u64)> {
-        let (client, args) = (&self.cluster.client()?.with_timeout(CLIENT_TIMEOUT), self.args);
-        let (has_ended, is_checked) = (&AtomicBool::new(false), &AtomicBool::new(false));
+        let client = &self.cluster.client()?.with_timeout(CLIENT_TIMEOUT);
+        let args = self.args;
+        let has_ended = &AtomicBool::new(false);
+        let is_checked = &AtomicBool::new(false);
         // Otherwise retention could delete the first orders before the consumer exists.
         drop(client.table(POSITIONS)?.shared_consumer("risk", StartAt::Earliest, &["orders"])?);
         std::thread::scope(|scope| {
@@ -112,7 +115,8 @@ impl Run<'_> {
             *expected.entry(account.to_string().into_bytes()).or_insert(0) += amount;
         }
         let client = self.cluster.client()?.with_timeout(CLIENT_TIMEOUT);
-        let (mut positions, mut last_progress) = (client.table(POSITIONS)?, (0, Instant::now()));
+        let mut positions = client.table(POSITIONS)?;
+        let mut last_progress = (0, Instant::now());
         let offset = loop {
             let (rows, offset) = positions.list_with_offset(b"")?;
             let found: BTreeMap<_, _> =
@@ -141,7 +145,8 @@ impl Run<'_> {
             }
         }
         let counter = number_of(client.table(COUNTER)?.get(COUNTER)?.map(|row| row.value).as_deref());
-        let (added, unknown) = (totals.added.load(Relaxed), totals.unknown.load(Relaxed));
+        let added = totals.added.load(Relaxed);
+        let unknown = totals.unknown.load(Relaxed);
         if !(added..=added + unknown).contains(&counter) {
             return Err(LabError::Violation(format!(
                 "the counter is {counter}, but {added} additions were acknowledged, and {unknown} are unknown"
@@ -153,12 +158,14 @@ impl Run<'_> {
 
 /// Sends the orders of each second at once. It waits for workers that are behind, because retention would soon pass them.
 fn send_orders(client: &Cluster, args: &Args, totals: &Totals, has_ended: &AtomicBool) -> Result<(), Error> {
-    let (mut publisher, mut ends) = (client.publisher("shop")?, VecDeque::from([0; SECONDS_AHEAD_MAX]));
+    let mut publisher = client.publisher("shop")?;
+    let mut ends = VecDeque::from([0; SECONDS_AHEAD_MAX]);
     while !has_ended.load(Relaxed) {
-        let (begun, first) = (Instant::now(), totals.orders.fetch_add(args.rate.into(), Relaxed));
+        let begun = Instant::now();
+        let first = totals.orders.fetch_add(args.rate.into(), Relaxed);
         for (account, amount) in (first..first + u64::from(args.rate)).map(order_of) {
-            let (key, body) =
-                (account.to_string(), format!("{:1$}", format!("{amount} "), args.size as usize));
+            let key = account.to_string();
+            let body = format!("{:1$}", format!("{amount} "), args.size as usize);
             publisher.send(Event::new("orders", &body).with_attributes(&[("key", key.as_bytes())]))?;
         }
         publisher.flush()?;
@@ -193,7 +200,8 @@ fn add_to_counter(client: &Cluster, totals: &Totals, has_ended: &AtomicBool) -> 
 
 /// It ends its consumer now and then, so that the others take over.
 fn keep_positions(client: &Cluster, worker: u64, has_ended: &AtomicBool) -> Result<(), Error> {
-    let (table, mut prng) = (client.table(POSITIONS)?, Prng::new(worker));
+    let table = client.table(POSITIONS)?;
+    let mut prng = Prng::new(worker);
     while !has_ended.load(Relaxed) {
         let mut consumer = table.shared_consumer("risk", StartAt::Earliest, &["orders"])?;
         let end = Instant::now() + Duration::from_secs(5 + prng.below(60));

@@ -57,7 +57,8 @@ impl Supervisor {
             self.restart(count)?;
             self.watcher.iter().try_for_each(|cluster| wait_until_settled(cluster, stop))?;
             pause(prng.between(500, 1500));
-            let (place, is_freeze) = (prng.below(count as u64) as usize, prng.chance(300_000));
+            let place = prng.below(count as u64) as usize;
+            let is_freeze = prng.chance(300_000);
             faults.push(WorkerFault { at: SystemTime::now(), is_freeze });
             if is_freeze {
                 let pid = Pid::from_child(&self.children[place]);
@@ -88,7 +89,9 @@ impl Supervisor {
 
 /// Prints how long the partitions have moved. An election counts as another fault.
 fn wait_until_settled(cluster: &Cluster, stop: &AtomicBool) -> LabResult<()> {
-    let (mut fault, mut moved, mut known) = (Instant::now(), Instant::now(), (None, Vec::new()));
+    let mut fault = Instant::now();
+    let mut moved = Instant::now();
+    let mut known = (None, Vec::new());
     while moved.elapsed() < QUIET && !stop.load(Ordering::Acquire) {
         std::thread::sleep(Duration::from_millis(200));
         let Ok(workers) = cluster.consumer_workers(SHARED) else { continue };
@@ -98,7 +101,8 @@ fn wait_until_settled(cluster: &Cluster, stop: &AtomicBool) -> LabResult<()> {
             fault = Instant::now();
         }
         if found != known {
-            (moved, known) = (Instant::now(), found);
+            moved = Instant::now();
+            known = found;
         }
         if moved > fault + SETTLE_LIMIT {
             return Err(LabError::Violation(format!("partitions still move {SETTLE_LIMIT:?} after a fault")));

@@ -224,7 +224,8 @@ impl Report {
     }
 
     fn caused(&self) -> String {
-        let (elections, rounds) = (self.sum(|round| round.elections), self.rounds.len());
+        let elections = self.sum(|round| round.elections);
+        let rounds = self.rounds.len();
         let on_return = self.sum(|round| round.elections_on_return);
         format!("{elections} for {rounds} failures, {on_return} after the node came back, ")
     }

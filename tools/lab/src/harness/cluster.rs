@@ -180,7 +180,8 @@ impl Cluster {
     ) -> LabResult<Self> {
         let dir = tempfile::Builder::new().prefix("tercet-lab-").tempdir_in(&plan.parent_dir)?;
         let network = if plan.proxied { Some(Network::start(direct)?) } else { None };
-        let (mut nodes, mut disks) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut disks = Vec::new();
         for own in direct {
             if let Some(bytes) = plan.lossy_disk_bytes {
                 disks.push(LossyDisk::create(&data_dir(dir.path(), own.0), bytes)?);
@@ -192,7 +193,8 @@ impl Cluster {
         }
         let certificate = plan.has_tls.then(|| certificate(dir.path(), 1));
         if let Some(first) = nodes.first().filter(|_| plan.has_tls) {
-            let (config, output) = (first.config.to_string_lossy(), dir.path().to_string_lossy());
+            let config = first.config.to_string_lossy();
+            let output = dir.path().to_string_lossy();
             first.run(&["certs", "--config", &config, "--output", &output])?;
         }
         let spin = if plan.has_shared_memory { Duration::from_micros(5) } else { Duration::ZERO };

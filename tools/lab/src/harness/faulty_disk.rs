@@ -258,7 +258,8 @@ fn revert(undo: &Path, file: &Path) -> io::Result<()> {
     File::open(undo)?.read_to_end(&mut bytes)?;
     let number =
         |at: usize| -> Option<u64> { Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?)) };
-    let (mut at, mut records) = (0, Vec::new());
+    let mut at = 0;
+    let mut records = Vec::new();
     while let (Some(position), Some(len)) = (number(at), number(at + 8)) {
         let Some(end) = usize::try_from(len).ok().and_then(|len| (at + 16).checked_add(len)) else { break };
         let Some(old) = bytes.get(at + 16..end) else { break };
@@ -283,7 +284,8 @@ mod tests {
 
     #[test]
     fn only_power_cut_reverts_unsynced_writes() {
-        let (control, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let control = tempfile::tempdir().unwrap();
+        let data = tempfile::tempdir().unwrap();
         let disk = FaultyDisk { control: Some(control.path().into()) };
         let path = data.path().join("group-0/seg");
         disk.create_dir_all(path.parent().unwrap()).unwrap();

@@ -65,7 +65,8 @@ impl History {
     /// time.
     #[must_use]
     pub fn slowest_ns(&self, pace: &Pace, from_ns: u64, to_ns: u64) -> u64 {
-        let (first, end) = (pace.due_before(from_ns) + 1, pace.due_before(to_ns) + 1);
+        let first = pace.due_before(from_ns) + 1;
+        let end = pace.due_before(to_ns) + 1;
         let begin = self.runs.partition_point(|run| run.first_sequence + u64::from(run.count) <= first);
         let within = self.runs[begin..].iter().take_while(|run| run.first_sequence < end);
         // Of events that were acknowledged together, the first has the greatest latency.
@@ -149,7 +150,8 @@ impl Load {
     pub fn start(plan: LoadPlan) -> LabResult<Self> {
         let publisher = plan.cluster.publisher(&plan.producer)?;
         let shared = Arc::new(Shared::default());
-        let (waker, pace) = (publisher.waker(), Pace::new(plan.rate));
+        let waker = publisher.waker();
+        let pace = Pace::new(plan.rate);
         let start = Instant::now() + Duration::from_millis(5);
         let worker = Worker { publisher, plan, pace, start, shared: Arc::clone(&shared) };
         let thread = std::thread::Builder::new().name("load".to_owned()).spawn(move || worker.run())?;

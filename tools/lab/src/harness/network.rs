@@ -39,7 +39,8 @@ impl Network {
             let address = addresses.next().ok_or_else(|| io::Error::other("too few addresses"))?;
             Ok::<Link, io::Error>(Link { id: proxy.add(address, target)?, address })
         };
-        let (mut peers, mut clients) = (BTreeMap::new(), BTreeMap::new());
+        let mut peers = BTreeMap::new();
+        let mut clients = BTreeMap::new();
         for (to, client, peer) in nodes {
             clients.insert(*to, add(*client)?);
             for (from, _, _) in nodes.iter().filter(|(from, _, _)| from != to) {

@@ -37,7 +37,8 @@ impl DiskProbe {
         }
         file.sync_all()?;
         let probe = Self { stop: Arc::default(), syncs: Arc::default() };
-        let (stop, syncs) = (Arc::clone(&probe.stop), Arc::clone(&probe.syncs));
+        let stop = Arc::clone(&probe.stop);
+        let syncs = Arc::clone(&probe.syncs);
         let work = move || {
             let places = (0..BLOCKS).cycle();
             for place in places.take_while(|_| !stop.load(Ordering::Relaxed)) {

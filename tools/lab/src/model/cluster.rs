@@ -206,7 +206,8 @@ impl State {
         match *step {
             Step::Deliver(at) => {
                 let envelope = self.wire.envelopes()[at].clone();
-                let (node, wire) = (self.nodes[envelope.to].clone(), self.wire.clone());
+                let node = self.nodes[envelope.to].clone();
+                let wire = self.wire.clone();
                 self.act(bounds, envelope.to, |node, history| deliver(bounds, node, history, &envelope))
                     && (node != self.nodes[envelope.to] || wire != self.wire)
             }
@@ -333,7 +334,8 @@ impl State {
         place: usize,
         what: impl FnOnce(&mut Node, &mut History) -> bool,
     ) -> bool {
-        let (mut node, mut history) = ((*self.nodes[place]).clone(), (*self.history).clone());
+        let mut node = (*self.nodes[place]).clone();
+        let mut history = (*self.history).clone();
         if !what(&mut node, &mut history) {
             return false;
         }

@@ -39,7 +39,8 @@ fn check(&Row { name, states: expected, bounds, .. }: &Row, options: &Args) -> b
     let begun = Instant::now();
     let checker =
         bounds.checker().threads(options.threads).target_state_count(options.states_max).spawn_dfs().join();
-    let (states, steps) = (checker.unique_state_count(), checker.max_depth());
+    let states = checker.unique_state_count();
+    let steps = checker.max_depth();
     let seconds = begun.elapsed().as_secs_f64();
     let found = checker.discoveries();
     let mut holds = true;

@@ -88,7 +88,8 @@ impl History {
 
     /// Records and checks the entries that a node knows as committed.
     pub fn note_committed(&mut self, place: usize, raft: &Raft) {
-        let (log, term) = (raft.log(), raft.term());
+        let log = raft.log();
+        let term = raft.term();
         for at in 0..raft.commit_index().get() as usize {
             let known = self.committed.get(at).copied();
             let here = log.term_at(LogIndex(at as u64 + 1)).filter(|_| at as u64 >= log.base().index.get());

@@ -74,7 +74,8 @@ impl Node {
 
     /// Clears values that only a restart reads, so that states which differ only in them become equal.
     pub fn clear_restart_state(&mut self) {
-        (self.disk.hint, self.disk.watermark) = (LogIndex::ZERO, LogIndex::ZERO);
+        self.disk.hint = LogIndex::ZERO;
+        self.disk.watermark = LogIndex::ZERO;
     }
 
     pub fn leads(&self) -> bool {
@@ -107,13 +108,15 @@ impl Node {
             }
             self.disk.log = self.raft.log().clone();
         }
-        let (generation, last) = (self.raft.log_generation(), self.raft.last_id().index);
+        let generation = self.raft.log_generation();
+        let last = self.raft.last_id().index;
         self.raft.log_stable(generation, last);
     }
 
     /// The last index up to which the logs in memory and on disk agree.
     fn common_end(&self) -> LogIndex {
-        let (log, disk) = (self.raft.log(), &self.disk.log);
+        let log = self.raft.log();
+        let disk = &self.disk.log;
         let ends = log.last_index().min(disk.last_index()).get();
         let same = |index: &u64| log.term_at(LogIndex(*index)) == disk.term_at(LogIndex(*index));
         LogIndex((1..=ends).rev().find(same).unwrap_or(0))
@@ -167,7 +170,8 @@ impl Node {
         let last = raft.last_id();
         for from in (0..count).map(id).filter(|from| *from != self.raft.id()) {
             for term in (1..self.raft.term().get()).map(tercet::base::ids::Term) {
-                let (matched, stable) = (last.index, last.index);
+                let matched = last.index;
+                let stable = last.index;
                 let outcome = tercet::raft::AppendOutcome::Accepted { matched, stable };
                 raft.step(from, Message::VoteReply { term, granted: true, last });
                 raft.step(from, Message::AppendReply { term, outcome });

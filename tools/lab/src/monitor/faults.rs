@@ -143,8 +143,10 @@ pub const FAULTS: &[Fault] = &[
                 &["TercetNodeRefusesClients", "TercetCertificateExpires"],
             ),
             |lab| {
-                let (victim, dir) = (lab.victim(), lab.victim().data_dir.with_extension("certificates"));
-                let (config, output) = (victim.config.to_string_lossy(), dir.to_string_lossy());
+                let victim = lab.victim();
+                let dir = lab.victim().data_dir.with_extension("certificates");
+                let config = victim.config.to_string_lossy();
+                let output = dir.to_string_lossy();
                 victim.run(&["certs", "--config", &config, "--output", &output])?;
                 let id = lab.victim.to_string();
                 let issued =
@@ -202,7 +204,8 @@ pub const FAULTS: &[Fault] = &[
                 return Ok(None);
             }
             let ballast = dir.join("ballast");
-            let (mut file, piece) = (File::create(&ballast)?, vec![1; 64 << 10]);
+            let mut file = File::create(&ballast)?;
+            let piece = vec![1; 64 << 10];
             while file.write_all(&piece).is_ok() {}
             heal(move |_| Ok(fs::remove_file(ballast)?))
         })
@@ -301,7 +304,8 @@ fn damage_first_entry(data_dir: &Path) -> LabResult<()> {
     segments.sort_by_key(fs::DirEntry::file_name);
     let first = segments.first().ok_or_else(|| LabError::Failed("the node has no log".to_owned()))?;
     let file = File::options().read(true).write(true).open(first.path())?;
-    let (mut byte, position) = ([0], ENTRIES_POSITION + 100);
+    let mut byte = [0];
+    let position = ENTRIES_POSITION + 100;
     file.read_exact_at(&mut byte, position)?;
     file.write_all_at(&[byte[0] ^ 4], position)?;
     Ok(file.sync_all()?)

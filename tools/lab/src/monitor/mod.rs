@@ -51,7 +51,9 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     let has_disks = enter_private_mounts().is_ok();
     let interrupt = Interrupt::install()?;
     let mut plan = Plan::new(std::env::current_exe()?);
-    (plan.proxied, plan.has_faulty_disks, plan.has_http) = (true, true, true);
+    plan.proxied = true;
+    plan.has_faulty_disks = true;
+    plan.has_http = true;
     plan.lossy_disk_bytes = has_disks.then_some(DISK_BYTES);
     plan.segment_bytes = Some(8 << 20);
     let cluster = Cluster::start(&plan, &interrupt)?;
@@ -122,7 +124,8 @@ impl Lab {
             return Ok(None);
         };
         let injected = Instant::now();
-        let (mut named, mut fired) = (None, None);
+        let mut named = None;
+        let mut fired = None;
         if fault.note.is_empty() {
             named = Some((Duration::ZERO, String::new()));
         }

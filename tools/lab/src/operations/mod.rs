@@ -147,7 +147,8 @@ impl Operator<'_> {
 
     /// Upgrades, downgrades and upgrades again. Returns the clients of the previous release, which still run.
     fn upgrade(&mut self, previous: &Path) -> LabResult<PreviousClients> {
-        let (older, newer) = (vec![previous.into()], self.plan.program.clone());
+        let older = vec![previous.into()];
+        let newer = self.plan.program.clone();
         let version = self.find_cluster_version()?;
         let had_consumers = version >= CONSUMERS_SINCE;
         // A cluster that uses new formats can't be downgraded.
@@ -182,7 +183,8 @@ impl Operator<'_> {
 
     /// Functions that need more than the cluster's `version` must work after the last node's upgrade, and not before.
     fn upgrade_with_service(&mut self, version: u32) -> LabResult<()> {
-        let (ids, program) = (self.cluster.ids(), self.plan.program.clone());
+        let ids = self.cluster.ids();
+        let program = self.plan.program.clone();
         for id in &ids {
             self.restart(*id, &program, |_| ())?;
             let client = self.cluster.client()?.with_timeout(Duration::from_secs(3));
@@ -208,7 +210,8 @@ impl Operator<'_> {
 
     /// Does one operation, waits until the cluster and the load have caught up, and prints how long clients waited.
     fn step(&mut self, name: &str, operation: impl FnOnce(&mut Self) -> LabResult<()>) -> LabResult<()> {
-        let (from, begun) = (self.load.now_ns(), Instant::now());
+        let from = self.load.now_ns();
+        let begun = Instant::now();
         operation(self).map_err(|error| LabError::Failed(format!("{name}: {error}")))?;
         let took = begun.elapsed();
         self.cluster.wait_caught_up(TIMEOUT)?;
@@ -244,7 +247,8 @@ impl Operator<'_> {
             true => client.shared_consumer("workers", StartAt::Earliest, TOPIC)?,
             false => client.consumer("consumer", StartAt::Earliest, TOPIC)?,
         };
-        let (mut consumer, mut left) = (consumer.with_attempts(0), CONSUMED_EVENTS);
+        let mut consumer = consumer.with_attempts(0);
+        let mut left = CONSUMED_EVENTS;
         let waker = consumer.waker();
         consumer.run(|event, outputs| {
             outputs.send(Event::new("results", event.body))?;
@@ -285,7 +289,9 @@ impl Operator<'_> {
         for (id, client, peer) in self.hosts.addresses() {
             if ids.contains(&id) {
                 let node = self.cluster.node_mut(id);
-                (node.direct, node.client, node.peer) = (client, client, peer);
+                node.direct = client;
+                node.client = client;
+                node.peer = peer;
             }
         }
         self.cluster.launch_all()
@@ -326,8 +332,10 @@ impl Operator<'_> {
 
 /// Restores the backup. At its last index, the copy, the restored log and a stopped node must have the same checksum.
 fn check_backup(cluster: &Cluster) -> LabResult<()> {
-    let (node, dir) = (&cluster.nodes[0], cluster.dir());
-    let (copy, restored) = (dir.join("backup"), dir.join("restored"));
+    let node = &cluster.nodes[0];
+    let dir = cluster.dir();
+    let copy = dir.join("backup");
+    let restored = dir.join("restored");
     let [input, output, config] = [&copy, &restored, &node.config].map(|path| path.to_string_lossy());
     let id = node.id.to_string();
     let arguments =

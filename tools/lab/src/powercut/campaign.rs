@@ -266,7 +266,8 @@ impl<'a> Campaign<'a> {
         let (leader, _) = cluster.leader(TIMEOUT)?;
         let others = cluster.others(leader);
         let which = self.prng.between(0, 1) as usize;
-        let (frozen, third) = (others[which], others[1 - which]);
+        let frozen = others[which];
+        let third = others[1 - which];
         cluster.node(frozen).freeze();
         self.pause(FROZEN_MS)?;
         cluster.cut_power(&[leader])?;

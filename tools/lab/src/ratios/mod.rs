@@ -184,7 +184,8 @@ fn send_events(
 }
 
 fn measure_table(args: &Args, interrupt: &Interrupt) -> LabResult<()> {
-    let (durability, retention_bytes) = (args.durability, Some(256 << 20));
+    let durability = args.durability;
+    let retention_bytes = Some(256 << 20);
     let plan = Plan { nodes: 4, durability, retention_bytes, ..Plan::new(std::env::current_exe()?) };
     let mut cluster = Cluster::start(&plan, interrupt)?;
     let client = cluster.client()?;
@@ -194,15 +195,17 @@ fn measure_table(args: &Args, interrupt: &Interrupt) -> LabResult<()> {
     let mut publisher = client.publisher("load")?;
     send_events(&mut publisher, Variant::NewIds, &BODY, |sent| sent < u64::from(args.ids_max) * 3 / 2)?;
     let term = |cluster: &Cluster| cluster.statuses(&[1]).map(|statuses| statuses[0].term);
-    let (first_term, count, body) =
-        (term(&cluster)?, args.seconds * TABLE_RATE, vec![b'x'; args.size.into()]);
+    let first_term = term(&cluster)?;
+    let count = args.seconds * TABLE_RATE;
+    let body = vec![b'x'; args.size.into()];
     let mut times_us = std::thread::scope(|scope| {
         let load = scope.spawn(|| time_events_with_ids(&mut publisher, count, &body));
         std::thread::sleep(Duration::from_secs(args.seconds.into()) / 2);
         let node = cluster.node(4);
         std::fs::remove_dir_all(&node.data_dir)?;
         node.run(&["format", "--join", "--config", &node.config.to_string_lossy()])?;
-        let (client_address, peer) = (node.direct.to_string(), node.peer.to_string());
+        let client_address = node.direct.to_string();
+        let peer = node.peer.to_string();
         cluster.restart(4)?;
         client.add_member(4, &client_address, &peer, |_| ())?;
         load.join().map_err(|_| LabError::Failed("the load has panicked".to_owned()))?
@@ -217,7 +220,9 @@ fn measure_table(args: &Args, interrupt: &Interrupt) -> LabResult<()> {
 fn time_events_with_ids(publisher: &mut Publisher, count: u32, body: &[u8]) -> LabResult<Vec<u64>> {
     // Those of earlier events.
     publisher.poll(Duration::ZERO)?.for_each(drop);
-    let (begun, mut sent, mut times_us) = (Instant::now(), 0, Vec::new());
+    let begun = Instant::now();
+    let mut sent = 0;
+    let mut times_us = Vec::new();
     let late = |event: u32| begun.elapsed().checked_sub(Duration::from_secs(event.into()) / TABLE_RATE);
     while times_us.len() < count as usize {
         while sent < count && late(sent).is_some() {
@@ -237,7 +242,8 @@ fn measure_latencies(args: &Args, cluster: &Cluster) -> LabResult<()> {
     let mut publisher = cluster.client()?.publisher("load")?;
     for (place, id) in [("leader", leader), ("follower", cluster.others(leader)[0])] {
         let client = cluster.client_at(&[cluster.node(id).client])?;
-        let (mut service, mut ages_us) = (client.service(PROBE)?, [Vec::new(), Vec::new()]);
+        let mut service = client.service(PROBE)?;
+        let mut ages_us = [Vec::new(), Vec::new()];
         for _ in 0..args.runs {
             // Only one of the two is measured at a time, so that they don't wait for each other's core.
             let subscriber = client.subscribe(StartAt::Latest, TIMED)?;
@@ -255,7 +261,8 @@ fn measure_latencies(args: &Args, cluster: &Cluster) -> LabResult<()> {
     }
     let mut times_us = [Vec::new(), Vec::new()];
     for sample in 0..2 * SAMPLES * usize::from(args.runs) {
-        let (id, begun) = ((sample / 2).to_le_bytes(), Instant::now());
+        let id = (sample / 2).to_le_bytes();
+        let begun = Instant::now();
         let ack = publisher.publish(Event::new("load", &BODY).with_attributes(&[(ID_ATTRIBUTE, &id)]))?;
         times_us[usize::from(ack.is_duplicate)].push(begun.elapsed().as_micros() as u64);
     }
@@ -291,7 +298,8 @@ fn time_events(
 }
 
 fn measure_state(args: &Args, cluster: &mut Cluster) -> LabResult<()> {
-    let (client, (leader, _)) = (cluster.client()?, cluster.leader(TIMEOUT)?);
+    let client = cluster.client()?;
+    let (leader, _) = cluster.leader(TIMEOUT)?;
     let mut publisher = client.publisher("load")?;
     let grown = publisher.publish(Event::new(GROW, &args.state_mib.to_string()))?;
     for server in cluster.servers() {
@@ -313,14 +321,16 @@ fn measure_state(args: &Args, cluster: &mut Cluster) -> LabResult<()> {
         print_row(name, usual[at], "us", usual[at]);
         print_row(&format!("{name} during the save"), saving[at], "us", usual[at]);
     }
-    let (path, follower) = (cluster.dir().join("state"), cluster.others(leader)[0]);
+    let path = cluster.dir().join("state");
+    let follower = cluster.others(leader)[0];
     let mut file = BufWriter::new(File::create(&path)?);
     (0..args.state_mib).try_for_each(|_| file.write_all(&vec![7; 1 << 20]))?;
     file.into_inner().map_err(std::io::Error::from)?.sync_all()?;
     let mut times_ms = [Vec::new(), Vec::new()];
     for _ in 0..args.runs {
         cluster.terminate(follower)?;
-        let (mut probe, begun) = (Probe::default(), Instant::now());
+        let mut probe = Probe::default();
+        let begun = Instant::now();
         probe.load(&mut File::open(&path)?).map_err(|error| LabError::Failed(error.to_string()))?;
         times_ms[0].push(begun.elapsed().as_millis() as u64);
         drop(probe);

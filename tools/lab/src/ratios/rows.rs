@@ -20,7 +20,8 @@ fn key_of(number: u64, keys: u64) -> [u8; 8] {
     let mut rest = number * 7919 % keys;
     let mut key = [b'0'; 8];
     for digit in key.iter_mut().rev() {
-        (*digit, rest) = (b'0' + (rest % 10) as u8, rest / 10);
+        *digit = b'0' + (rest % 10) as u8;
+        rest /= 10;
     }
     key
 }
@@ -57,8 +58,8 @@ pub(super) fn measure_rows(args: &Args, interrupt: &Interrupt) -> LabResult<()> 
             consumed[usize::from(has_rows)].push(measure_consumer(&cluster, has_rows)?);
         }
         let client = start(args, Variant::Plain, interrupt)?;
-        let (mut publisher, mut table) =
-            (client.client()?.publisher("load")?, client.client()?.table(TABLE)?);
+        let mut publisher = client.client()?.publisher("load")?;
+        let mut table = client.client()?.table(TABLE)?;
         put_rows(&mut publisher, KEYS)?;
         for key in (0..SAMPLES as u64).map(|number| key_of(number, KEYS)) {
             times_us[0].push(time_us(|| publisher.publish(Event::new("load", &BODY)))?.1);
@@ -172,8 +173,10 @@ fn time_start_ms(cluster: &mut Cluster) -> LabResult<u64> {
 }
 
 fn measure_table(cluster: &mut Cluster, keys: u64) -> LabResult<[u64; 5]> {
-    let (client, empty_start_ms) = (cluster.client()?, time_start_ms(cluster)?);
-    let (mut publisher, empty_kib) = (client.publisher("load")?, memory_kib(cluster));
+    let client = cluster.client()?;
+    let empty_start_ms = time_start_ms(cluster)?;
+    let mut publisher = client.publisher("load")?;
+    let empty_kib = memory_kib(cluster);
     put_rows(&mut publisher, keys)?;
     wait_until_applied(cluster)?;
     let saves = || cluster.nodes.iter().map(|node| node.count_in_log(SAVE_LINE)).sum::<usize>();
@@ -195,9 +198,11 @@ fn measure_table(cluster: &mut Cluster, keys: u64) -> LabResult<[u64; 5]> {
     for _ in 0..SAMPLES {
         times_us[0].push(time_us(|| publisher.publish(Event::new("load", &BODY)))?.1);
     }
-    let (more_kib, begun) = (memory_kib(cluster).saturating_sub(empty_kib), Instant::now());
+    let more_kib = memory_kib(cluster).saturating_sub(empty_kib);
+    let begun = Instant::now();
     let mut watcher = client.table(TABLE)?.watch("")?;
     while !matches!(watcher.next(Duration::MAX)?, Some(Change::CaughtUp { .. })) {}
-    let (watch_ms, [usual_us, saving_us]) = (begun.elapsed().as_millis() as u64, times_us.map(median));
+    let watch_ms = begun.elapsed().as_millis() as u64;
+    let [usual_us, saving_us] = times_us.map(median);
     Ok([more_kib, watch_ms, time_start_ms(cluster)?.saturating_sub(empty_start_ms), usual_us, saving_us])
 }

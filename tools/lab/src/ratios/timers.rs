@@ -66,7 +66,8 @@ pub(super) fn measure_timers(args: &Args, interrupt: &Interrupt) -> LabResult<()
 /// The median microseconds from the time of a timer until a subscriber has its event.
 fn measure_lateness(cluster: &Cluster, publisher: &mut Publisher) -> LabResult<u64> {
     let mut subscriber = cluster.client()?.subscribe(StartAt::Latest, TOPIC)?;
-    let (count, first) = (4 * SAMPLES as u32, SystemTime::now() + DELAY);
+    let count = 4 * SAMPLES as u32;
+    let first = SystemTime::now() + DELAY;
     for time in (0..count).map(|number| first + number * PAUSE) {
         let unix_ns = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
         publisher.send_later(Event::new(TOPIC, &BODY).with_timestamp_unix_ns(unix_ns), Due::at(time))?;
@@ -78,8 +79,10 @@ fn measure_lateness(cluster: &Cluster, publisher: &mut Publisher) -> LabResult<u
 
 /// The milliseconds until all have fired, the median microseconds of publishes meanwhile, and the number of elections.
 fn measure_burst(cluster: &Cluster, publisher: &mut Publisher) -> LabResult<[u64; 3]> {
-    let (client, (_, term)) = (cluster.client()?, cluster.leader(TIMEOUT)?);
-    let (due, begun) = (Due::at(SystemTime::now() + BURST_DELAY), Instant::now() + BURST_DELAY);
+    let client = cluster.client()?;
+    let (_, term) = cluster.leader(TIMEOUT)?;
+    let due = Due::at(SystemTime::now() + BURST_DELAY);
+    let begun = Instant::now() + BURST_DELAY;
     (0..BURST).try_for_each(|_| publisher.send_later(Event::new(TOPIC, "o17"), due.clone()).map(drop))?;
     publisher.flush()?;
     if Instant::now() > begun {
@@ -112,7 +115,8 @@ pub(super) fn check_failovers(args: &Args, interrupt: &Interrupt) -> LabResult<(
     }
     let client = cluster.client()?.with_timeout(TIMEOUT);
     let lock = client.table("locks")?.lock("held", LOCK_EXPIRY, TIMEOUT)?;
-    let (mut publisher, first) = (client.publisher("load")?, Instant::now() + 2 * LOCK_EXPIRY);
+    let mut publisher = client.publisher("load")?;
+    let first = Instant::now() + 2 * LOCK_EXPIRY;
     for number in 0..TIMERS {
         let delay = (first + number * SPACING).saturating_duration_since(Instant::now());
         let name = number.to_le_bytes();
@@ -132,14 +136,17 @@ pub(super) fn check_failovers(args: &Args, interrupt: &Interrupt) -> LabResult<(
         }
         threads.into_iter().map(join).collect::<LabResult<Vec<_>>>()
     })?;
-    let (cancelled, timers) = (cancelled.concat(), client.timers());
+    let cancelled = cancelled.concat();
+    let timers = client.timers();
     cluster.until("no timer waits", TIMEOUT, |_| Ok(timers.list(TOPIC, 1)?.is_empty().then_some(())))?;
-    let (mut ended, mut events) = (cancelled.clone(), client.subscribe(StartAt::Earliest, TOPIC)?);
+    let mut ended = cancelled.clone();
+    let mut events = client.subscribe(StartAt::Earliest, TOPIC)?;
     while let Some(event) = events.next(LOCK_EXPIRY)? {
         ended.extend(event.body.first_chunk().copied().map(u32::from_le_bytes));
     }
     ended.sort_unstable();
-    let (is_exact, is_held) = (ended.iter().copied().eq(0..TIMERS), lock.is_some_and(|lock| lock.is_held()));
+    let is_exact = ended.iter().copied().eq(0..TIMERS);
+    let is_held = lock.is_some_and(|lock| lock.is_held());
     let text = format!(
         "{KILLS} kills: {} timers were cancelled, and {} fired; each one once: {is_exact}; the lock is held: {is_held}",
         cancelled.len(),
@@ -154,7 +161,8 @@ pub(super) fn check_failovers(args: &Args, interrupt: &Interrupt) -> LabResult<(
 
 /// Tries to cancel its part of the even timers in their last milliseconds. Returns those for which that was in time.
 fn cancel(client: &tercet::Cluster, part: u32, first: Instant) -> LabResult<Vec<u32>> {
-    let (timers, mut cancelled) = (client.timers(), Vec::new());
+    let timers = client.timers();
+    let mut cancelled = Vec::new();
     for number in (2 * part..TIMERS).step_by(2 * CANCELLERS as usize) {
         sleep_until(first + number * SPACING - number % 7 * PAUSE);
         cancelled.extend(timers.cancel(TOPIC, number.to_le_bytes())?.then_some(number));
@@ -165,7 +173,8 @@ fn cancel(client: &tercet::Cluster, part: u32, first: Instant) -> LabResult<Vec<
 /// The milliseconds from the last renewal of a holder until a waiting program has its lock.
 fn time_dead_lock(cluster: &Cluster, has_elections: bool) -> LabResult<u64> {
     let client = cluster.client()?;
-    let (mut locks, begun) = (client.table("locks")?, Instant::now());
+    let mut locks = client.table("locks")?;
+    let begun = Instant::now();
     locks.put_expiring("dead", "holder", LOCK_EXPIRY)?;
     scope(|scope| {
         let waiter = scope.spawn(|| {

@@ -166,9 +166,11 @@ impl Cluster {
     }
 
     fn check_files(&mut self, place: usize) -> Result<(), String> {
-        let (node, Archives { rules, held, .. }) = (&self.nodes[place], &mut self.archives);
+        let node = &self.nodes[place];
+        let Archives { rules, held, .. } = &mut self.archives;
         let Some(reader) = node.serving().map(|serving| &serving.reader) else { return Ok(()) };
-        let (archive, held) = (reader.archive(), held.entry(place).or_default());
+        let archive = reader.archive();
+        let held = held.entry(place).or_default();
         let disk = (node.incarnation, node.archive_damage);
         let name_count = node.disk.count_names();
         let files = FilesState { size: archive.measure(), name_count, forgotten: find_forgotten(rules) };
@@ -207,7 +209,8 @@ impl Cluster {
         if rules.index == LogIndex::ZERO {
             return Ok(());
         }
-        let (mut source, mut copy) = (open(&self.nodes[0].disk.snapshot(0), rules), open(backup, rules));
+        let mut source = open(&self.nodes[0].disk.snapshot(0), rules);
+        let mut copy = open(backup, rules);
         fill_archive(&mut copy, *log_start, |_, request| {
             Ok::<_, NodeFailure>(Some(source.read_piece(request)?))
         })?;
@@ -233,7 +236,8 @@ impl Cluster {
         }
         let all = show_all(rules.index, rules.first_offset());
         for node in self.nodes.iter().filter(|_| rules.index > LogIndex::ZERO) {
-            let (mut archive, mut found) = (open(&node.disk.snapshot(0), &all), Vec::new());
+            let mut archive = open(&node.disk.snapshot(0), &all);
+            let mut found = Vec::new();
             let read = visit_archive(&mut archive, Span::new(Offset(1), *log_start), |it| {
                 found.push((it.offset, event_hash(it.producer, it.event.sequence, it.event.body)));
             });

@@ -166,7 +166,8 @@ impl Cluster {
         let sockets = Rc::default();
         let programs = programs.chain(draw_kafka_programs(plan)).map(program).inspect(|program| {
             let mut record = program.record_mut();
-            (record.history, record.sockets) = (Rc::clone(&history), Rc::clone(&sockets));
+            record.history = Rc::clone(&history);
+            record.sockets = Rc::clone(&sockets);
         });
         let workers =
             || Workers::new(Rc::clone(&world), shape.nodes, plan.workers, plan.generator("workers"));
@@ -701,7 +702,8 @@ impl Cluster {
                 let node = &mut self.nodes[place];
                 node.count_rare(rare::LOSS_ACCEPTED, 1);
                 node.crash(Crash::Killed);
-                (node.accept_loss, node.restart_at_ns) = (true, Some(now_ns));
+                node.accept_loss = true;
+                node.restart_at_ns = Some(now_ns);
             }
         }
     }
@@ -738,7 +740,8 @@ impl Cluster {
             // All nodes must become members first.
             return false;
         }
-        let (now_ns, most) = (self.now_ns(), usize::from(self.shape.nodes).saturating_sub(1) / 2);
+        let now_ns = self.now_ns();
+        let most = usize::from(self.shape.nodes).saturating_sub(1) / 2;
         self.faulty = self.adversary.keep_minority_faulty(now_ns, &self.world, &mut self.nodes, most);
         if !self.faulty.is_empty() {
             self.publishers.iter_mut().for_each(|publisher| publisher.publish_more(LATE_EVENTS));

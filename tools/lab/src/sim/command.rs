@@ -109,7 +109,8 @@ fn run_all(args: &Args, mut take: impl FnMut(&Outcome)) {
     let (sender, receiver) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..args.threads() {
-            let (sender, next) = (sender.clone(), &next);
+            let sender = sender.clone();
+            let next = &next;
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -120,7 +121,8 @@ fn run_all(args: &Args, mut take: impl FnMut(&Outcome)) {
             });
         }
         drop(sender);
-        let (mut early, mut due) = (BTreeMap::new(), args.seed);
+        let mut early = BTreeMap::new();
+        let mut due = args.seed;
         for (seed, outcome) in receiver {
             early.insert(seed, outcome);
             while let Some(outcome) = early.remove(&due) {

@@ -75,8 +75,8 @@ impl Cluster {
             let raft = serving.batcher.raft();
             // The log writer may still have to carry out a truncation; its flushed index then refers to the old log.
             let store = serving.writer.store();
-            let (flushed, is_of_this_log) =
-                (store.flushed_index(), store.generation() == raft.log_generation());
+            let flushed = store.flushed_index();
+            let is_of_this_log = store.generation() == raft.log_generation();
             let last = raft.last_id().index;
             if serving.batcher.applied().0 != last || flushed != last || !is_of_this_log {
                 return Some(format!(

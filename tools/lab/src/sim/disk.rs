@@ -168,7 +168,8 @@ impl State {
         for inode in inodes {
             inode.crash(prng, keep_per_million, whole_pages);
         }
-        (self.mount, self.has_given_up) = (self.mount + 1, false);
+        self.mount += 1;
+        self.has_given_up = false;
         self.start_process();
     }
 
@@ -243,7 +244,8 @@ impl SimDisk {
     pub fn restart(&self) {
         let mut state = self.state.lock();
         state.crash();
-        (state.boot, state.memory) = (state.boot + 1, None);
+        state.boot += 1;
+        state.memory = None;
     }
 
     /// Simulates the death of the process: everything written stays, except after [`Fault::ReadOnly`]. Handles and locks end.
@@ -622,7 +624,8 @@ impl Drop for HeldLock {
 
 impl SimDisk {
     fn handle(&self, state: &State, inode: usize, path: &Path, writable: bool) -> SimFile {
-        let (path, process) = (path.to_owned(), state.process);
+        let path = path.to_owned();
+        let process = state.process;
         SimFile { state: Arc::clone(&self.state), inode, process, path, writable }
     }
 }
@@ -724,7 +727,8 @@ impl Disk for SimDisk {
 
     fn open_dir(&self, dir: &Path) -> Result<Directory, DiskError> {
         self.state.lock().check_can_open("open directory", dir)?;
-        let (disk, dir) = (self.clone(), dir.to_owned());
+        let disk = self.clone();
+        let dir = dir.to_owned();
         Ok(Directory::new(move || disk.state.lock().sync_dir(&dir)))
     }
 
@@ -753,7 +757,8 @@ impl Disk for SimDisk {
         if !state.locks.insert(path.to_owned()) {
             return Err(failure("lock", path, Errno::AGAIN));
         }
-        let (path, process) = (path.to_owned(), state.process);
+        let path = path.to_owned();
+        let process = state.process;
         Ok(Lock::new(HeldLock { state: Arc::clone(&self.state), path, process }))
     }
 

@@ -37,7 +37,8 @@ impl Inode {
         let mut position = position as usize;
         let mut rest = bytes;
         while !rest.is_empty() {
-            let (number, start) = (position / PAGE_BYTES, position % PAGE_BYTES);
+            let number = position / PAGE_BYTES;
+            let start = position % PAGE_BYTES;
             let count = rest.len().min(PAGE_BYTES - start);
             let mut page = *page_of(&self.written, number);
             page[start..start + count].copy_from_slice(&rest[..count]);
@@ -57,7 +58,8 @@ impl Inode {
         let mut done = 0;
         while done < readable {
             let at = position as usize + done;
-            let (number, start) = (at / PAGE_BYTES, at % PAGE_BYTES);
+            let number = at / PAGE_BYTES;
+            let start = at % PAGE_BYTES;
             let count = (readable - done).min(PAGE_BYTES - start);
             buf[done..done + count].copy_from_slice(&page_of(&self.written, number)[start..start + count]);
             done += count;
@@ -87,7 +89,8 @@ impl Inode {
 
     pub fn crash(&mut self, prng: &mut Prng, keep_per_million: u64, whole_pages: bool) {
         for number in std::mem::take(&mut self.dirty) {
-            let (new, mut page) = (*page_of(&self.written, number), *page_of(&self.durable, number));
+            let new = *page_of(&self.written, number);
+            let mut page = *page_of(&self.durable, number);
             let unit = if whole_pages { PAGE_BYTES } else { SECTOR_BYTES };
             for start in (0..PAGE_BYTES).step_by(unit) {
                 if prng.chance(keep_per_million) {

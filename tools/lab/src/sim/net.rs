@@ -504,7 +504,8 @@ impl World {
         }
         let bytes = &bytes[..bytes.len().min(room)];
         let peer_port = pair.peer_port;
-        let (from, to) = (pair.halves[side].host, pair.halves[1 - side].host);
+        let from = pair.halves[side].host;
+        let to = pair.halves[1 - side].host;
         if drops_writes {
             pair.halves[1 - side].pending_bytes += bytes.len();
         } else if peer_port {
@@ -598,7 +599,8 @@ impl World {
         pair.halves[side].owner = None;
         let both = pair.halves.iter().all(|half| half.closed);
         let over = pair.broken || pair.halves[side].drops_writes;
-        let (from, to) = (pair.halves[side].host, pair.halves[1 - side].host);
+        let from = pair.halves[side].host;
+        let to = pair.halves[1 - side].host;
         if both {
             self.pairs.remove(&id);
             self.in_flight.retain(|_, (pair, _, _)| *pair != id);

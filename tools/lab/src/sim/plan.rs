@@ -155,7 +155,8 @@ impl Plan {
             // A lock allows for clocks that differ by a tenth.
             faults.drift_max = faults.drift_max.min(50_000);
         }
-        let (features, faults_ns) = (features.to_vec(), 6 * NS_PER_S);
+        let features = features.to_vec();
+        let faults_ns = 6 * NS_PER_S;
         let workers = WorkersPlan::draw(&mut generator(seed, "kind of workers"));
         let mut plan = Self { seed, features, shape, publishers, workers, faults: Some(faults), faults_ns };
         if has(Feature::Focus) && nodes.is_none() {
@@ -235,19 +236,29 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
         Feature::Memory => shape.durability = Durability::Memory,
         // Publishers cannot continue after their producer expires, unless the log keeps the producers' names.
         Feature::Names => {
-            (shape.remembers_names, shape.producers_window_ns) = (true, prng.between(100, 1500) * NS_PER_MS);
+            shape.remembers_names = true;
+            shape.producers_window_ns = prng.between(100, 1500) * NS_PER_MS;
         }
-        Feature::SmallShares => (shape.dispatcher.shared_bytes_min, shape.delivery.turn_bytes) = (1 << 10, 1),
+        Feature::SmallShares => {
+            shape.dispatcher.shared_bytes_min = 1 << 10;
+            shape.delivery.turn_bytes = 1;
+        }
         Feature::Service => add_service(shape, ServiceKind::Correct, prng),
         // The number of names is also the size of the table of ids.
-        Feature::Ids => (shape.batcher.checkpoint_bytes_limit, shape.names_max) = (2 << 10, 50),
+        Feature::Ids => {
+            shape.batcher.checkpoint_bytes_limit = 2 << 10;
+            shape.names_max = 50;
+        }
         Feature::Tables => {
             // Each table's publisher has a name, and so has each partition. A few rows reach the smallest limit.
-            (shape.names_max, shape.batcher.tables_bytes_max) =
-                (1000, [3_300, u64::MAX, u64::MAX][prng.below(3) as usize]);
+            shape.names_max = 1000;
+            shape.batcher.tables_bytes_max = [3_300, u64::MAX, u64::MAX][prng.below(3) as usize];
         }
         // Timers that never fire would keep small tables full.
-        Feature::Timers => (shape.names_max, shape.batcher.tables_bytes_max) = (1000, u64::MAX),
+        Feature::Timers => {
+            shape.names_max = 1000;
+            shape.batcher.tables_bytes_max = u64::MAX;
+        }
         Feature::Archive => {
             shape.archive = ArchiveLimits {
                 block_bytes: prng.between(1 << 10, 16 << 10) as usize,
@@ -265,7 +276,10 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
             }
         }
         // Each epoch has a name. If it expired, its last batches could be stored twice.
-        Feature::Kafka => (shape.names_max, shape.producers_window_ns) = (1000, 3600 * NS_PER_S),
+        Feature::Kafka => {
+            shape.names_max = 1000;
+            shape.producers_window_ns = 3600 * NS_PER_S;
+        }
         // With less in flight, or smaller segments, a follower that is behind would need minutes.
         Feature::SlowDisks => {
             shape.segment_bytes = 512 << 10;

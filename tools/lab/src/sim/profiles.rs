@@ -51,7 +51,9 @@ const CONSENSUS: &[Profile] = &[
         adjust: |plan| {
             plan.focus_on(Focus::DeposedLeaders);
             let nodes = [3, 5][plan.generator("size").below(2) as usize];
-            (plan.shape.nodes, plan.shape.founders, plan.faults_ns) = (nodes, nodes, 4 * NS_PER_S);
+            plan.shape.nodes = nodes;
+            plan.shape.founders = nodes;
+            plan.faults_ns = 4 * NS_PER_S;
             publish_little(plan);
         },
         reaches: &["conflict_truncation"],
@@ -135,7 +137,8 @@ const CONSENSUS: &[Profile] = &[
         features: &[Feature::Restore],
         adjust: |plan| {
             use_small_segments(plan);
-            (plan.shape.retention, plan.faults_ns) = ([RetentionSettings::default(); 2], 2 * NS_PER_S);
+            plan.shape.retention = [RetentionSettings::default(); 2];
+            plan.faults_ns = 2 * NS_PER_S;
         },
         reaches: &[rare::RESTORED],
         ..Profile::PLAIN
@@ -307,7 +310,8 @@ const CLIENTS: &[Profile] = &[
         adjust: |plan| {
             publish_little(plan);
             for publisher in &mut plan.publishers {
-                (publisher.idle_per_million, publisher.unused_names_per_million) = (50_000, 500_000);
+                publisher.idle_per_million = 50_000;
+                publisher.unused_names_per_million = 500_000;
             }
         },
         reaches: &["name_forgotten"],
@@ -343,7 +347,8 @@ const CLIENTS: &[Profile] = &[
         features: &[Feature::Workers],
         adjust: |plan| {
             publish_little(plan);
-            (plan.faults_ns, plan.shape.retention) = (2 * NS_PER_S, [RetentionSettings::default(); 2]);
+            plan.faults_ns = 2 * NS_PER_S;
+            plan.shape.retention = [RetentionSettings::default(); 2];
         },
         reaches: &[rare::WORKERS_DONE],
         ..Profile::PLAIN
@@ -356,7 +361,8 @@ const CLIENTS: &[Profile] = &[
         adjust: |plan| {
             delete_soon(plan);
             let limits = &mut plan.shape.batcher.service;
-            (limits.growth_bytes_min, limits.part_bytes) = (limits.growth_bytes_min.min(128 << 10), 32);
+            limits.growth_bytes_min = limits.growth_bytes_min.min(128 << 10);
+            limits.part_bytes = 32;
         },
         reaches: &["service_state_saved", "service_state_loaded", "service_part_sent_again"],
         ..Profile::PLAIN

@@ -20,11 +20,15 @@ pub(super) fn as_violation(error: NodeFailure) -> Violation {
 impl Cluster {
     /// All nodes become the voters of a new cluster. Returns the last entry that it has of the copy.
     pub(super) fn restore_all(&mut self, copy: &SimDisk, until: Until) -> Result<Point, Violation> {
-        (self.shape.founders, self.shape.standby, self.shape.has_upgrades) = (self.shape.nodes, None, false);
-        let (shape, mut last) = (self.shape.clone(), None);
+        self.shape.founders = self.shape.nodes;
+        self.shape.standby = None;
+        self.shape.has_upgrades = false;
+        let shape = self.shape.clone();
+        let mut last = None;
         for node in &mut self.nodes {
             let restored = node.restore(copy, until, &shape).map_err(as_violation)?;
-            (self.shape.cluster_id, last) = (restored.cluster_id, Some(restored.last));
+            self.shape.cluster_id = restored.cluster_id;
+            last = Some(restored.last);
         }
         self.world.borrow_mut().replace_cluster();
         self.world.borrow_mut().far_host = None;

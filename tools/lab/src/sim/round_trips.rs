@@ -38,7 +38,8 @@ fn publish_single_events(plan: &mut Plan) {
     plan.calm();
     plan.shape.segment_bytes = 8 << 20;
     plan.publishers.truncate(1);
-    (plan.publishers[0].window, plan.publishers[0].frame_events) = (1_000, 1);
+    plan.publishers[0].window = 1_000;
+    plan.publishers[0].frame_events = 1;
 }
 
 impl Cluster {
@@ -53,13 +54,15 @@ impl Cluster {
     /// Publishes this many events. Returns the median time until an acknowledgement.
     fn measure_latency(&mut self, events: usize, pause_ns: u64) -> Result<u64, Violation> {
         self.publishers[0].set_pause(pause_ns);
-        let (mut in_flight, mut times) = (VecDeque::new(), Vec::new());
+        let mut in_flight = VecDeque::new();
+        let mut times = Vec::new();
         let mut seen = self.publishers[0].in_flight();
         while times.len() < events {
             self.reach("an event or its acknowledgement", |cluster| {
                 cluster.publishers[0].in_flight() != seen
             })?;
-            let (now, now_ns) = (self.publishers[0].in_flight(), self.now_ns());
+            let now = self.publishers[0].in_flight();
+            let now_ns = self.now_ns();
             in_flight.extend((seen.end..now.end).map(|sequence| (sequence, now_ns)));
             while let Some((_, sent_ns)) = in_flight.pop_front_if(|(sequence, _)| *sequence < now.start) {
                 times.push(now_ns - sent_ns);

@@ -76,7 +76,8 @@ pub fn run(seed: u64, options: Options) -> Report {
 fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Violation> {
     let mut plan = options.profile.plan(seed, options.nodes);
     options.fault.into_iter().for_each(|name| plan.force(name));
-    (report.nodes, report.durability) = (plan.shape.nodes, plan.shape.durability.as_str());
+    report.nodes = plan.shape.nodes;
+    report.durability = plan.shape.durability.as_str();
     let mut cluster = Cluster::new(&plan);
     cluster.narrate = options.narrate;
     let outcome = match options.profile.script {
@@ -175,7 +176,9 @@ pub(super) fn advance_until(
     // On slow links, a new node needs long for a large log.
     let is_slow = cluster.world.borrow().peer_delay_ns > 0 || cluster.world.borrow().far_host.is_some();
     let limit_ns = LIVENESS_LIMIT_NS * if is_slow { 3 } else { 1 };
-    let (mut reached, mut end, mut is_catching_up) = (cluster.find_service_progress().0, None, true);
+    let mut reached = cluster.find_service_progress().0;
+    let mut end = None;
+    let mut is_catching_up = true;
     let mut last_index = None;
     // A service that may keep only a few outputs needs a commit for each few events.
     while is_catching_up {
@@ -191,7 +194,8 @@ pub(super) fn advance_until(
         let last_index = *last_index.get_or_insert_with(|| cluster.last_index());
         is_catching_up |= cluster.is_limited_by_disk(&disks, last_index, limit_ns);
     }
-    let (limit_s, faulty) = (limit_ns / NS_PER_S, &cluster.faulty);
+    let limit_s = limit_ns / NS_PER_S;
+    let faulty = &cluster.faulty;
     let what = cluster.unfinished().unwrap_or_default();
     Err(Violation::new(
         "liveness",

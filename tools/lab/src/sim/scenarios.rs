@@ -123,7 +123,8 @@ pub(super) const SCENARIOS: &[Profile] = &[
         name: "catching-up",
         about: "a node restarts while its log catches up with an installed checkpoint",
         adjust: |plan| {
-            (plan.shape.segment_bytes, plan.shape.batcher.unsettled_bytes_limit) = (64 << 10, 16 << 10);
+            plan.shape.segment_bytes = 64 << 10;
+            plan.shape.batcher.unsettled_bytes_limit = 16 << 10;
             plan.shape.retention = [RetentionSettings {
                 bytes: Some(256 << 10),
                 age_ns: None,
@@ -147,7 +148,8 @@ pub(super) const SCENARIOS: &[Profile] = &[
         about: "a candidate reports terms to its clients, and dies before it has stored them",
         features: &[Feature::Library],
         adjust: |plan| {
-            (plan.shape.nodes, plan.shape.founders) = (1, 1);
+            plan.shape.nodes = 1;
+            plan.shape.founders = 1;
             plan.publishers.truncate(1);
         },
         script: Some(lose_terms_of_candidate),
@@ -218,7 +220,8 @@ pub(super) const SCENARIOS: &[Profile] = &[
         features: &[Feature::Service],
         adjust: |plan| {
             let limits = &mut plan.shape.batcher.service;
-            (limits.growth_bytes_min, limits.part_bytes) = (16 << 10, 32);
+            limits.growth_bytes_min = 16 << 10;
+            limits.part_bytes = 32;
             // After each restart, a service that reads hardly faster than the log grows would need minutes to catch up.
             limits.read_bytes = 64 << 10;
             plan.publishers.truncate(1);
@@ -247,7 +250,8 @@ pub(super) const SCENARIOS: &[Profile] = &[
         name: "slow-follower",
         about: "a follower with a slow disk catches up with many small segments",
         adjust: |plan| {
-            (plan.shape.segment_bytes, plan.shape.batcher.unsettled_bytes_limit) = (64 << 10, 64 << 10);
+            plan.shape.segment_bytes = 64 << 10;
+            plan.shape.batcher.unsettled_bytes_limit = 64 << 10;
         },
         script: Some(catch_up_with_slow_disk),
         reaches: &[rare::LIMITED_BY_DISK],
@@ -359,7 +363,8 @@ fn join_in_place_of_unmet_founder(cluster: &mut Cluster) -> Result<(), Violation
     /// A dial into a cut ends with the timeout of its handshake, and the next one follows soon.
     const DIAL_NS: u64 = ConductorSettings::HANDSHAKE_TIMEOUT_NS + NS_PER_S;
     let knows_all = |cluster: &Cluster, place| raft(cluster, place).is_some_and(Raft::knows_all_voters);
-    let (first, third) = (cluster.nodes[0].host(), cluster.nodes[2].host());
+    let first = cluster.nodes[0].host();
+    let third = cluster.nodes[2].host();
     cluster.world.borrow_mut().blocked_dial = Some((third, first));
     cluster.isolate_only(0);
     cluster.run_for(DIAL_NS)?;
@@ -382,7 +387,8 @@ fn acknowledge_and_tear(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..ROUNDS_MAX {
         cluster.world.borrow_mut().heal_all();
         let leader = cluster.reach_leader()?;
-        let (torn, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+        let torn = (leader + 1) % 3;
+        let behind = (leader + 2) % 3;
         cluster.isolate_only(behind);
         cluster.run_for(10 * NS_PER_MS)?;
         cluster.reach("an entry that the follower has not flushed", |cluster| {
@@ -390,10 +396,11 @@ fn acknowledge_and_tear(cluster: &mut Cluster) -> Result<(), Violation> {
         })?;
         cluster.nodes[leader].paused_until_ns = u64::MAX;
         cluster.run_for(10 * NS_PER_MS)?;
-        let (is_torn, before) = (cluster.tear_tail(torn)?, commit_index(cluster, leader));
+        let is_torn = cluster.tear_tail(torn)?;
+        let before = commit_index(cluster, leader);
         // The follower must not get the entries again before the leader has read its acknowledgement.
-        (cluster.nodes[torn].paused_until_ns, cluster.nodes[leader].paused_until_ns) =
-            (cluster.now_ns() + 20 * NS_PER_MS, cluster.now_ns());
+        cluster.nodes[torn].paused_until_ns = cluster.now_ns() + 20 * NS_PER_MS;
+        cluster.nodes[leader].paused_until_ns = cluster.now_ns();
         cluster.run_for(10 * NS_PER_MS)?;
         let elsewhere = last_index(cluster, torn).max(last_index(cluster, behind));
         if is_torn && commit_index(cluster, leader) > elsewhere.max(before) {
@@ -449,7 +456,8 @@ fn publish_to_deposed_leader(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..ROUNDS_MAX {
         cluster.world.borrow_mut().heal_all();
         let old = cluster.reach_leader()?;
-        let (deposed, third) = ((old + 1) % 3, (old + 2) % 3);
+        let deposed = (old + 1) % 3;
+        let third = (old + 2) % 3;
         let job = Job::Transfer(cluster.nodes[deposed].id);
         cluster.operator.request(cluster.now_ns(), cluster.nodes[old].id, job);
         cluster.watch(NS_PER_S, |cluster| leads(cluster, deposed))?;
@@ -509,9 +517,8 @@ fn add_learner_twice(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.reach("a new learner", |cluster| added_at(cluster, old).is_some())?;
     cluster.nodes[3].restart_at_ns = Some(cluster.now_ns());
     cluster.reach("the learner has that entry", |cluster| added_at(cluster, 3).is_some())?;
-    let (lost, find_new) = (added_at(cluster, 3), |cluster: &Cluster| {
-        (0..3).find(|place| *place != old && leads(cluster, *place))
-    });
+    let lost = added_at(cluster, 3);
+    let find_new = |cluster: &Cluster| (0..3).find(|place| *place != old && leads(cluster, *place));
     cluster.reach("another leader", |cluster| find_new(cluster).is_some())?;
     cluster.world.borrow_mut().heal_all();
     cluster.shape.founders = founders;
@@ -528,7 +535,8 @@ fn lead_with_second_disk(cluster: &mut Cluster) -> Result<(), Violation> {
     // Until the end, the operator changes no members by itself.
     let founders = std::mem::replace(&mut cluster.shape.founders, cluster.shape.nodes);
     cluster.nodes[3].restart_at_ns = None;
-    let (follower, node) = ((cluster.reach_leader()? + 1) % 3, cluster.nodes[3].id);
+    let follower = (cluster.reach_leader()? + 1) % 3;
+    let node = cluster.nodes[3].id;
     let change = |kind| Job::Change(MemberChange { kind, node, incarnation: Incarnation(0) });
     cluster.change_members(Job::Add(node), (3, 1))?;
     cluster.nodes[3].restart_at_ns = Some(cluster.now_ns());
@@ -573,12 +581,14 @@ fn lose_terms_of_candidate(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.reach_leader()?;
     let lost = term(cluster) + 2;
     cluster.nodes[0].crash(Crash::Killed);
-    (cluster.nodes[0].stalled_until_ns, cluster.nodes[0].restart_at_ns) = (u64::MAX, Some(cluster.now_ns()));
+    cluster.nodes[0].restart_at_ns = Some(cluster.now_ns());
+    cluster.nodes[0].stalled_until_ns = u64::MAX;
     cluster.reach("two elections without a disk", |cluster| term(cluster) >= lost)?;
     // The clients connect again.
     cluster.run_for(NS_PER_S)?;
     cluster.nodes[0].crash(Crash::Killed);
-    (cluster.nodes[0].stalled_until_ns, cluster.nodes[0].restart_at_ns) = (0, Some(cluster.now_ns()));
+    cluster.nodes[0].restart_at_ns = Some(cluster.now_ns());
+    cluster.nodes[0].stalled_until_ns = 0;
     cluster.reach("a leader of an earlier term", |cluster| leads(cluster, 0) && term(cluster) < lost)?;
     cluster.coverage.count(rare::TERM_LOST);
     Ok(())
@@ -622,8 +632,8 @@ fn interrupt_saves(cluster: &mut Cluster) -> Result<(), Violation> {
 
 fn hold_save(cluster: &mut Cluster) -> Result<(), Violation> {
     let Some((_, record)) = cluster.shape.service.clone() else { return Ok(()) };
-    let (saves, pause_ns) =
-        (|| record.saves.load(Ordering::Relaxed), cluster.shape.batcher.service.save_pause_ns);
+    let saves = || record.saves.load(Ordering::Relaxed);
+    let pause_ns = cluster.shape.batcher.service.save_pause_ns;
     cluster.reach("a save", |_| saves() > 0)?;
     for place in 0..3 {
         cluster.transfer_to(place)?;
@@ -660,7 +670,8 @@ fn stall_syncs_of_leader(cluster: &mut Cluster) -> Result<(), Violation> {
 
 fn stall_reads_of_leader(cluster: &mut Cluster) -> Result<(), Violation> {
     let leader = cluster.reach_leader()?;
-    let (behind, down) = ((leader + 1) % 3, (leader + 2) % 3);
+    let behind = (leader + 1) % 3;
+    let down = (leader + 2) % 3;
     cluster.isolate_only(behind);
     cluster.run_for(100 * NS_PER_MS)?;
     cluster.nodes[down].crash(Crash::Killed);
@@ -692,7 +703,8 @@ fn stop_while_catching_up(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.nodes[behind].restart_at_ns = Some(cluster.now_ns());
     cluster.reach("a log that catches up with its checkpoint", |cluster| {
         cluster.nodes[behind].serving().is_some_and(|at| {
-            let (applied, flushed) = (at.batcher.applied().0, at.writer.store().flushed_index());
+            let applied = at.batcher.applied().0;
+            let flushed = at.writer.store().flushed_index();
             at.batcher.state().0 > applied
                 && applied.min(flushed) > at.batcher.raft().log().base().index.plus(20)
         })
@@ -741,11 +753,12 @@ fn catch_up_with_slow_disk(cluster: &mut Cluster) -> Result<(), Violation> {
         |node: &SimNode| node.serving().map_or(0, |at| at.writer.store().segment_count() as u64);
     cluster.reach("a long log", |cluster| count_segments(&cluster.nodes[leader]) > 12)?;
     cluster.publishers.iter_mut().for_each(Publisher::stop_new_events);
-    (cluster.nodes[slow].flush_ns, cluster.nodes[slow].restart_at_ns) =
-        (300 * NS_PER_MS, Some(cluster.now_ns()));
+    cluster.nodes[slow].restart_at_ns = Some(cluster.now_ns());
+    cluster.nodes[slow].flush_ns = 300 * NS_PER_MS;
     cluster.run_for(2 * NS_PER_S)?;
     let before: Vec<DiskWork> = cluster.nodes.iter().map(DiskWork::of).collect();
-    let (segments, term) = (count_segments(&cluster.nodes[slow]), raft(cluster, leader).map(Raft::term));
+    let segments = count_segments(&cluster.nodes[slow]);
+    let term = raft(cluster, leader).map(Raft::term);
     cluster.run_for(PERIOD_NS)?;
     let flushes = cluster.nodes[slow].disk.syncs() - before[slow].syncs;
     let segments = count_segments(&cluster.nodes[slow]) - segments;

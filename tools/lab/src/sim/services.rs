@@ -16,7 +16,8 @@ impl Cluster {
 
     fn check_kind(&mut self, place: usize, kind: Kind) -> Result<(), Violation> {
         let node = &self.nodes[place];
-        let (Some((_, record)), Some(serving)) = (&self.shape.service, node.serving()) else { return Ok(()) };
+        let Some((_, record)) = &self.shape.service else { return Ok(()) };
+        let Some(serving) = node.serving() else { return Ok(()) };
         let (report, problem) = serving.batcher.service_report(kind);
         if matches!(report.condition, ServiceCondition::Stopped | ServiceCondition::Refused) {
             return Err(Violation::new(

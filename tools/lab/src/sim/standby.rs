@@ -181,7 +181,8 @@ impl Cluster {
 /// each input has its outputs once.
 fn take_over(cluster: &mut Cluster) -> Result<(), Violation> {
     let leader = cluster.reach_standby()?;
-    let (term, mut prng) = (cluster.find_term(), Prng::new(cluster.world.borrow().trace()));
+    let term = cluster.find_term();
+    let mut prng = Prng::new(cluster.world.borrow().trace());
     for _ in 0..3 {
         cluster.isolate_only(FAR);
         let before = cluster.acknowledgements;
@@ -201,7 +202,8 @@ fn take_over(cluster: &mut Cluster) -> Result<(), Violation> {
             .is_some_and(|it| it.can_be_restored)
     })?;
     cluster.nodes.iter_mut().for_each(|node| node.crash(Crash::PowerLost));
-    let (copy, options) = (cluster.nodes[FAR].disk.snapshot(0), cluster.shape.log_options());
+    let copy = cluster.nodes[FAR].disk.snapshot(0);
+    let options = cluster.shape.log_options();
     let unreadable = |error: log::LogError| as_violation(error.into());
     let mut search = PointSearch::new(
         Until::End,
@@ -283,7 +285,8 @@ fn tear_without_standby(cluster: &mut Cluster) -> Result<(), Violation> {
 fn tear_beside_lagging_standby(cluster: &mut Cluster) -> Result<(), Violation> {
     for _ in 0..ROUNDS_MAX {
         let leader = cluster.reach_standby()?;
-        let (torn, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+        let torn = (leader + 1) % 3;
+        let behind = (leader + 2) % 3;
         isolate(&cluster.world, &cluster.nodes, &[behind, FAR]);
         cluster.run_for(30 * NS_PER_MS)?;
         let committed = commit_index(cluster, leader);

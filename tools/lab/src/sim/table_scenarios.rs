@@ -37,9 +37,11 @@ pub(super) const SHORT_SPACE: Profile = Profile {
     features: &[Feature::Tables],
     adjust: |plan| {
         let shape = &mut plan.shape;
-        (shape.segment_bytes, shape.batcher.tables_bytes_max) = (64 << 10, u64::MAX);
+        shape.segment_bytes = 64 << 10;
+        shape.batcher.tables_bytes_max = u64::MAX;
         // The parts of the state must fit in `parts_ahead`.
-        (shape.batcher.service.part_bytes, shape.batcher.service.growth_bytes_min) = (8 << 10, 64 << 20);
+        shape.batcher.service.part_bytes = 8 << 10;
+        shape.batcher.service.growth_bytes_min = 64 << 20;
         shape.retention = [RetentionSettings {
             bytes: Some(64 << 10),
             age_ns: None,
@@ -74,7 +76,8 @@ impl Cluster {
         const HANG_NS: u64 = 8 * NS_PER_S;
         self.stop_events()?;
         self.reach("a leader", |cluster| cluster.leading_place().is_some())?;
-        let (old, end_ns) = (self.leading_place().unwrap_or_default(), self.now_ns() + HANG_NS);
+        let old = self.leading_place().unwrap_or_default();
+        let end_ns = self.now_ns() + HANG_NS;
         self.nodes[old].hang_service(Tables, end_ns);
         let is_replaced = |cluster: &Self| cluster.leading_place().is_some_and(|new| new != old);
         self.watch(HANG_NS - NS_PER_MS, is_replaced)?;

@@ -49,11 +49,15 @@ pub fn run(load: &Load, leader: SocketAddr, mut mark: impl FnMut()) -> io::Resul
     let mut bytes = vec![0; CHUNK_BYTES];
     // Random bytes do not compress.
     Prng::new(1).fill(&mut bytes);
-    let (pace, end) = (load.rate.map(Pace::new), load.warmup + load.duration);
+    let pace = load.rate.map(Pace::new);
+    let end = load.warmup + load.duration;
     let mut measured = Measured { acknowledged: 0, latency: LatencyRecorder::new(), end_to_end: None };
     let mut reports = Reports::default();
-    let (start, mut sent_bytes, mut acknowledged) = (Instant::now(), 0, 0);
-    let (mut send_times, mut due) = (SendTimes::new(load.send_interval), 0);
+    let start = Instant::now();
+    let mut sent_bytes = 0;
+    let mut acknowledged = 0;
+    let mut send_times = SendTimes::new(load.send_interval);
+    let mut due = 0;
     let mut marks = [load.warmup, end].into_iter().peekable();
     loop {
         let elapsed = start.elapsed();

@@ -24,7 +24,8 @@ pub fn serve(has_subscriber: bool) -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     println!("{}", listener.local_addr()?);
     let accept = || listener.accept().and_then(|(stream, _)| stream.set_nodelay(true).map(|()| stream));
-    let (client, subscriber) = (accept()?, has_subscriber.then(accept).transpose()?);
+    let client = accept()?;
+    let subscriber = has_subscriber.then(accept).transpose()?;
     client.set_nonblocking(true)?;
     // The client closes its connections at the end of the measurement, so an error is the normal end.
     let _ = answer(client, subscriber);
@@ -32,7 +33,8 @@ pub fn serve(has_subscriber: bool) -> io::Result<()> {
 }
 
 fn answer(mut client: TcpStream, mut subscriber: Option<TcpStream>) -> io::Result<()> {
-    let (mut chunk, mut received) = (vec![0; CHUNK_BYTES], 0_u64);
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut received = 0_u64;
     loop {
         let length = read_available(&mut client, &mut chunk)?;
         if length == 0 {
@@ -90,13 +92,21 @@ pub fn measure(
     mut mark: impl FnMut(),
 ) -> io::Result<Measured> {
     let open = || connect(&node).and_then(|stream| stream.set_nonblocking(true).map(|()| stream));
-    let (mut stream, mut subscriber) = (open()?, has_subscriber.then(open).transpose()?);
-    let (mut bytes, mut inbox) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+    let mut stream = open()?;
+    let mut subscriber = has_subscriber.then(open).transpose()?;
+    let mut bytes = vec![0; CHUNK_BYTES];
+    let mut inbox = vec![0; CHUNK_BYTES];
     Prng::new(1).fill(&mut bytes);
-    let (pace, end) = (load.rate.map(Pace::new), load.warmup + load.duration);
-    let (mut starts, mut reports) = (vec![Duration::ZERO; STARTS as usize], Reports::default());
-    let (mut acks, mut deliveries) = (Arrivals::new(), Arrivals::new());
-    let (mut started, mut sent_bytes, mut delivered_bytes, mut acknowledged) = (0, 0, 0, 0);
+    let pace = load.rate.map(Pace::new);
+    let end = load.warmup + load.duration;
+    let mut starts = vec![Duration::ZERO; STARTS as usize];
+    let mut reports = Reports::default();
+    let mut acks = Arrivals::new();
+    let mut deliveries = Arrivals::new();
+    let mut started = 0;
+    let mut sent_bytes = 0;
+    let mut delivered_bytes = 0;
+    let mut acknowledged = 0;
     let mut marks = [load.warmup, end].into_iter().peekable();
     let start = Instant::now();
     loop {
@@ -129,7 +139,8 @@ pub fn measure(
             let length = (started * load.size - sent_bytes).min(bytes.len() as u64) as usize;
             sent_bytes += unless_blocked(stream.write(&bytes[..length]))? as u64;
         }
-        let (count, now) = (reports.read(&mut stream)? / load.size, start.elapsed());
+        let count = reports.read(&mut stream)? / load.size;
+        let now = start.elapsed();
         if (load.warmup..end).contains(&now) {
             acknowledged += count - acks.count;
         }

@@ -135,7 +135,8 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     let mut cores = cores.concat();
     cores.dedup();
     result["node_cores"] = Some(cores).filter(|cores| !cores.is_empty()).into();
-    (result["spin"], result["window"]) = (args.spin.into(), args.window.into());
+    result["spin"] = args.spin.into();
+    result["window"] = args.window.into();
     println!("{result:#}");
     Ok(ExitCode::SUCCESS)
 }

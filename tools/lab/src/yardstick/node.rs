@@ -31,7 +31,8 @@ pub fn run(followers: &[SocketAddr]) -> io::Result<()> {
         Progress { flushed: vec![0; 1 + followers.len()], reported: 0, output: input.try_clone()? };
     let progress = Arc::new(Mutex::new(progress));
     for (place, follower) in followers.iter().enumerate() {
-        let (mut reports, progress) = (follower.try_clone()?, Arc::clone(&progress));
+        let mut reports = follower.try_clone()?;
+        let progress = Arc::clone(&progress);
         std::thread::spawn(move || {
             while let Ok(flushed) = read_report(&mut reports) {
                 progress.lock().raise(1 + place, flushed);
@@ -74,12 +75,15 @@ fn store(
     file: File,
     progress: Arc<Mutex<Progress>>,
 ) -> io::Result<()> {
-    let (file, written) = (Arc::new(file), Arc::new(Written::default()));
+    let file = Arc::new(file);
+    let written = Arc::new(Written::default());
     {
-        let (file, written) = (Arc::clone(&file), Arc::clone(&written));
+        let file = Arc::clone(&file);
+        let written = Arc::clone(&written);
         std::thread::spawn(move || flush(&file, &written, &progress));
     }
-    let (mut chunk, mut position) = (vec![0; CHUNK_BYTES], 0);
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut position = 0;
     loop {
         let Ok(length @ 1..) = input.read(&mut chunk) else { return Ok(()) };
         let bytes = &chunk[..length];

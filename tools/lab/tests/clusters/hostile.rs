@@ -180,7 +180,8 @@ fn client_frames_need_a_known_group() {
 #[test]
 fn client_hello_needs_a_known_group() {
     let mut cluster = start_cluster(1, threading_mode());
-    let (offer, purpose) = (ProtocolOffer::OURS, Purpose::Subscriber);
+    let offer = ProtocolOffer::OURS;
+    let purpose = Purpose::Subscriber;
     let hello = ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "x" };
     let mut bytes = Vec::new();
     ClientMessage::Hello(hello).encode(OTHER_GROUP, &mut bytes);

@@ -66,7 +66,8 @@ struct Load {
 impl Load {
     fn start(cluster: &TestCluster) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
-        let (servers, end) = (cluster.servers(), Arc::clone(&is_over));
+        let servers = cluster.servers();
+        let end = Arc::clone(&is_over);
         let thread = std::thread::spawn(move || {
             let mut publisher = spawn(&["publish", "--servers", &servers, "--topic", "t"]);
             let mut lines = Vec::new();
@@ -98,7 +99,8 @@ fn wiped_node_is_replaced_under_load() {
     cluster.publish("before\n");
     let load = Load::start(&cluster);
     let leader = cluster.leader();
-    let (wiped, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let wiped = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let id = cluster.nodes[wiped].id;
     cluster.nodes[wiped].kill();
     let incarnation = wipe(&cluster.nodes[wiped]);
@@ -138,7 +140,8 @@ fn wiped_node_is_replaced_under_load() {
 fn cluster_grows_and_shrinks_under_load() {
     let mut cluster = TestCluster::start(1);
     let load = Load::start(&cluster);
-    let (second, third) = (cluster.add_node(), cluster.add_node());
+    let second = cluster.add_node();
+    let third = cluster.add_node();
     // The first node leads. It hands over, and is refused afterwards, also after a restart.
     member(&["remove", "--node", "1"], &cluster.servers()).expect_code(0);
     let lines = load.end();
@@ -161,7 +164,8 @@ fn cluster_grows_and_shrinks_under_load() {
     let voters: Vec<_> = rows.iter().map(|row| (row["node_id"].as_u64().unwrap(), &row["role"])).collect();
     assert_eq!(voters, [(2, &"voter".into()), (3, &"voter".into())]);
     // It comes back with a new data directory. Its settings know only itself, and the other nodes remember the old directory.
-    let (others, first) = ([cluster.server(second), cluster.server(third)].join(","), &mut cluster.nodes[0]);
+    let others = [cluster.server(second), cluster.server(third)].join(",");
+    let first = &mut cluster.nodes[0];
     first.kill();
     fs::remove_dir_all(&first.data_dir).unwrap();
     let settings = Settings::from_file(&first.config).unwrap();
@@ -174,7 +178,8 @@ fn cluster_grows_and_shrinks_under_load() {
     .unwrap();
     run(&["format", "--join", "--config", cluster.nodes[0].config()]).expect_code(0);
     cluster.nodes[0].start();
-    let (client, peer) = (settings.own().client.to_string(), settings.own().peer.to_string());
+    let client = settings.own().client.to_string();
+    let peer = settings.own().peer.to_string();
     member(&["add", "--node", "1", "--client", &client, "--peer", &peer], &others).expect_code(0);
     cluster.leader();
     cluster.assert_events(&lines);
@@ -188,7 +193,8 @@ fn pitfall_48_wiped_and_stale_nodes_elect_nobody() {
     cluster.publish("first\n");
     cluster.wait_in_sync();
     let leader = cluster.leader();
-    let (wiped, stale) = ((leader + 1) % 3, (leader + 2) % 3);
+    let wiped = (leader + 1) % 3;
+    let stale = (leader + 2) % 3;
     cluster.nodes[stale].kill();
     cluster.publish("acknowledged by two\n");
     cluster.nodes[wiped].kill();
@@ -355,9 +361,11 @@ fn invalid_member_changes_are_refused() {
     let mut cluster = TestCluster::start(3);
     cluster.publish("first\n");
     let leader = cluster.leader();
-    let (wiped, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let wiped = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let id = |position: usize| cluster.nodes[position].id.to_string();
-    let (leader_id, wiped_id) = (id(leader), id(wiped));
+    let leader_id = id(leader);
+    let wiped_id = id(wiped);
     let servers = cluster.servers();
     let before = list(&cluster);
     let refused = |arguments: &[&str], code: i32, line: &str| {
@@ -516,11 +524,13 @@ fn retained_events_survive_replacing_all_nodes() {
         let server = cluster.server(position);
         run(&["subscribe", "--servers", &server, "--until-end", "--json"]).expect_code(0).stdout
     };
-    let (from, kept) = (&before[0]["first_offset"], read(&cluster, 0));
+    let from = &before[0]["first_offset"];
+    let kept = read(&cluster, 0);
     assert!(*from != 1 && kept.len() > KEPT_BYTES, "{from}: {} bytes", kept.len());
     for position in 0..3 {
         lose_disk(&mut cluster, position);
-        let (id, servers) = (cluster.nodes[position].id.to_string(), cluster.servers());
+        let id = cluster.nodes[position].id.to_string();
+        let servers = cluster.servers();
         let replacing = spawn(&["member", "replace", "--node", &id, "--servers", &servers]);
         // The node restarts while it still receives entries, once after a clean stop and twice after a crash.
         let line = "restored from the leader's checkpoint";
@@ -543,7 +553,8 @@ fn retained_events_survive_replacing_all_nodes() {
         assert_eq!(row["producers_checksum"], before[0]["producers_checksum"], "node {}", position + 1);
         // Retention deletes whole segments, and nodes may have different segments. So a node may have fewer events than
         // before, but never less than the settings require.
-        let (first, has) = (&row["first_offset"], read(&cluster, position));
+        let first = &row["first_offset"];
+        let has = read(&cluster, position);
         assert!(has.len() > KEPT_BYTES && kept.ends_with(&has), "node {}: from {first}", position + 1);
     }
 }

@@ -14,7 +14,8 @@ const WINDOW: Duration = Duration::from_millis(300);
 fn start(nodes: u16, max: u32, names_max: u32) -> TestCluster {
     let cluster = TestCluster::start_with(nodes, |settings| {
         settings.producers.window_ns = WINDOW.as_millis() as u64 * NS_PER_MS;
-        (settings.producers.max, settings.producers.names_max) = (max, names_max);
+        settings.producers.max = max;
+        settings.producers.names_max = names_max;
     });
     // A cluster remembers names only after all its nodes have connected.
     wait_for("a cluster that remembers names", || {

@@ -22,7 +22,8 @@ const GROUP: GroupId = GroupId(0);
 /// The raw client can't follow a new leader, so long timeouts prevent elections on a busy machine.
 pub fn start_cluster(nodes: u16, mode: ThreadingMode) -> TestCluster {
     TestCluster::start_with(nodes, |settings| {
-        (settings.threads.mode, settings.election.heartbeat_interval_ns) = (mode, 100 * NS_PER_MS);
+        settings.threads.mode = mode;
+        settings.election.heartbeat_interval_ns = 100 * NS_PER_MS;
     })
 }
 

@@ -37,7 +37,8 @@ fn pack(name: &str, bytes: &[u8], out: &mut Vec<u8>) {
             out.extend(block);
         }
     };
-    let (mut packed, mut at) = (0, 0);
+    let mut packed = 0;
+    let mut at = 0;
     for equal in bytes.chunk_by(|a, b| a == b) {
         if equal.len() >= RUN_BYTES_MIN {
             add(1, &bytes[packed..at]);
@@ -52,7 +53,8 @@ fn pack(name: &str, bytes: &[u8], out: &mut Vec<u8>) {
 fn unpack(mut packed: &[u8], dir: &Path) {
     while let Some(end) = packed.iter().position(|byte| *byte == b'\n') {
         let (name, length) = std::str::from_utf8(&packed[..end]).unwrap().rsplit_once(' ').unwrap();
-        let (path, length) = (dir.join(name), length.parse().unwrap());
+        let path = dir.join(name);
+        let length = length.parse().unwrap();
         packed = &packed[end + 1..];
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         let file = File::create(path).unwrap();
@@ -61,7 +63,8 @@ fn unpack(mut packed: &[u8], dir: &Path) {
         while at < length {
             let number =
                 |from: usize| u32::from_le_bytes(packed[from..from + 4].try_into().unwrap()) as usize;
-            let (count, len) = (number(0), number(4));
+            let count = number(0);
+            let len = number(4);
             let block = &packed[8..8 + len];
             // Zeros stay holes.
             if block != [0] {
@@ -144,7 +147,8 @@ fn pack_cluster() -> Vec<u8> {
     cluster.nodes[replaced].kill();
     publish(&cluster, "orders", "shop", orders.concat().as_bytes());
     let events = events(&cluster, leader);
-    let (mut packed, root) = (Vec::new(), cluster.path(""));
+    let mut packed = Vec::new();
+    let root = cluster.path("");
     pack("events", events.as_bytes(), &mut packed);
     pack("consumed", consume(&cluster, "12").as_bytes(), &mut packed);
     pack("orders", orders.concat().as_bytes(), &mut packed);
@@ -161,7 +165,8 @@ fn pack_cluster() -> Vec<u8> {
 fn list_releases(dir: &str, pack_release: fn() -> Vec<u8>) -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
     if std::env::var_os("TERCET_WRITE_RELEASE").is_some() {
-        let (version, packed) = (run(&["--version"]).expect_code(0).text(), pack_release());
+        let version = run(&["--version"]).expect_code(0).text();
+        let packed = pack_release();
         let version = version.trim().rsplit_once(' ').unwrap().1;
         File::create_new(dir.join(version)).unwrap().write_all(&packed).unwrap();
     }
@@ -214,7 +219,8 @@ fn released_data_is_read_and_continued() {
 }
 
 fn start_ledger() -> Cluster {
-    let (segment_bytes, retention_bytes) = (Some(SEGMENT_BYTES), Some(SEGMENT_BYTES));
+    let segment_bytes = Some(SEGMENT_BYTES);
+    let retention_bytes = Some(SEGMENT_BYTES);
     let lab = env!("CARGO_BIN_EXE_tercet-lab").into();
     let mut plan = Plan { nodes: 1, segment_bytes, retention_bytes, ..Plan::new(lab) };
     plan.program[1] = WITH_LEDGER.into();
@@ -250,7 +256,8 @@ fn fill_until_trimmed(cluster: &Cluster, offset: u64) {
 
 /// Moves 10 from account 0 to account 1. The order is also the id.
 fn transfer(publisher: &mut Publisher, order: &str) -> Ack {
-    let (body, id) = (format!("{order} 0 1 10"), [("tercet.id", order.as_bytes())]);
+    let body = format!("{order} 0 1 10");
+    let id = [("tercet.id", order.as_bytes())];
     publisher.publish(Event::new(TRANSFERS, &body).with_attributes(&id)).unwrap()
 }
 

@@ -166,7 +166,8 @@ fn follower_behind_log_start_gets_checkpoint() {
         (!read.stderr.contains(" is no longer kept; ")).then(|| read.expect_code(0).stdout)
     };
     wait_for("the follower has the leader's events", || {
-        let (got, leader) = (read(away)?, cluster.leader());
+        let got = read(away)?;
+        let leader = cluster.leader();
         let first = cluster.status()[leader]["first_offset"].as_u64()?;
         let count = got.iter().filter(|byte| **byte == b'\n').count() as u64;
         (count == lines as u64 - first + 1 && got == read(leader)?).then_some(())

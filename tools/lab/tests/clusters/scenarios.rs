@@ -50,7 +50,8 @@ fn start_with_interval(proxied: bool, heartbeat_interval: Duration) -> Cluster {
 }
 
 fn start_load(servers: Vec<SocketAddr>) -> Load {
-    let (producer, topic) = ("load".to_owned(), "load".to_owned());
+    let producer = "load".to_owned();
+    let topic = "load".to_owned();
     let cluster = tercet::Cluster::at(&servers).unwrap();
     Load::start(LoadPlan { cluster, producer, topic, rate: RATE, size: SIZE }).unwrap()
 }
@@ -99,7 +100,8 @@ impl ManualPublisher {
     fn poll(&mut self, wait: Duration) {
         for ack in self.publisher.poll(wait).unwrap() {
             self.duplicates += u64::from(ack.is_duplicate);
-            let (first_sequence, first_offset) = (ack.sequence, ack.offset.unwrap_or(0));
+            let first_sequence = ack.sequence;
+            let first_offset = ack.offset.unwrap_or(0);
             self.history.runs.push(AckRun { first_sequence, count: 1, first_offset, at_ns: 0 });
         }
     }
@@ -144,7 +146,8 @@ fn assert_exactly_once(cluster: &Cluster, topic: &str, history: &History, events
 }
 
 fn read_and_compare(server: SocketAddr, topic: &str, end: u64, offsets: &[Option<u64>]) -> (u64, Faults) {
-    let (mut comparison, mut events) = (Comparison::new(offsets, SIZE), 0);
+    let mut comparison = Comparison::new(offsets, SIZE);
+    let mut events = 0;
     check::read(server, topic, end, &Interrupt::default(), |event| {
         comparison.check_event(event.offset, event.sequence, event.body);
         events += 1;
@@ -316,7 +319,8 @@ fn pitfall_10_partial_partition_has_stable_leader() {
     wait_for_more(&cluster, &load, 100);
     let (leader, term) = cluster.leader(TIMEOUT).unwrap();
     let others = cluster.others(leader);
-    let (cut_off, between) = (others[0], others[1]);
+    let cut_off = others[0];
+    let between = others[1];
     let network = cluster.network().unwrap();
     network.set_pair(leader, cut_off, Traffic::Cut).unwrap();
     let stable = assert_one_stable_leader(&cluster, &load, &[leader, between]);
@@ -379,7 +383,8 @@ fn assert_change_logged(cluster: &Cluster, old: u16, reasons: &[&str]) {
 fn leader_changes_are_logged_with_reason() {
     let mut cluster = start_with_interval(false, Duration::from_millis(300));
     let (first, _) = cluster.leader(TIMEOUT).unwrap();
-    let (second, third) = (cluster.others(first)[0], cluster.others(first)[1]);
+    let second = cluster.others(first)[0];
+    let third = cluster.others(first)[1];
     cluster.client().unwrap().transfer_leadership(second).unwrap();
     assert_change_logged(&cluster, first, &["leadership transfer"]);
 
@@ -513,7 +518,8 @@ fn last_node_only_serves_reads() {
     let before = wait_in_sync(&cluster);
     let (leader, _) = cluster.leader(TIMEOUT).unwrap();
     let others = cluster.others(leader);
-    let (second, survivor) = (others[0], others[1]);
+    let second = others[0];
+    let survivor = others[1];
     let dead = cluster.others(survivor);
     cluster.kill(leader).unwrap();
     cluster.kill(second).unwrap();
@@ -548,7 +554,8 @@ fn slowest_events_name_the_slow_disk() {
     let mut client = ManualPublisher::open(cluster.servers(), "slow");
     let (leader, _) = cluster.leader(TIMEOUT).unwrap();
     let others = cluster.others(leader);
-    let (slow, down) = (others[0], others[1]);
+    let slow = others[0];
+    let down = others[1];
     // With one node down, every event needs the slow disk.
     cluster.kill(down).unwrap();
     cluster.node(slow).delay_syncs(Duration::from_millis(80)).unwrap();

@@ -62,7 +62,8 @@ fn node_outlives_saves_that_abort() {
     let mut cluster = Cluster::start(&plan, &Interrupt::default()).unwrap();
     let client = cluster.client().unwrap().with_timeout(4 * TIMEOUT);
     let mut publisher = client.publisher("bank").unwrap();
-    let (deadline, body) = (Instant::now() + 4 * TIMEOUT, vec![0; 1_000_000]);
+    let deadline = Instant::now() + 4 * TIMEOUT;
+    let body = vec![0; 1_000_000];
     std::thread::scope(|scope| {
         // A save is due after 64 MiB. After a restart, only whole segments count.
         scope.spawn(|| {

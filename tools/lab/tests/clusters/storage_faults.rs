@@ -77,7 +77,8 @@ fn full_disk_ends_leadership_without_losses() {
     }
     let leader = cluster.leader();
     let ballast = fill(&cluster.nodes[leader].data_dir);
-    let (input, acks) = (cluster.path("input"), cluster.path("acks"));
+    let input = cluster.path("input");
+    let acks = cluster.path("acks");
     // More than a node accepts without writing it to disk.
     let events = lines(70_000);
     fs::write(&input, &events).unwrap();
@@ -131,7 +132,8 @@ fn publishers_wait_while_disks_are_full() {
         return;
     }
     let ballasts: Vec<PathBuf> = cluster.nodes.iter().map(|node| fill(&node.data_dir)).collect();
-    let (input, events) = (cluster.path("input"), lines(20_000));
+    let input = cluster.path("input");
+    let events = lines(20_000);
     // The input is a file, because the publisher may stop reading a pipe while the disks are full.
     fs::write(&input, &events).unwrap();
     let servers = cluster.servers();
@@ -204,9 +206,11 @@ fn status_fails_with_full_disks() {
 fn send_hello(address: SocketAddr, purpose: Purpose) -> (TcpStream, Result<(), String>) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(crate::cluster::LIMIT)).unwrap();
-    let (offer, cluster_id) = (ProtocolOffer::OURS, ClusterId(0));
+    let offer = ProtocolOffer::OURS;
+    let cluster_id = ClusterId(0);
     let hello = ClientMessage::Hello(ClientHello { offer, purpose, cluster_id, name: "idle" });
-    let (mut out, mut received) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut received = Vec::new();
     hello.encode(GroupId(0), &mut out);
     stream.write_all(&out).unwrap();
     loop {
@@ -360,7 +364,8 @@ fn node_continues_after_flush_without_space() {
     require(&["strace"]);
     let cluster = TestCluster::start(3);
     let leader = &cluster.nodes[cluster.leader()];
-    let (input, events) = (cluster.path("input"), lines(20_000));
+    let input = cluster.path("input");
+    let events = lines(20_000);
     fs::write(&input, &events).unwrap();
     let servers = cluster.servers();
     let files = ["--input", input.to_str().unwrap()];
@@ -392,7 +397,8 @@ fn pitfall_55_cached_entries_reach_the_device_after_restart() {
         skip(Skip::NotPermitted, reason);
         return;
     }
-    let (memory, mut small) = (tempfile::tempdir().unwrap(), SmallDisks::default());
+    let memory = tempfile::tempdir().unwrap();
+    let mut small = SmallDisks::default();
     if !small.mount(memory.path(), 160) {
         return;
     }
@@ -441,7 +447,8 @@ fn pitfall_55_failed_fdatasync_stops_the_leader() {
     require(&["strace"]);
     let mut cluster = TestCluster::start(3);
     let leader = cluster.leader();
-    let (input, acks) = (cluster.path("input"), cluster.path("acks"));
+    let input = cluster.path("input");
+    let acks = cluster.path("acks");
     let events = lines(20_000);
     fs::write(&input, &events).unwrap();
     let servers = cluster.servers();
@@ -456,8 +463,8 @@ fn pitfall_55_failed_fdatasync_stops_the_leader() {
     let code = cluster.nodes[leader].wait_end();
     assert_eq!(code, Some(6), "{}", cluster.nodes[leader].stderr());
     // Usually a segment, but the first failed flush may also be that of another file.
-    let (stderr, dir) =
-        (cluster.nodes[leader].stderr(), cluster.nodes[leader].data_dir.display().to_string());
+    let stderr = cluster.nodes[leader].stderr();
+    let dir = cluster.nodes[leader].data_dir.display().to_string();
     assert!(stderr.lines().last().unwrap().contains(&format!("{dir}/")), "the file is named: {stderr}");
     cluster.nodes[leader].start();
     publisher.wait().expect_code(0);
@@ -485,7 +492,8 @@ fn read_only_disk_prevents_the_start() {
     let servers = cluster.servers();
     run_with(&["publish", "--servers", &servers, "--topic", "t"], &lines(100)).expect_code(0);
     assert_eq!(cluster.nodes[0].stop(), Some(0));
-    let (dir, config) = (cluster.nodes[0].data_dir.clone(), cluster.nodes[0].config.clone());
+    let dir = cluster.nodes[0].data_dir.clone();
+    let config = cluster.nodes[0].config.clone();
     if !remount(&dir, "ro") {
         return;
     }
@@ -502,7 +510,8 @@ fn read_only_disk_prevents_the_start() {
 /// Three nodes with a file system each. Prints the reason if this machine doesn't permit that.
 fn start_on_lossy_disks(durability: Durability) -> Option<(Vec<LossyDisk>, TestCluster)> {
     require(LossyDisk::PROGRAMS);
-    let (mut disks, mut refused) = (Vec::new(), enter_private_mounts().err());
+    let mut disks = Vec::new();
+    let mut refused = enter_private_mounts().err();
     if refused.is_none() {
         let prepare = |dir: &Path| match LossyDisk::create(dir, 128 << 20) {
             Ok(disk) => disks.push(disk),
@@ -600,7 +609,8 @@ fn status_fails_with_hanging_disks() {
 fn read_only_disk_stops_the_leader() {
     let Some((mut disks, mut cluster)) = start_on_lossy_disks(Durability::Disk) else { return };
     let leader = cluster.leader();
-    let (input, acks) = (cluster.path("input"), cluster.path("acks"));
+    let input = cluster.path("input");
+    let acks = cluster.path("acks");
     let events = lines(20_000);
     fs::write(&input, &events).unwrap();
     let servers = cluster.servers();
@@ -614,8 +624,8 @@ fn read_only_disk_stops_the_leader() {
     }
     assert_eq!(cluster.nodes[leader].wait_end(), Some(6), "{}", cluster.nodes[leader].stderr());
     // Usually a segment, but the first failed flush may also be that of another file.
-    let (stderr, dir) =
-        (cluster.nodes[leader].stderr(), cluster.nodes[leader].data_dir.display().to_string());
+    let stderr = cluster.nodes[leader].stderr();
+    let dir = cluster.nodes[leader].data_dir.display().to_string();
     assert!(stderr.lines().last().unwrap().contains(&format!("{dir}/")), "the file is named: {stderr}");
     publisher.wait().expect_code(0);
     assert_eq!(read_ack_log(&acks).len(), 20_000, "two of three nodes acknowledge all events");

@@ -211,8 +211,8 @@ fn count_spinning(threads: ThreadingMode, cores: usize, burst: usize) -> Option<
         }
     };
     publish(WARM_UP);
-    let (pid, entries) =
-        (cluster.node(1).pid().unwrap(), read_node_counter(&cluster, "batcher_batches_sealed"));
+    let pid = cluster.node(1).pid().unwrap();
+    let entries = read_node_counter(&cluster, "batcher_batches_sealed");
     let first =
         std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|task| task.unwrap().path()).find(
             |task| ["node\n", "batcher\n"].contains(&&*std::fs::read_to_string(task.join("comm")).unwrap()),
@@ -224,7 +224,8 @@ fn count_spinning(threads: ThreadingMode, cores: usize, burst: usize) -> Option<
     let any_of = |calls: &[libc::c_long]| {
         calls.iter().map(|call| format!("id == {call}")).collect::<Vec<_>>().join(" || ")
     };
-    let (pid, thread) = (pid.to_string(), first.file_name().unwrap().to_str().unwrap());
+    let pid = pid.to_string();
+    let thread = first.file_name().unwrap().to_str().unwrap();
     let filters = [
         (any_of(&[libc::SYS_write, libc::SYS_futex]), ["-p", &pid]),
         (
@@ -276,7 +277,10 @@ fn spinning_threads_wake_nobody() {
 #[test]
 fn spinning_node_answers_while_its_write_hangs() {
     for idle in [IdleStrategy::Spin, IdleStrategy::Backoff] {
-        let change = |plan: &mut Plan| (plan.idle, plan.has_faulty_disks) = (idle, true);
+        let change = |plan: &mut Plan| {
+            plan.idle = idle;
+            plan.has_faulty_disks = true;
+        };
         let Some((cluster, mut publisher)) = start_spinning(ThreadingMode::Shared, 1, change) else { return };
         let count_writes = || read_node_counter(&cluster, "log_writer_single_entries");
         // Sometimes the delay hits a write of `log-writer`.

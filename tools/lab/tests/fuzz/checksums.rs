@@ -51,7 +51,8 @@ pub fn fix_frame(bytes: &mut Vec<u8>, form: Form) {
 pub fn fix_stream(bytes: &mut [u8]) {
     let mut at = 0;
     while bytes.len() - at >= FRAME_HEADER_BYTES {
-        let (len, fixed) = (read_u32(bytes, at) as usize, read_u32(bytes, at + 8) as usize);
+        let len = read_u32(bytes, at) as usize;
+        let fixed = read_u32(bytes, at + 8) as usize;
         let Some(frame) = len.checked_add(at).and_then(|end| bytes.get_mut(at..end)) else { return };
         if len < FRAME_HEADER_BYTES || fixed > len - FRAME_HEADER_BYTES {
             return;
@@ -71,7 +72,8 @@ pub fn fix_entries(bytes: &mut [u8], form: Form) {
         if rest[..8] == [0; 8] {
             return;
         }
-        let (total, body) = (read_u32(rest, 8) as usize, read_u32(rest, 12) as usize);
+        let total = read_u32(rest, 8) as usize;
+        let body = read_u32(rest, 12) as usize;
         let body_end = EntryHeader::BYTES + body.next_multiple_of(8);
         let is_complete =
             total >= ENTRY_BYTES_MIN && total <= rest.len() && body_end + TRAILER_BYTES == total;
@@ -88,7 +90,8 @@ pub fn fix_entries(bytes: &mut [u8], form: Form) {
         if !is_complete {
             return;
         }
-        let (term, index) = (Term(read_u64(rest, 16)), LogIndex(read_u64(rest, 24)));
+        let term = Term(read_u64(rest, 16));
+        let index = LogIndex(read_u64(rest, 24));
         let chain = chain64(read_u64(rest, 32), term, index, read_u32(rest, 76), read_u32(rest, 72));
         rest[body_end..body_end + 8].copy_from_slice(&chain.to_le_bytes());
         rest[body_end + 8..body_end + 12].copy_from_slice(&(total as u32).to_le_bytes());

@@ -29,7 +29,8 @@ fn encode<'a>(records: impl Iterator<Item = Record<'a>>) -> Vec<u8> {
 /// Corrects the length and the checksum.
 fn seal(mut batch: Vec<u8>) -> Vec<u8> {
     if batch.len() >= RECORDS_AT {
-        let (length, checksum) = (batch.len() as u32 - 12, crc32c::crc32c(&batch[21..]));
+        let length = batch.len() as u32 - 12;
+        let checksum = crc32c::crc32c(&batch[21..]);
         batch[8..12].copy_from_slice(&length.to_be_bytes());
         batch[17..21].copy_from_slice(&checksum.to_be_bytes());
     }

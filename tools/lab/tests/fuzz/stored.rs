@@ -108,7 +108,8 @@ fn seal_batch_again(view: &EntryView<'_>, context: &SealContext) -> Option<Entry
     let events = view.events().unwrap();
     let limits = BatchLimits { bytes_max: ENTRY_BYTES_MAX, ..BatchLimits::default() };
     let mut batch = BatchAccumulator::new(limits);
-    let (mut known, mut offset) = (0, events.base_offset());
+    let mut known = 0;
+    let mut offset = events.base_offset();
     for (at, event) in &events {
         assert_eq!(at, offset);
         offset = offset.next();
@@ -154,7 +155,8 @@ pub fn entry_body(bytes: &[u8]) {
     let total = entry.len() as u32;
     entry[8..12].copy_from_slice(&total.to_le_bytes());
     entry[12..16].copy_from_slice(&(body.len() as u32).to_le_bytes());
-    (entry[24], entry[40]) = (9, 100);
+    entry[24] = 9;
+    entry[40] = 100;
     entry[64] = if entry[5] == EntryKind::Events.code() { events } else { 0 };
     entry[EntryHeader::BYTES..EntryHeader::BYTES + body.len()].copy_from_slice(body);
     checksums::fix_entries(&mut entry, Form::Summed);

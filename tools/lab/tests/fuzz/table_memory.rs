@@ -15,7 +15,8 @@ fn set_timer(tables: &mut Tables, row: RowChange<'_>, number: u64) {
     let mark = RowChange::new(topic, row.key, row.value).mark();
     let time = RowTime { clock: DueClock::Log, ns: number }.to_value("p");
     let attributes = &[("key", row.key), ("tercet.row", mark.as_bytes()), ("tercet.after", time.as_bytes())];
-    let (body, mut bytes) = (row.value.unwrap_or_default(), Vec::new());
+    let body = row.value.unwrap_or_default();
+    let mut bytes = Vec::new();
     let parts =
         EventParts { sequence: Sequence(1), timestamp_unix_ns: 0, priority: 0, topic, attributes, body };
     encode_event(&mut bytes, &parts).unwrap();
@@ -26,14 +27,16 @@ fn set_timer(tables: &mut Tables, row: RowChange<'_>, number: u64) {
 /// Puts rows in order or at random, and deletes more and more of them.
 fn check(prng: &mut Prng, table_count: u64, has_times: bool) {
     // The shortest keys and values have the most overhead. A key of 23 bytes is the shortest one with a block of its own.
-    let (key_bytes, value_bytes) =
-        ([3, 23, 200][prng.below(3) as usize], [0, 9, 300][prng.below(3) as usize]);
+    let key_bytes = [3, 23, 200][prng.below(3) as usize];
+    let value_bytes = [0, 9, 300][prng.below(3) as usize];
     let step = [1, ROWS - 1, 7_919][prng.below(3) as usize];
-    let (before, mut tables) = (held_bytes(), Tables::default());
+    let before = held_bytes();
+    let mut tables = Tables::default();
     let mut change = |number: u64, is_put: bool| {
         let mut key = number.to_be_bytes()[5..].to_vec();
         key.resize(key_bytes, 0);
-        let (table, value) = ((number % table_count).to_string(), vec![0; value_bytes]);
+        let table = (number % table_count).to_string();
+        let value = vec![0; value_bytes];
         let row = RowChange::new(&table, &key, is_put.then_some(&value));
         if has_times {
             set_timer(&mut tables, row, number);
@@ -41,7 +44,8 @@ fn check(prng: &mut Prng, table_count: u64, has_times: bool) {
             tables.change(row, 1);
         }
         drop((table, key, value));
-        let (taken, counted) = (held_bytes() - before, tables.size().1 as isize);
+        let taken = held_bytes() - before;
+        let counted = tables.size().1 as isize;
         assert!(
             taken <= 2 * counted + CONSTANT_BYTES,
             "{taken} bytes for a count of {counted}: {table_count} tables, keys of {key_bytes}, values of {value_bytes}"

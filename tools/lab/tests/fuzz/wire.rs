@@ -31,7 +31,8 @@ type Found = Vec<(usize, usize, u8)>;
 
 /// Reads the frames of a complete stream. This allocates nothing.
 fn walk(bytes: &[u8], limit_bytes: usize) -> (Found, End) {
-    let (mut found, mut at) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut at = 0;
     loop {
         match with_memory_limit("the frame codec", 0, || read_frame(&bytes[at..], limit_bytes)) {
             Ok(FrameRead::Complete { frame, consumed_bytes }) => {
@@ -117,7 +118,8 @@ pub fn connection(bytes: &[u8]) {
 /// Reads frames like a connection.
 fn receive(mut pieces: Pieces<'_>, usual_bytes: usize, budget: usize, until: ReadUntil) -> (Found, End) {
     let mut inbox = InBuffer::new(usual_bytes, FRAME_BYTES_MAX);
-    let (mut found, mut at) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut at = 0;
     loop {
         let outcome = inbox.read_from(&mut pieces, budget, until).unwrap();
         loop {
@@ -275,7 +277,8 @@ fn runs_of(mut bytes: &[u8]) {
 
 fn entries_of(entries: &Entries<'_>) {
     with_memory_limit("entries", 0, || entries.iter().for_each(drop));
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for entry in entries.iter() {
         let Ok(view) = entry else { return };
         count += 1;

@@ -63,7 +63,9 @@ fn assert_same(name: &str, made: &[u8]) {
 /// Parses the tables that start with "| offset | size |". Returns the heading above each, and the offset and size of
 /// its rows.
 fn tables(page: &str) -> Vec<(String, Vec<(usize, usize)>)> {
-    let (mut heading, mut found, mut inside) = (String::new(), Vec::new(), false);
+    let mut heading = String::new();
+    let mut found = Vec::new();
+    let mut inside = false;
     for line in page.lines() {
         if line.starts_with('#') {
             heading = line.trim_start_matches('#').trim().to_owned();

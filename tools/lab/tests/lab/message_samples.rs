@@ -197,7 +197,8 @@ fn reports() -> [Report; 16] {
 
 fn peer_samples() -> Vec<PeerFrame<'static>> {
     let term = Term(3);
-    let (last, tail) = (id(2, 41), id(2, 41));
+    let last = id(2, 41);
+    let tail = id(2, 41);
     let mut all = vec![
         PeerFrame::Hello(PeerHello {
             offer: ProtocolOffer::OURS,
@@ -226,7 +227,8 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
         PeerFrame::Addresses(PeerAddresses { members: vec![NODE_4] }),
         append_frame(vec![noop()]),
     ];
-    let (matched, stable) = (LogIndex(42), LogIndex(41));
+    let matched = LogIndex(42);
+    let stable = LogIndex(41);
     let rejected = AppendOutcome::Rejected { prev_index: LogIndex(41), hint: id(2, 30) };
     let messages = vec![
         Message::PreVote { term: Term(4), last },
@@ -248,7 +250,8 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
         entries: Vec::new(),
     }));
     all.extend(reports().map(|report| PeerFrame::Report { group: GROUP, report }));
-    let (first, last) = (LogIndex(42), LogIndex(44));
+    let first = LogIndex(42);
+    let last = LogIndex(44);
     let repair_frame = |message, entries| PeerFrame::Repair { group: GROUP, message, entries };
     all.push(repair_frame(RepairMessage::Fetch { question: 7, first, last }, Vec::new()));
     let held = RepairMessage::Fetched { question: 7, first, last: first, state: CopyState::Held };
@@ -264,7 +267,9 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
 }
 
 fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
-    let (node, client, peer) = (NodeId(4), "far-1:9001", "far-1:9101");
+    let node = NodeId(4);
+    let client = "far-1:9001";
+    let peer = "far-1:9101";
     let hello = ClientHello {
         offer: ProtocolOffer::OURS,
         purpose: Purpose::Publisher,
@@ -482,7 +487,8 @@ const RUNS: &[AckRun] = &[
 
 fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
     let leader = || Leader { term: Term(3), leader_id: Some(NodeId(2)), address: ADDRESS.into() };
-    let (commit_index, last_offset) = (LogIndex(42), Offset(1707));
+    let commit_index = LogIndex(42);
+    let last_offset = Offset(1707);
     let refuse = ClientHelloReply::Refuse { code: RefuseCode::Draining, text: "this node is shutting down" };
     let committed = CommitAnswer::Committed { commit_index, last_offset, from_leader: true };
     let no_leader = CommitAnswer::NotLeader(Leader::default());
@@ -550,7 +556,8 @@ fn server_samples(entry: &Entry) -> Vec<(&'static str, ServerMessage<'_>)> {
 }
 
 fn run() -> &'static [u8] {
-    let (mut events, mut bytes) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut bytes = Vec::new();
     let event = EventParts {
         sequence: Sequence(7),
         timestamp_unix_ns: 1_700_000_000_000_000_000,
@@ -657,12 +664,15 @@ fn consumer_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
 }
 
 fn topic_rows() -> ServerMessage<'static> {
-    let (first_offset, last_offset) = (Offset(17), Offset(900));
+    let first_offset = Offset(17);
+    let last_offset = Offset(900);
     let row =
         TopicRow { events: 3, first_offset, last_offset, last_written_unix_ns: 1_700_000_000_000_000_000 };
     let mut counts = TopicCounts::default();
     counts.add_row("orders.eu", row);
-    let (first_offset, next_offset, bytes) = (Offset(1), Offset(1001), counts.encode().leak());
+    let first_offset = Offset(1);
+    let next_offset = Offset(1001);
+    let bytes = counts.encode().leak();
     ServerMessage::TopicRows { request_id: 5, first_offset, next_offset, bytes }
 }
 
@@ -702,8 +712,10 @@ const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
 const PLACE: Place = Place { index: LogIndex(42), offset: Offset(1708), chain: 0x5eed };
 
 fn archive_report() -> ArchiveReport {
-    let (index, gaps) = (LogIndex(7), vec![Span::new(Offset(900), NEVER)]);
-    let (log_start, first_stored) = (Offset(500), Offset(500));
+    let index = LogIndex(7);
+    let gaps = vec![Span::new(Offset(900), NEVER)];
+    let log_start = Offset(500);
+    let first_stored = Offset(500);
     ArchiveReport {
         rules_index: index,
         clean_index: index,

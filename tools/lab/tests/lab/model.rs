@@ -16,7 +16,8 @@ fn raft_is_safe_within_small_bounds() {
     for row in ROWS.iter().filter(|row| row.is_short) {
         let start = Instant::now();
         let checker = row.bounds.checker().threads(2).target_state_count(STATES_MAX).spawn_dfs().join();
-        let (states, steps) = (checker.unique_state_count(), checker.max_depth());
+        let states = checker.unique_state_count();
+        let steps = checker.max_depth();
         let seconds = start.elapsed().as_secs_f64();
         println!("{:44} {states:>10} states {steps:>4} steps {seconds:>8.1} s", row.name);
         assert!(checker.is_done() && checker.state_count() < STATES_MAX, "{}: too many states", row.name);

@@ -95,7 +95,8 @@ fn documented_limits_are_correct() {
 }
 
 fn frame_bytes() -> String {
-    let (frame, hello) = (grouped(limits::FRAME_BYTES_MAX), grouped(HELLO_FRAME_BYTES_MAX));
+    let frame = grouped(limits::FRAME_BYTES_MAX);
+    let hello = grouped(HELLO_FRAME_BYTES_MAX);
     format!("{frame} bytes; before the handshake is done {hello}")
 }
 

@@ -105,7 +105,8 @@ fn pitfall_49_unreachable_follower_delays_no_other() {
         let mut cluster = cluster(seed);
         let position = leader(&cluster).expect("a leader");
         let lost = (position + 1) % 3;
-        let (a, b) = (cluster.nodes[position].host(), cluster.nodes[lost].host());
+        let a = cluster.nodes[position].host();
+        let b = cluster.nodes[lost].host();
         for (from, to) in [(a, b), (b, a)] {
             cluster.world.borrow_mut().set_cut(from, to, true);
         }
@@ -162,7 +163,8 @@ fn pitfall_10_partial_partition_keeps_the_leader() {
         let mut cluster = cluster(seed);
         let position = leader(&cluster).expect("a leader");
         let before = term(&cluster, position);
-        let (a, b) = (cluster.nodes[position].host(), cluster.nodes[(position + 2) % 3].host());
+        let a = cluster.nodes[position].host();
+        let b = cluster.nodes[(position + 2) % 3].host();
         for (from, to) in [(a, b), (b, a)] {
             cluster.world.borrow_mut().set_cut(from, to, true);
         }
@@ -176,7 +178,8 @@ fn pitfall_10_partial_partition_keeps_the_leader() {
 fn get_lasting_leader(cluster: &mut Cluster, when: &str) -> usize {
     advance(cluster, 5 * NS_PER_S);
     let found = leader(cluster).unwrap_or_else(|| panic!("no leader 5 s after {when}"));
-    let (term_then, acknowledged) = (term(cluster, found), cluster.acknowledgements);
+    let term_then = term(cluster, found);
+    let acknowledged = cluster.acknowledgements;
     advance(cluster, 5 * NS_PER_S);
     assert_eq!(
         (leader(cluster), term(cluster, found)),
@@ -191,7 +194,8 @@ fn get_lasting_leader(cluster: &mut Cluster, when: &str) -> usize {
 fn elect_repeatedly(mut cluster: Cluster, case: &str) {
     let first = get_lasting_leader(&mut cluster, &format!("the start ({case})"));
     let to = cluster.nodes[(first + 1) % 3].id;
-    let (now_ns, from) = (cluster.now_ns(), cluster.nodes[first].id);
+    let now_ns = cluster.now_ns();
+    let from = cluster.nodes[first].id;
     cluster.operator.request(now_ns, from, Job::Transfer(to));
     // If the target is slow, another node may win.
     let second = get_lasting_leader(&mut cluster, &format!("a transfer ({case})"));
@@ -226,8 +230,10 @@ fn slow_disks_and_links_still_elect_a_leader() {
 fn torn_and_lost(seed: u64) -> Option<(Cluster, usize)> {
     let mut cluster = cluster(seed);
     let leads = leader(&cluster).expect("a leader");
-    let (torn, behind) = ((leads + 1) % 3, (leads + 2) % 3);
-    let (from, to) = (cluster.nodes[leads].host(), cluster.nodes[behind].host());
+    let torn = (leads + 1) % 3;
+    let behind = (leads + 2) % 3;
+    let from = cluster.nodes[leads].host();
+    let to = cluster.nodes[behind].host();
     cluster.world.borrow_mut().set_cut(from, to, true);
     advance(&mut cluster, 30 * NS_PER_MS);
     // The power loss happens during a write or its flush.

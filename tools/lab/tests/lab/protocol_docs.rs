@@ -153,8 +153,8 @@ fn describe_values(field: &Field) -> String {
 }
 
 fn layout_table(layout: &Layout) -> String {
-    let (mut table, mut at) =
-        ("| offset | size | field | values | meaning |\n|---|---|---|---|---|".to_owned(), 0);
+    let mut table = "| offset | size | field | values | meaning |\n|---|---|---|---|---|".to_owned();
+    let mut at = 0;
     let mut add = |bytes: usize, name: &str, values: &str, meaning: &str| {
         if bytes > 0 {
             table += &format!("\n| {at} | {bytes} | {name} | {values} | {meaning} |")
@@ -267,7 +267,8 @@ fn event_matches_the_dump() {
 
 #[test]
 fn chain_steps_match_the_dump() {
-    let (header_crc, body_crc) = (0x1111_1111, 0x2222_2222);
+    let header_crc = 0x1111_1111;
+    let body_crc = 0x2222_2222;
     let term = fold64(0x5555_5555_5555_5555, 2);
     let index = fold64(term, 3);
     let chain = fold64(index, (u64::from(header_crc) << 32) | u64::from(body_crc));

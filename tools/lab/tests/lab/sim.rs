@@ -132,7 +132,8 @@ fn same_seed_gives_same_trace() {
         ..Profile::PLAIN
     };
     let options = with_profile(&SHORT);
-    let (first, second) = (run(3, options), run(3, options));
+    let first = run(3, options);
+    let second = run(3, options);
     assert_eq!(first, second);
     assert_ne!(first.trace_hash, run(4, options).trace_hash);
 }

@@ -118,9 +118,11 @@ fn commit_tail() {
     let tail = CommitTail::default();
     let read = tail.clone();
     let reader = thread::spawn(move || {
-        let (commit, last) = (read.commit_index(), read.last_offset());
+        let commit = read.commit_index();
+        let last = read.last_offset();
         assert!(last >= commit * EVENTS, "the offset is at least as new as the index: {commit}, {last}");
-        let (readable, last) = (read.readable_index(), read.readable_offset());
+        let readable = read.readable_index();
+        let last = read.readable_offset();
         assert!(
             last >= readable * EVENTS,
             "the readable offset is at least as new as its index: {readable}, {last}"
@@ -154,7 +156,8 @@ fn plain_ring<T>() -> (RingSender<T>, RingReceiver<T>) {
 /// The writer publishes a tail and reports it to the batcher. The batcher publishes how far the files are readable. A
 /// third thread that sees this must find the tail.
 fn readable_means_published() {
-    let (segment, tail) = (Segment::new(), CommitTail::default());
+    let segment = Segment::new();
+    let tail = CommitTail::default();
     let (mut to_batcher, mut from_writer) = plain_ring::<u64>();
     let written = Arc::clone(&segment);
     let writer = thread::spawn(move || {

@@ -47,7 +47,8 @@ impl<T> RingBuffer<T> {
     pub fn new(capacity: usize) -> (Producer<T>, Consumer<T>) {
         let slots = (0..capacity).map(|_| UnsafeCell::new(None)).collect();
         let ring = Arc::new(Self { slots, head: AtomicUsize::new(0), tail: AtomicUsize::new(0) });
-        let (tail, seen_head) = (Cell::new(0), Cell::new(0));
+        let tail = Cell::new(0);
+        let seen_head = Cell::new(0);
         let producer = Producer { ring: Arc::clone(&ring), tail, seen_head };
         (producer, Consumer { ring, head: Cell::new(0), seen_tail: Cell::new(0) })
     }

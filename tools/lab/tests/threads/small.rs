@@ -10,7 +10,8 @@ use crate::gauge::ConnectionGauge;
 fn gauge() {
     let gauge = ConnectionGauge::default();
     assert!(gauge.try_enter(2));
-    let (leaver, enterer) = (gauge.clone(), gauge.clone());
+    let leaver = gauge.clone();
+    let enterer = gauge.clone();
     let leaving = thread::spawn(move || leaver.leave());
     let entering = thread::spawn(move || enterer.try_enter(2));
     let mine = gauge.try_enter(2);

@@ -170,7 +170,8 @@ fn spurious() {
 /// A question and its answer between two threads that both sleep.
 fn question_and_answer() {
     let [mut asker, mut answerer] = [(); 2].map(|()| Consumer::new());
-    let (mut questions, mut answers) = (answerer.ring(1), asker.ring(1));
+    let mut questions = answerer.ring(1);
+    let mut answers = asker.ring(1);
     let other = thread::spawn(move || {
         answerer.work_until(1);
         push(&mut answers, 7..8);
@@ -202,7 +203,8 @@ fn failure_beside_an_item() {
     let mut consumer = Consumer::new();
     let control = Control::new();
     consumer.control = Some(control.clone());
-    let (mut sender, wake) = (consumer.ring(1), consumer.wake.clone());
+    let mut sender = consumer.ring(1);
+    let wake = consumer.wake.clone();
     let producer = thread::spawn(move || push(&mut sender, 0..1));
     let failing = thread::spawn(move || {
         control.fail(Fatal::Disk("disk error".to_owned()));
@@ -220,7 +222,8 @@ fn report_that_can_wait() {
     let tail = CommitTail::default();
     tail.await_disk(false);
     consumer.tail = Some(tail.clone());
-    let (mut acks, mut reports) = (consumer.ring(1), consumer.ring(1));
+    let mut acks = consumer.ring(1);
+    let mut reports = consumer.ring(1);
     let follower = thread::spawn(move || push(&mut acks, ACK..ACK + 1));
     let log_writer = thread::spawn(move || {
         reports.push_and_wake_if(0, || tail.is_disk_awaited()).expect("the ring has space");

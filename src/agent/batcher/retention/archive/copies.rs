@@ -77,7 +77,9 @@ mod tests {
 
     #[test]
     fn pitfall_77_trim_waits_for_a_majority_and_the_leader() {
-        let (own, behind, late) = (report(&[2, 5, 50]), report(&[20]), report(&[1, 15, 90]));
+        let own = report(&[2, 5, 50]);
+        let behind = report(&[20]);
+        let late = report(&[1, 15, 90]);
         let bound = |own, voters: &[_]| find_trim_bound(Offset(10), own, voters, 2).0;
         assert_eq!(
             [bound(&own, &[&own]), bound(&own, &[&own, &late]), bound(&own, &[&own, &behind])],
@@ -99,7 +101,9 @@ mod tests {
 
     #[test]
     fn member_stays_while_its_copy_is_needed() {
-        let (whole, new, damaged) = (report(&[50]), report(&[1, 8, 50]), report(&[3, 4, 50]));
+        let whole = report(&[50]);
+        let new = report(&[1, 8, 50]);
+        let damaged = report(&[3, 4, 50]);
         let span = |first, next| Span::new(Offset(first), Offset(next));
         let needed = |leaving, remaining: &[_]| find_needed_copy(span(1, 10), leaving, remaining, 2);
         assert_eq!(needed(Some(&whole), &[&whole, &whole, &new]), None);

@@ -34,7 +34,8 @@ impl<C: Client + AsRawFd> Async<C> {
 async fn publish(cluster: &Cluster) -> Result<(), Box<dyn Error>> {
     // Opening waits for a leader, so a busy program does it in `spawn_blocking`.
     let mut publisher = Async::new(cluster.publisher("tokio")?)?;
-    let (mut sent, mut acknowledged) = (0, 0);
+    let mut sent = 0;
+let mut acknowledged = 0;
     while acknowledged < EVENTS {
         // Returns `None` instead of waiting.
         while sent < EVENTS

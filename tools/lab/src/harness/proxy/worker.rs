@@ -133,7 +133,8 @@ impl Worker {
     }
 
     fn note(&mut self, event: &mio::event::Event) {
-        let (number, kind) = (event.token().0 >> 2, event.token().0 & 3);
+        let number = event.token().0 >> 2;
+        let kind = event.token().0 & 3;
         if kind == LISTENER {
             self.accept(number);
             return;
@@ -198,7 +199,8 @@ impl Worker {
     }
 
     fn pump_all(&mut self) -> Option<Instant> {
-        let (links, scratch) = (&self.links, &mut self.scratch);
+        let links = &self.links;
+        let scratch = &mut self.scratch;
         let mut next: Option<Instant> = None;
         self.connections.retain(|_, connection| match connection.pump(&links[connection.link], scratch) {
             Ok(due) => {

@@ -43,7 +43,8 @@ impl Coverage {
 
     pub fn observe(&mut self, nodes: &[SimNode], place: usize) {
         let node = &nodes[place];
-        let (Some(running), Some(serving)) = (&node.running, node.serving()) else { return };
+        let Some(running) = &node.running else { return };
+        let Some(serving) = node.serving() else { return };
         let raft = serving.batcher.raft();
         let installed = running.counters.value("batcher_checkpoints_installed").unwrap_or(0);
         let now = Before {
@@ -104,7 +105,8 @@ fn contradicts(nodes: &[SimNode], last: EntryId) -> bool {
 fn has_shape_of_figure_8(nodes: &[SimNode], place: usize) -> bool {
     let Some(leader) = nodes[place].serving() else { return false };
     let raft = leader.batcher.raft();
-    let (term, commit) = (raft.term(), raft.commit_index());
+    let term = raft.term();
+    let commit = raft.commit_index();
     let mut index = raft.last_id().index;
     while index > commit && raft.term_at(index) == Some(term) {
         index = index.prev();

@@ -15,7 +15,9 @@ impl Plan {
             if names.contains(&fault::KILL) { self.generator("rate of kills").between(1, 3) } else { 8 };
         let Some(faults) = &mut self.faults else { return };
         faults.disabled = fault::INJECTED.iter().copied().filter(|name| !names.contains(name)).collect();
-        (faults.every_ns, faults.weights, faults.focus) = (every_ns, [8, nodes, 8, 8], None);
+        faults.every_ns = every_ns;
+        faults.weights = [8, nodes, 8, 8];
+        faults.focus = None;
     }
 
     /// Makes this a short run with one fault, and with what that needs.
@@ -30,7 +32,8 @@ impl Plan {
             _ => name,
         };
         self.allow_only(&[name, cause]);
-        (self.shape.segment_bytes, self.faults_ns) = (64 << 10, 2 * NS_PER_S);
+        self.shape.segment_bytes = 64 << 10;
+        self.faults_ns = 2 * NS_PER_S;
         match name {
             fault::ROLLED_BACK => self.focus_on(Focus::Rollbacks),
             fault::CLEAN_STOP => self.focus_on(Focus::CleanStops),
@@ -39,7 +42,8 @@ impl Plan {
             fault::NEW_MOUNT => self.shape.durability = Durability::Memory,
             fault::SLOW_DISKS => {
                 self.features.push(Feature::SlowDisks);
-                (self.shape.segment_bytes, self.shape.batcher.unsettled_bytes_limit) = (512 << 10, 512 << 10);
+                self.shape.segment_bytes = 512 << 10;
+                self.shape.batcher.unsettled_bytes_limit = 512 << 10;
             }
             fault::ARCHIVE_FILE => {
                 self.features.push(Feature::Archive);
@@ -53,7 +57,10 @@ impl Plan {
     /// Replaces the random faults, and makes the cluster one in which this can happen.
     pub fn focus_on(&mut self, focus: Focus) {
         let shape = &mut self.shape;
-        (shape.nodes, shape.founders, shape.standby, shape.has_upgrades) = (3, 3, None, false);
+        shape.nodes = 3;
+        shape.founders = 3;
+        shape.standby = None;
+        shape.has_upgrades = false;
         shape.durability = if focus == Focus::NewSegments { Durability::Memory } else { Durability::Disk };
         shape.segment_bytes = 64 << 10;
         if focus == Focus::Checkpoints {
@@ -64,7 +71,8 @@ impl Plan {
         self.features.retain(|feature| *feature != Feature::SlowDisks);
         self.allow_only(&[if focus == Focus::Rollbacks { fault::ROLLED_BACK } else { fault::TAIL_ROT }]);
         if let Some(faults) = &mut self.faults {
-            (faults.focus, faults.stops_nodes) = (Some(focus), focus == Focus::CleanStops);
+            faults.focus = Some(focus);
+            faults.stops_nodes = focus == Focus::CleanStops;
         }
     }
 }

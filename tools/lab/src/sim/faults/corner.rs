@@ -20,7 +20,8 @@ pub fn isolate(world: &SharedWorld, nodes: &[SimNode], places: &[usize]) {
         let of_side = nodes.iter().enumerate().filter(|(at, _)| places.contains(at) == inside);
         of_side.map(|(_, node)| node.host()).collect()
     };
-    let (inside, outside) = (hosts(true), hosts(false));
+    let inside = hosts(true);
+    let outside = hosts(false);
     let mut world = world.borrow_mut();
     for one in &inside {
         for other in &outside {

@@ -43,7 +43,10 @@ impl Adversary {
                     self.count(fault::LATE_REPORTS);
                 }
             }
-            1 => (node.disk_delay_ns, node.report_delay_ns) = ((20_000, 2 * NS_PER_MS), 0),
+            1 => {
+                node.disk_delay_ns = (20_000, 2 * NS_PER_MS);
+                node.report_delay_ns = 0;
+            }
             2..=4 if may_lose_power && self.is_enabled(fault::POWER_LOSS_MID_WRITE) => {
                 if self.prng.chance(300_000) {
                     node.disk.crash_after_rename();
@@ -153,7 +156,8 @@ impl Adversary {
             return;
         };
         let bytes = node.disk.peek(&path, range.start, (range.end - range.start) as usize);
-        let (mut bodies, mut at) = (Vec::new(), 0);
+        let mut bodies = Vec::new();
+        let mut at = 0;
         while let Some(header) = bytes.get(at..).and_then(|rest| EntryHeader::decode(rest).ok()) {
             let end = at + header.total_bytes as usize;
             bodies.push(at + EntryHeader::BYTES..end);
@@ -202,7 +206,8 @@ impl Adversary {
         let first = self.prng.chance(200_000);
         let at = if first { target.begins } else { self.prng.between(target.begins, target.ends - 1) };
         let page = at / PAGE_BYTES * PAGE_BYTES;
-        let (begins, ends) = (page.max(target.begins), (page + PAGE_BYTES).min(target.ends));
+        let begins = page.max(target.begins);
+        let ends = (page + PAGE_BYTES).min(target.ends);
         let disk = &node.disk;
         let old = disk.peek(&target.path, begins, (ends - begins) as usize);
         let (name, position, bytes) = match self.prng.below(6) {

@@ -160,7 +160,8 @@ impl Adversary {
             }
             node.upgrade();
             node.disk.heal();
-            (node.disk_delay_ns, node.report_delay_ns) = ((20_000, 2 * NS_PER_MS), 0);
+            node.disk_delay_ns = (20_000, 2 * NS_PER_MS);
+            node.report_delay_ns = 0;
             node.paused_until_ns = node.paused_until_ns.min(now_ns);
             node.stalled_until_ns = node.stalled_until_ns.min(now_ns);
             node.space_at_ns = None;

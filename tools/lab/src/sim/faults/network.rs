@@ -10,7 +10,8 @@ const CLOG_MAX_NS: u64 = 5_000 * NS_PER_MS;
 impl Adversary {
     pub(super) fn inject_network_fault(&mut self, now_ns: u64, world: &SharedWorld, nodes: &[SimNode]) {
         let hosts: Vec<Host> = nodes.iter().map(SimNode::host).collect();
-        let (a, b) = (self.pick(&hosts), self.pick(&hosts));
+        let a = self.pick(&hosts);
+        let b = self.pick(&hosts);
         let lasts_ns = self.prng.between(20 * NS_PER_MS, 1500 * NS_PER_MS);
         let mut world = world.borrow_mut();
         match self.prng.below(7) {

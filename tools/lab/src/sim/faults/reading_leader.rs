@@ -50,7 +50,8 @@ impl Cluster {
         // With slow disks, so many events would need minutes.
         self.publishers.iter_mut().for_each(Publisher::stop_new_events);
         self.world.borrow_mut().heal_all();
-        let (now_ns, majority) = (self.now_ns(), self.nodes.len() / 2 + 1);
+        let now_ns = self.now_ns();
+        let majority = self.nodes.len() / 2 + 1;
         for at in 0..self.nodes.len() {
             let is_first = (at + self.nodes.len() - place) % self.nodes.len() < majority;
             self.nodes[at].crash(Crash::Killed);

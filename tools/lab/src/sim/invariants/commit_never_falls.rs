@@ -16,7 +16,8 @@ impl Invariant for CommitNeverFalls {
     }
 
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
-        let (commit, applied) = (view.raft.commit_index(), view.applied.0);
+        let commit = view.raft.commit_index();
+        let applied = view.applied.0;
         if applied > commit {
             return Err(format!("node {} has applied {applied}, but only {commit} is committed", view.node));
         }

@@ -88,7 +88,8 @@ impl<'a> Log<'a> {
                 // The consumer with a state and the one with `next` have checks of their own.
                 if open.consumer.is_some() && is_consumer(open.name) {
                     let partition = split_partition(open.name).map(|(_, partition)| partition);
-                    let (id, filter) = (ProducerId(entry.index().0), filter_of(open.name));
+                    let id = ProducerId(entry.index().0);
+                    let filter = filter_of(open.name);
                     let first = Known { id, partition, filter, ..Known::default() };
                     self.consumers.entry(open.name.to_owned()).or_insert(first).epoch.0 += 1;
                 } else {
@@ -154,7 +155,8 @@ impl<'a> Log<'a> {
 /// # Errors
 /// A position of the consumer with `next` has passed an event that isn't among those that are `done`.
 pub fn check_reader(log: &[Entry], done: &BTreeSet<Offset>) -> Result<(), String> {
-    let (mut partitions, mut positions) = (BTreeMap::new(), BTreeMap::new());
+    let mut partitions = BTreeMap::new();
+    let mut positions = BTreeMap::new();
     for entry in log {
         if let Some(open) = entry.open_producer().ok().filter(|open| open.name.starts_with(READER)) {
             let partition = split_partition(open.name).map(|(_, partition)| partition);

@@ -37,7 +37,8 @@ impl Invariant for ElectionSafety {
     }
 
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
-        let (node, term) = (view.node, view.raft.term());
+        let node = view.node;
+        let term = view.raft.term();
         let before = self.terms.insert(node, (view.start_count, term));
         if let Some((start_count, earlier)) = before
             && start_count == view.start_count

@@ -19,7 +19,8 @@ impl Invariant for ExactlyOnce {
     fn finish(&mut self, end: &End) -> Result<(), String> {
         let mut next: BTreeMap<String, u64> = BTreeMap::new();
         let mut id_of_deleted = None;
-        let (mut next_offset, skipped) = (Offset(1), find_skipped(end));
+        let mut next_offset = Offset(1);
+        let skipped = find_skipped(end);
         for entry in end.log() {
             let Ok(events) = entry.events() else { continue };
             for (offset, event) in &events {

@@ -21,7 +21,9 @@ pub(super) struct Ids {
 
 /// The sequences that `advance` entries have used up, by the names of their publishers.
 pub(super) fn find_skipped(end: &End) -> BTreeSet<Source> {
-    let (mut names, mut next, mut skipped) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+    let mut names = BTreeMap::new();
+    let mut next = BTreeMap::new();
+    let mut skipped = BTreeSet::new();
     for entry in end.log() {
         if let Some(open) = entry.open_producer().ok().filter(|open| !open.has_position()) {
             names.insert(ProducerId(entry.index().0), open.name);
@@ -63,8 +65,8 @@ impl Invariant for Ids {
 
     fn finish(&mut self, end: &End) -> Result<(), String> {
         let stored = find_stored(end)?;
-        let (skipped, all): (_, BTreeSet<_>) =
-            (find_skipped(end), stored.values().map(|(id, _)| id).collect());
+        let skipped = find_skipped(end);
+        let all: BTreeSet<_> = stored.values().map(|(id, _)| id).collect();
         // The publishers of tables use up sequences by conflicts.
         for (name, sequence) in skipped.iter().filter(|(name, _)| !name.starts_with("anonymous-")) {
             let id = name[1..].parse().ok().and_then(|producer| id_of_event(producer, Sequence(*sequence)));
@@ -73,7 +75,8 @@ impl Invariant for Ids {
             }
         }
         for Ack { producer, sequence, offset, .. } in &self.duplicates {
-            let (id, own) = (id_of_event(*producer, *sequence), (producer_name(*producer), sequence.0));
+            let id = id_of_event(*producer, *sequence);
+            let own = (producer_name(*producer), sequence.0);
             let is_right = *offset == Offset::ZERO || stored.get(offset).map(|(id, _)| id) == id.as_ref();
             // After a long time, the cluster may know only a later event with the same id.
             let is_forgotten = || stored.range(..offset).any(|(_, (_, source))| *source == own);
@@ -89,7 +92,9 @@ impl Invariant for Ids {
 
 /// The events with ids, and their producers and sequences. It follows the rules of the table, with a simple list.
 fn find_stored(end: &End) -> Result<BTreeMap<Offset, (Id, Source)>, String> {
-    let (mut stored, mut rows_max, mut own_max) = (BTreeMap::new(), 0, 0);
+    let mut stored = BTreeMap::new();
+    let mut rows_max = 0;
+    let mut own_max = 0;
     let mut remembered: Vec<(Id, ProducerId)> = Vec::new();
     for entry in end.log() {
         if let Ok(it) = entry.configuration() {

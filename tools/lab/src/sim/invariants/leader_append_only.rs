@@ -23,7 +23,9 @@ impl Invariant for LeaderAppendOnly {
             self.leaders.remove(&view.node);
             return Ok(());
         }
-        let (term, last, cuts) = (view.raft.term(), view.raft.last_id(), view.raft.log_generation());
+        let term = view.raft.term();
+        let last = view.raft.last_id();
+        let cuts = view.raft.log_generation();
         let before = self.leaders.insert(view.node, (term, view.start_count, last, cuts));
         let Some((led, start_count, end, cuts_before)) = before else { return Ok(()) };
         if (led, start_count) != (term, view.start_count) {

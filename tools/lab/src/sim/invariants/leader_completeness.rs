@@ -34,7 +34,8 @@ impl LeaderCompleteness {
     }
 
     fn check_figure_8(&mut self, view: &View<'_>) -> Result<(), String> {
-        let (term, commit) = (view.raft.term(), view.raft.commit_index());
+        let term = view.raft.term();
+        let commit = view.raft.commit_index();
         let at_election = self.at_election.entry(view.node).or_insert((term, commit));
         if at_election.0 != term {
             *at_election = (term, commit);
@@ -71,7 +72,8 @@ impl Invariant for LeaderCompleteness {
         }
         let last = self.known.iter().rposition(|(_, committed_in)| *committed_in < term);
         let Some(place) = last else { return Ok(()) };
-        let (index, committed) = (LogIndex(place as u64 + 1), self.known[place].0);
+        let index = LogIndex(place as u64 + 1);
+        let committed = self.known[place].0;
         // By log matching, the newest entry also proves those before it.
         if view.raft.term_at(index) == Some(committed) || index <= view.raft.log().base().index {
             return Ok(());

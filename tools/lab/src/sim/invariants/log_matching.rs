@@ -31,7 +31,10 @@ fn last_common(a: &TermRuns, b: &TermRuns) -> LogIndex {
 
 impl LogMatching {
     fn compare(&mut self, node: NodeId, other: NodeId) -> Result<(), String> {
-        let (Some((_, a)), Some((_, b))) = (self.logs.get(&node), self.logs.get(&other)) else {
+        let Some((_, a)) = self.logs.get(&node) else {
+            return Ok(());
+        };
+        let Some((_, b)) = self.logs.get(&other) else {
             return Ok(());
         };
         let common = last_common(a, b);
@@ -75,7 +78,8 @@ impl Invariant for LogMatching {
             }
             _ => {}
         }
-        let (term, last) = (view.raft.term(), log.last_id());
+        let term = view.raft.term();
+        let last = log.last_id();
         if view.raft.role() == Role::Leader {
             self.of_leaders.insert(term, (view.node, log.clone()));
         } else if let Some((leader, known)) = self.of_leaders.get_mut(&last.term)
@@ -98,9 +102,10 @@ impl Invariant for LogMatching {
             Message::HeartbeatReply { term, round, matched, .. } if *round > 0 => (*term, *matched),
             _ => return Ok(()),
         };
-        let (Some((_, leader)), Some((now_in, mine))) =
-            (self.of_leaders.get(&term), self.logs.get(&reply.from))
-        else {
+        let Some((_, leader)) = self.of_leaders.get(&term) else {
+            return Ok(());
+        };
+        let Some((now_in, mine)) = self.logs.get(&reply.from) else {
             return Ok(());
         };
         // Verified entries stay within a term. A node that has moved to a newer term may have truncated them since.
@@ -110,7 +115,8 @@ impl Invariant for LogMatching {
         if matched < mine.base().index || matched < leader.base().index {
             return Ok(());
         }
-        let (here, there) = (mine.term_at(matched), leader.term_at(matched));
+        let here = mine.term_at(matched);
+        let there = leader.term_at(matched);
         if here.is_none() || here != there {
             return Err(format!(
                 "node {} acknowledged index {matched} to the leader of term {term}, but has term {here:?} there; the \

@@ -18,12 +18,15 @@ impl Invariant for OneChange {
     }
 
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
-        let (node, raft) = (view.node, view.raft);
+        let node = view.node;
+        let raft = view.raft;
         if raft.role() != Role::Leader {
             self.leaders.remove(&node);
             return Ok(());
         }
-        let (term, index, commit) = (raft.term(), raft.membership_index(), raft.commit_index());
+        let term = raft.term();
+        let index = raft.membership_index();
+        let commit = raft.commit_index();
         if self.leaders.get(&node).is_some_and(|(before, last, _)| (*before, *last) == (term, index)) {
             return Ok(());
         }

@@ -53,7 +53,8 @@ impl Invariant for Promises {
     }
 
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
-        let (log, term) = (view.raft.log(), view.raft.term());
+        let log = view.raft.log();
+        let term = view.raft.term();
         if view.raft.role() == Role::Candidate {
             self.candidates.insert((view.node, term), view.raft.last_id());
         }

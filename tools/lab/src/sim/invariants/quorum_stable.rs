@@ -68,7 +68,8 @@ pub(super) struct QuorumStable {
 impl QuorumStable {
     fn note(&mut self, view: &View<'_>) {
         let disk = (view.node, view.incarnation);
-        let (log, term) = (view.raft.log(), view.raft.term());
+        let log = view.raft.log();
+        let term = view.raft.term();
         let new = || Held { flushed: view.flushed, log: log.clone(), term, cuts: Vec::new(), torn: None };
         let held = self.held.entry(disk).or_insert_with(new);
         if view.flushed_generation == view.raft.log_generation() {
@@ -76,7 +77,8 @@ impl QuorumStable {
             held.cuts.clear();
         }
         held.note(view);
-        let (index, newest) = (view.configurations.index(), view.configurations.newest());
+        let index = view.configurations.index();
+        let newest = view.configurations.newest();
         if self.configurations.get(&index) != Some(newest) {
             self.configurations.insert(index, newest.clone());
         }

@@ -56,7 +56,8 @@ impl Invariant for Retention {
     }
 
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
-        let (base, applied) = (view.raft.log().base().index, view.applied.0);
+        let base = view.raft.log().base().index;
+        let applied = view.applied.0;
         if let Some((id, in_force)) = view.trim {
             self.in_force.entry(id).or_insert(in_force);
         }

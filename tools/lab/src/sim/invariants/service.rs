@@ -94,7 +94,8 @@ impl<'a> Reference<'a> {
 
     fn check_output(&mut self, stored: &EventView<'_>) -> Result<(), String> {
         let bytes = self.expected.pop_front().unwrap_or_default();
-        let (producer_slot, encoded) = (stored.producer_slot, stored.encoded);
+        let producer_slot = stored.producer_slot;
+        let encoded = stored.encoded;
         match checked_events(&bytes).next() {
             Some(expected) if *stored == (EventView { producer_slot, encoded, ..expected }) => Ok(()),
             _ => Err(format!("output {} is not that of a single service", stored.sequence)),

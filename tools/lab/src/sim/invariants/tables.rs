@@ -212,7 +212,8 @@ impl History {
 
 /// Returns those of [`ROWS`], and checks that each count of [`STATE`] follows the one before.
 fn read_changes(log: &[Entry]) -> Result<Changes, String> {
-    let (mut changes, mut counts) = (Changes::default(), BTreeMap::new());
+    let mut changes = Changes::default();
+    let mut counts = BTreeMap::new();
     for (offset, event) in log.iter().filter_map(|entry| entry.events().ok()).flat_map(|events| events.iter())
     {
         let Some(row) = event.row().filter(|row| [ROWS, STATE].contains(&row.table) && row.key != LIMIT_KEY)
@@ -234,7 +235,8 @@ fn read_changes(log: &[Entry]) -> Result<Changes, String> {
 
 /// `log` starts with the entry that begins the tables.
 fn check_trims(log: &[Entry]) -> Result<(), String> {
-    let (id, mut needed): (u64, LogIndex) = (log[0].index().0, log[0].index());
+    let id: u64 = log[0].index().0;
+    let mut needed: LogIndex = log[0].index();
     for entry in log {
         if let Some((last, _)) =
             entry.view().state_part().ok().filter(|(part, _)| part.id.0 == id && part.is_last())

@@ -50,14 +50,16 @@ impl TimeHistory {
                 during.start
             ));
         }
-        (self.holder, self.holders) = ((token, during.end), self.holders + u64::from(token > highest));
+        self.holder = (token, during.end);
+        self.holders += u64::from(token > highest);
         Ok(())
     }
 
     /// # Errors
     /// The first event that breaks a promise.
     pub fn check(&self, end: &End) -> Result<(), String> {
-        let (mut rows, mut unseen) = (Rows::new(), self.timers.clone());
+        let mut rows = Rows::new();
+        let mut unseen = self.timers.clone();
         for (entry, events) in
             end.log().iter().filter_map(|entry| Some((entry.header(), entry.events().ok()?)))
         {

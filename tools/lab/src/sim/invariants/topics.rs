@@ -21,7 +21,9 @@ impl Invariant for Topics {
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
         self.committed = self.committed.max(view.raft.commit_index());
         if view.listed > self.committed {
-            let (node, listed, committed) = (view.node, view.listed, self.committed);
+            let node = view.node;
+            let listed = view.listed;
+            let committed = self.committed;
             return Err(format!(
                 "node {node} has a list up to entry {listed}, but only {committed} is committed"
             ));
@@ -46,7 +48,8 @@ impl Invariant for Topics {
             );
         }
         for answer in &self.answers {
-            let (filter, mut rows) = (parse_filter(answer.filter), BTreeMap::new());
+            let filter = parse_filter(answer.filter);
+            let mut rows = BTreeMap::new();
             let part = all.get(answer.first.0 as usize - 1..answer.next.0 as usize - 1);
             let part = part.ok_or_else(|| format!("{answer:?} is beyond the log"))?;
             for &(last_offset, topic, last_written_unix_ns) in part.iter().filter(|it| filter.matches(it.1)) {

@@ -75,7 +75,8 @@ impl Clock for SimClock {
     /// A wrong wall clock jumps by up to a year in both directions every 300 ms. Even if all are wrong, that must affect only displayed
     /// times and timers for a time of day (PITFALLS 46).
     fn unix_ns(&self) -> u64 {
-        let (world, now_ns) = (self.world.borrow(), self.now_ns());
+        let world = self.world.borrow();
+        let now_ns = self.now_ns();
         match world.wall_clocks {
             WallClocks::Right(wrong) if wrong != Some(self.host) => EPOCH_NS + world.now_ns(),
             _ => EPOCH_NS - YEAR_NS + mix64(now_ns / (300 * NS_PER_MS)) % (2 * YEAR_NS) + now_ns,

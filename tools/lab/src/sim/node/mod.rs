@@ -298,9 +298,12 @@ impl SimNode {
         if let Some(row) = recovery_row(&self.disk, shape) {
             self.count_rare(row, 1);
         }
-        let (seed, world, clock) = (self.prng.next_u64(), Rc::clone(&self.world), self.clock.clone());
+        let seed = self.prng.next_u64();
+        let world = Rc::clone(&self.world);
+        let clock = self.clock.clone();
         let identity = Identity::read(&self.disk, Path::new(DATA_DIR)).map_err(LogError::from)?;
-        let (id, incarnation) = (self.id, identity.incarnation);
+        let id = self.id;
+        let incarnation = identity.incarnation;
         let cluster_version_max = self.cluster_version_max;
         self.retention = shape.retention[self.prng.below(2) as usize];
         let site = Site {
@@ -337,7 +340,8 @@ impl SimNode {
         let now_ns = self.world.borrow().now_ns();
         self.repair_start_ns = self.is_repairing().then_some(now_ns);
         self.serves_since_ns = now_ns;
-        (self.writer_due_ns, self.reader_due_ns) = (Some(now_ns), Some(now_ns));
+        self.writer_due_ns = Some(now_ns);
+        self.reader_due_ns = Some(now_ns);
         Ok(())
     }
 
@@ -352,7 +356,8 @@ impl SimNode {
             std::mem::take(&mut self.has_new_mount) && booted.cut.is_none() && !self.was_repairing;
         assert!(!has_lost_nothing || !unconfirmed.is_some_and(is_unknown_tail), "an unmount loses nothing");
         self.started_after_repair = std::mem::take(&mut self.was_repairing) || self.accept_loss;
-        (self.needs_full_read, self.accept_loss) = (false, false);
+        self.needs_full_read = false;
+        self.accept_loss = false;
         if std::mem::take(&mut self.has_repaired) {
             // The repair worked. The same damage at a later time is new damage.
             self.last_damage = None;
@@ -387,7 +392,9 @@ impl SimNode {
             return Err(error);
         }
         self.count_rare("started_to_mend", 1);
-        (self.last_damage, self.has_repaired, self.was_repairing) = (first, true, true);
+        self.last_damage = first;
+        self.has_repaired = true;
+        self.was_repairing = true;
         Ok(Some(repair))
     }
 
@@ -445,12 +452,16 @@ impl SimNode {
         self.count_rare("mounted_again", u64::from(crash != Crash::PowerLost && self.disk.has_given_up()));
         self.world.borrow_mut().kill_host(self.host(), crash == Crash::PowerLost);
         self.running = None;
-        (self.writer_due_ns, self.reader_due_ns, self.reports_due_ns) = (None, None, None);
+        self.writer_due_ns = None;
+        self.reader_due_ns = None;
+        self.reports_due_ns = None;
         self.replies_due_ns = None;
         self.has_new_work = false;
         self.repair_start_ns = None;
         // The next process doesn't know this.
-        (self.last_damage, self.has_repaired, self.needs_full_read) = (None, false, false);
+        self.last_damage = None;
+        self.has_repaired = false;
+        self.needs_full_read = false;
         match crash {
             Crash::PowerLost => {
                 let now_ns = self.world.borrow().now_ns();
@@ -482,7 +493,8 @@ impl SimNode {
         (self.disk, self.incarnation) = format_disk(self.id, shape, &mut self.prng, joins);
         self.format_count += 1;
         self.copy = None;
-        (self.lost_cache, self.was_repairing) = (false, false);
+        self.lost_cache = false;
+        self.was_repairing = false;
         self.space_at_ns = None;
     }
 
@@ -505,7 +517,8 @@ impl SimNode {
     pub fn restore(&mut self, copy: &SimDisk, until: Until, shape: &Shape) -> Result<Restored, NodeFailure> {
         self.replace_disk(shape);
         self.disk = SimDisk::new(self.prng.next_u64());
-        let (dir, options) = (Path::new(DATA_DIR), shape.log_options());
+        let dir = Path::new(DATA_DIR);
+        let options = shape.log_options();
         let place = NewNode {
             disk: self.disk.clone(),
             dir,
@@ -533,7 +546,8 @@ impl SimNode {
         self.crash(Crash::PowerLost);
         self.disk = copy;
         self.incarnation = Incarnation(u128::from(self.prng.next_u64() | 1));
-        (self.lost_cache, self.was_repairing) = (false, false);
+        self.lost_cache = false;
+        self.was_repairing = false;
         self.space_at_ns = None;
     }
 
@@ -554,7 +568,9 @@ impl SimNode {
             drop(running);
             self.disk.kill();
         }
-        (self.writer_due_ns, self.reader_due_ns, self.reports_due_ns) = (None, None, None);
+        self.writer_due_ns = None;
+        self.reader_due_ns = None;
+        self.reports_due_ns = None;
         self.replies_due_ns = None;
         self.has_new_work = false;
     }
@@ -677,7 +693,9 @@ impl SimNode {
     fn run_disk(&mut self, now_ns: u64, delay_ns: u64) {
         let own_ns = self.clock.at(now_ns);
         let Some(serving) = self.running.as_mut().and_then(Running::serving_mut) else {
-            (self.writer_due_ns, self.reader_due_ns, self.reports_due_ns) = (None, None, None);
+            self.writer_due_ns = None;
+            self.reader_due_ns = None;
+            self.reports_due_ns = None;
             self.replies_due_ns = None;
             return;
         };
@@ -770,7 +788,8 @@ impl SimNode {
                 Err(Violation::new("damage is repaired", what))
             }
             found => {
-                (self.last_damage, self.needs_full_read) = (found, true);
+                self.last_damage = found;
+                self.needs_full_read = true;
                 self.count_rare("damage_found_while_serving", 1);
                 Ok(Outcome::Restart)
             }

@@ -57,9 +57,11 @@ impl SimService {
             .clone()
             .map(|(kind, record)| (plan_counter(kind, Arc::clone(&record)), record));
         for (plan, record) in service.into_iter().chain([(ServicePlan::of_tables(), Arc::default())]) {
-            let (place, (service, of_batcher, of_reader)) =
-                (plan.kind as usize, Self::start(site, plan, record, commit_tail, control));
-            (all.0[place], all.1[place], all.2[place]) = (Some(service), Some(of_batcher), Some(of_reader));
+            let place = plan.kind as usize;
+            let (service, of_batcher, of_reader) = Self::start(site, plan, record, commit_tail, control);
+            all.0[place] = Some(service);
+            all.1[place] = Some(of_batcher);
+            all.2[place] = Some(of_reader);
         }
         all
     }
@@ -71,7 +73,8 @@ impl SimService {
         commit_tail: &CommitTail,
         control: &Control,
     ) -> (Self, (String, BatcherServiceRings), ReaderServiceRings) {
-        let (kind, is_woken) = (plan.kind, Arc::new(AtomicBool::new(false)));
+        let kind = plan.kind;
+        let is_woken = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_woken);
         let wake = WakeHandle::new(move || flag.store(true, Ordering::Relaxed));
         let (of_batcher, of_reader, rings) =
@@ -80,19 +83,19 @@ impl SimService {
             BEGUN.set(Some(write));
             Ok(())
         };
-        let (name, limits) = (plan.name.clone(), site.shape.batcher.service);
+        let name = plan.name.clone();
+        let limits = site.shape.batcher.service;
         let runner =
             ServiceRunner::new(plan, site.id, limits, rings, (Default::default(), run_save), control.clone());
-        let (mut prng, now_ns) = (Prng::new(!site.seed ^ kind as u64), site.world.borrow().now_ns());
+        let mut prng = Prng::new(!site.seed ^ kind as u64);
+        let now_ns = site.world.borrow().now_ns();
         let delay_ns = [50_000, NS_PER_MS, 20 * NS_PER_MS][prng.below(3) as usize];
         let hangs_at_ns = prng.chance(150_000).then(|| now_ns + prng.below(3 * NS_PER_S));
         let hangs_at_ns = hangs_at_ns.filter(|_| !record.holds_saves.load(Ordering::Relaxed));
         // The tables wait until they are woken.
         wake.announce_sleep();
-        let (due_ns, save_delay_ns) = (
-            (kind == ServiceKind::Program).then_some(now_ns),
-            if prng.chance(150_000) { prng.below(4 * NS_PER_S) } else { 0 },
-        );
+        let due_ns = (kind == ServiceKind::Program).then_some(now_ns);
+        let save_delay_ns = if prng.chance(150_000) { prng.below(4 * NS_PER_S) } else { 0 };
         let service = Self {
             runner,
             wake,
@@ -157,7 +160,8 @@ impl SimService {
             self.hang_until(end_ns);
             return self.run_save(now_ns);
         }
-        let (own_ns, mut reads) = (clock.at(now_ns), 0);
+        let own_ns = clock.at(now_ns);
+        let mut reads = 0;
         let mut wait = || {
             reads += 1;
             assert!(reads < READS_MAX, "the service waits for its state in vain");

@@ -116,11 +116,13 @@ fn read(
         passing = Passing { before: Offset(position.offset), rules_index };
     }
     let start = if passing.is_none() { Offset(position.offset) } else { Offset(1) };
-    let (subscription_id, mut has_begun) = (machine.between(1 << 62, 1 << 63), false);
+    let subscription_id = machine.between(1 << 62, 1 << 63);
+    let mut has_begun = false;
     let end_ns = machine.now_ns() + machine.between(50, 1500) * NS_PER_MS;
     while machine.check().is_ok() && machine.now_ns() < end_ns {
         let Some(event) = subscriber.next(Duration::from_nanos(end_ns - machine.now_ns()))? else { continue };
-        let (facts, offset) = (&mut machine.record.borrow_mut().facts, Offset(event.offset));
+        let facts = &mut machine.record.borrow_mut().facts;
+        let offset = Offset(event.offset);
         if !std::mem::replace(&mut has_begun, true) {
             let from = SubscribeFrom::Offset(start);
             let began = SubscriptionStart {

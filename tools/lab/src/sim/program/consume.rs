@@ -20,8 +20,10 @@ const WAIT: Duration = Duration::from_millis(300);
 const COUNTED_NS: u64 = 50 * NS_PER_S;
 
 pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
-    let (kind, number) = (machine.record.borrow().kind, machine.record.borrow().number);
-    let (name, started_ns) = (format!("c{number}"), machine.now_ns());
+    let kind = machine.record.borrow().kind;
+    let number = machine.record.borrow().number;
+    let name = format!("c{number}");
+    let started_ns = machine.now_ns();
     let open = if kind == Kind::Shared { Cluster::shared_consumer } else { Cluster::consumer };
     let mut consumer =
         open(cluster, &name, StartAt::Earliest, &format!("{}*", filter_of(&name)))?.keep_thread();
@@ -34,7 +36,8 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     machine.record.borrow_mut().next = Some(BTreeMap::new());
     let mut begin = |events: &[Begun], is_takeover: bool| {
         let is_first = std::mem::take(&mut is_counted) && machine.now_ns() < started_ns + COUNTED_NS;
-        let (mut record, offset) = (machine.record.borrow_mut(), events[0].offset);
+        let mut record = machine.record.borrow_mut();
+        let offset = events[0].offset;
         // Other programs know from the leader which events are too new to have killed one.
         if is_first && kind == Kind::OldConsumer && !(record.stored.0 <= offset && record.stored.1 > 0) {
             let what = format!("{name} begins event {offset}, but the cluster has {:?}", record.stored);
@@ -43,7 +46,8 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
         drop(record);
         note_running(machine, events, is_takeover);
     };
-    let (batch_max, wait) = (machine.between(1, 30) as usize, Duration::from_millis(machine.between(0, 40)));
+    let batch_max = machine.between(1, 30) as usize;
+    let wait = Duration::from_millis(machine.between(0, 40));
     let has_batches = machine.chance(300_000);
     let step = |consumer: &mut Consumer| {
         if has_batches {
@@ -87,7 +91,8 @@ impl Begun {
 }
 
 fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
-    let (mut record, mut partitions) = (machine.record.borrow_mut(), 0);
+    let mut record = machine.record.borrow_mut();
+    let mut partitions = 0;
     let kind = record.kind;
     for &Begun { offset, partition, .. } in events {
         let partition = if kind == Kind::Shared { partition } else { 0 };
@@ -102,7 +107,8 @@ fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
         }
         ms => takeover_ns.map_or(0, |_| ms),
     };
-    let (offset, until_ns) = (events[0].offset, machine.now_ns() + time_ms * NS_PER_MS);
+    let offset = events[0].offset;
+    let until_ns = machine.now_ns() + time_ms * NS_PER_MS;
     record.running = Some(Running { partitions, offset, until_ns, takeover_ns, is_excused: false });
 }
 
@@ -159,7 +165,8 @@ fn finish(
     events: &[Begun],
     commit: impl FnOnce(&mut Consumer) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let (kind, takeover_ms) = (machine.record.borrow().kind, machine.record.borrow().takeover_ms);
+    let kind = machine.record.borrow().kind;
+    let takeover_ms = machine.record.borrow().takeover_ms;
     let is_reliable = machine.record.borrow().is_reliable;
     match machine.between(0, 999) {
         _ if is_reliable && events.iter().any(|event| event.is_input && is_poison(event.offset)) => {

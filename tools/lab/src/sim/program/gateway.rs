@@ -82,8 +82,10 @@ impl<'a> Connection<'a> {
         &mut self,
         call: impl FnOnce(&mut Session<'_>) -> (T, bool) + 'static,
     ) -> Option<T> {
-        let (machine, response) = (self.machine, Rc::new(Cell::new(None)));
-        let (sockets, written) = (Rc::clone(&machine.record.borrow().sockets), Rc::clone(&response));
+        let machine = self.machine;
+        let response = Rc::new(Cell::new(None));
+        let sockets = Rc::clone(&machine.record.borrow().sockets);
+        let written = Rc::clone(&response);
         // Clients also move without a failure, when the gateways disagree.
         let kept = self.socket.take().filter(|socket| !socket.is_closed.get() && !machine.chance(20_000));
         let socket = kept.unwrap_or_else(|| self.connect(&sockets));
@@ -138,7 +140,8 @@ pub fn run(machine: &Machine, cluster: &Cluster, place: usize) -> Result<(), Err
     };
     let gateway = Gateway::new(cluster.clone(), &options, || ()).expect("the options are valid");
     let sockets = Rc::clone(&machine.record.borrow().sockets);
-    let (mut sessions, mut tidied_ns) = (BTreeMap::<u64, (Rc<Socket>, Session<'_>)>::new(), machine.now_ns());
+    let mut sessions = BTreeMap::<u64, (Rc<Socket>, Session<'_>)>::new();
+    let mut tidied_ns = machine.now_ns();
     let mut turn_ns = machine.now_ns();
     while machine.check().is_ok() && !machine.record.borrow().may_stop() {
         plan_upset(machine);

@@ -146,7 +146,8 @@ impl Producer {
 }
 
 pub fn produce(machine: &Machine, place: usize) {
-    let (topic, mut connection) = (KAFKA_TOPICS[place], Connection::new(machine));
+    let topic = KAFKA_TOPICS[place];
+    let mut connection = Connection::new(machine);
     let is_idempotent = topic == IDEMPOTENT_TOPIC;
     // After a restore, it starts again.
     let first = machine.record.borrow().starts << 32;
@@ -177,10 +178,16 @@ struct Group<'a> {
 
 /// The offsets of the records, and the offset after the last batch.
 pub(super) fn read_batches(bytes: &[u8]) -> Result<(Vec<u64>, Option<u64>), Malformed> {
-    let (mut batches, mut offsets, mut next) = (Reader::new(bytes), Vec::new(), None);
+    let mut batches = Reader::new(bytes);
+    let mut offsets = Vec::new();
+    let mut next = None;
     while !batches.rest().is_empty() {
-        let (base, mut r) = (batches.i64()?, Reader::new(batches.bytes()?));
-        let (_, attributes, last_delta, _) = (r.take(9)?, r.i16()?, r.i32()?, r.take(34)?);
+        let base = batches.i64()?;
+        let mut r = Reader::new(batches.bytes()?);
+        let _ = r.take(9)?;
+        let attributes = r.i16()?;
+        let last_delta = r.i32()?;
+        let _ = r.take(34)?;
         // Only control batches have attributes.
         while attributes == 0 && !r.rest().is_empty() {
             let mut record = Reader::new(r.varint_bytes()?.unwrap_or_default());
@@ -198,7 +205,8 @@ impl Group<'_> {
     }
 
     fn fetch(&mut self, takes_empty_batches: bool) -> Option<()> {
-        let (machine, from) = (self.machine, self.offset);
+        let machine = self.machine;
+        let from = self.offset;
         let bytes_max = machine.between(100, 20_000) as i32;
         let partitions = vec![partition(self.topic, FetchFrom { offset: from as i64, bytes_max })];
         let bytes_min = machine.between(0, 1) as i32;
@@ -236,10 +244,12 @@ impl Group<'_> {
 
     /// `None`: a request has failed.
     fn commit(&mut self) -> Option<()> {
-        let (group, offset) = (self.topic, self.offset);
+        let group = self.topic;
+        let offset = self.offset;
         let caller = Caller { group, generation: -1, member_id: "", instance_id: None };
         if self.is_member && self.member.is_none() {
-            let (protocols, protocol_type) = (vec![("range", &[][..])], "consumer");
+            let protocols = vec![("range", &[][..])];
+            let protocol_type = "consumer";
             let join = Join {
                 caller,
                 session_timeout_ms: 1000,
@@ -267,10 +277,12 @@ impl Group<'_> {
     }
 
     fn compare_numbers(&mut self) -> Option<()> {
-        let (group, earliest) = (self.topic, self.list_offset(EARLIEST)?);
+        let group = self.topic;
+        let earliest = self.list_offset(EARLIEST)?;
         let found =
             self.connection.ask(move |session| session.committed(group, partition(group, ())))?.ok()?;
-        let (latest, committed) = (self.list_offset(LATEST)?, found.unwrap_or(0));
+        let latest = self.list_offset(LATEST)?;
+        let committed = found.unwrap_or(0);
         if earliest > latest || committed > latest {
             fail(self.machine, "a topic's numbers agree", format!("{earliest}, {committed} and {latest}"));
         }
@@ -286,8 +298,9 @@ impl Group<'_> {
 }
 
 pub fn read(machine: &Machine, place: usize) {
-    let (connection, topic, is_member) =
-        (Connection::new(machine), KAFKA_TOPICS[place], machine.chance(500_000));
+    let connection = Connection::new(machine);
+    let topic = KAFKA_TOPICS[place];
+    let is_member = machine.chance(500_000);
     let offset = machine.record.borrow().last_read.next().0;
     let mut group = Group { machine, connection, topic, offset, committed: 0, is_member, member: None };
     while machine.check().is_ok() && !is_stopping(machine) {

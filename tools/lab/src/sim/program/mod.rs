@@ -333,7 +333,9 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             _ => (consume::run(machine, &cluster), 600),
         };
         let mut record = machine.record.borrow_mut();
-        (record.running, record.next, record.held) = (None, None, None);
+        record.running = None;
+        record.next = None;
+        record.held = None;
         record.unstored.clear();
         // After a crash, the errors of the client mean nothing.
         if let (Err(error), Ok(())) = (ended, machine.check()) {

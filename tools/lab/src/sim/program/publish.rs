@@ -13,7 +13,8 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let number = machine.record.borrow().number;
     let window = machine.between(1, 200) as usize;
     let mut publisher = cluster.publisher(&producer_name(number))?.with_window(window);
-    let (next, acknowledged) = (publisher.next_sequence(), machine.record.borrow().acknowledged);
+    let next = publisher.next_sequence();
+    let acknowledged = machine.record.borrow().acknowledged;
     if next <= acknowledged {
         let what = format!("p{number} has acknowledgements up to {acknowledged}, but continues at {next}");
         machine.record.borrow_mut().fail("acknowledged events are durable", what);
@@ -43,7 +44,8 @@ pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 fn take_acks(machine: &Machine, publisher: &mut Publisher, timeout: Duration) -> Result<(), Error> {
     for ack in publisher.poll(timeout)? {
         let mut record = machine.record.borrow_mut();
-        let (sequence, offset) = (Sequence(ack.sequence), Offset(ack.offset.unwrap_or(0)));
+        let sequence = Sequence(ack.sequence);
+        let offset = Offset(ack.offset.unwrap_or(0));
         let fact = Ack { producer: record.number, sequence, offset, kind: AckKind::Written };
         record.facts.push(Fact::Acknowledged(fact));
         record.acknowledged = ack.sequence;

@@ -65,6 +65,7 @@ fn hold(machine: &Machine, (partition, offset): (usize, Offset), is_wanted: bool
     }
     // The thread stores positions during a slow event.
     let time_ms = if machine.chance(5_000) { machine.between(0, 1500) } else { 0 };
-    let (partitions, until_ns) = (1 << partition, machine.now_ns() + time_ms * NS_PER_MS);
+    let partitions = 1 << partition;
+    let until_ns = machine.now_ns() + time_ms * NS_PER_MS;
     record.running = Some(Running { partitions, offset, until_ns, takeover_ns: None, is_excused: false });
 }

@@ -41,7 +41,8 @@ fn read(machine: &Machine, mut subscriber: Subscriber) -> Result<(), Error> {
             left_ns => Duration::from_nanos(left_ns),
         };
         let Some(event) = subscriber.next(timeout)? else { continue };
-        let (mut record, offset) = (machine.record.borrow_mut(), Offset(event.offset));
+        let mut record = machine.record.borrow_mut();
+        let offset = Offset(event.offset);
         let delivered = Delivered {
             node: NodeId(record.number),
             index: LogIndex(event.index),

@@ -150,7 +150,8 @@ pub fn watch(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let operation = machine.record.borrow().history.borrow().begin(machine.now_ns());
     let prefix = [&b""[..], b"k", b"k1"][machine.between(0, 2) as usize];
     let mut watcher = cluster.table(ROWS)?.with_page_bytes(machine.between(1, 100) as u32).watch(prefix)?;
-    let (end_ns, mut changes) = (machine.now_ns() + machine.between(0, 1500) * NS_PER_MS, Vec::new());
+    let end_ns = machine.now_ns() + machine.between(0, 1500) * NS_PER_MS;
+    let mut changes = Vec::new();
     let ended = loop {
         match watcher.next(WAIT) {
             Ok(change) => changes.extend(change),

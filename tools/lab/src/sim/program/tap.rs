@@ -92,7 +92,8 @@ impl Tap {
 
     /// Returns the bytes to send in place of this message.
     fn note_request(&mut self, message: ClientMessage<'_>) -> Option<Vec<u8>> {
-        let (mut record, now_ns) = (self.machine.record.borrow_mut(), self.machine.now_ns());
+        let mut record = self.machine.record.borrow_mut();
+        let now_ns = self.machine.now_ns();
         let is_old = record.kind == Kind::OldConsumer;
         match message {
             ClientMessage::Hello(mut hello) => {
@@ -167,7 +168,8 @@ impl Tap {
         }
         match *message {
             ServerMessage::HelloReply(ClientHelloReply::Accept(ref accept)) => {
-                (self.node, self.is_accepted) = ((accept.node_id, accept.term), true);
+                self.node = (accept.node_id, accept.term);
+                self.is_accepted = true;
                 if !self.stream.is_right_cluster(accept.cluster_id, self.restores) {
                     let what = format!("the cluster's id has changed: {message:?}");
                     self.machine.record.borrow_mut().fail("nodes send valid messages", what);
@@ -186,7 +188,8 @@ impl Tap {
             ServerMessage::Assignment(ref reply) => {
                 let Some(Sent::Work { at_ns }) = self.sent.remove(&reply.request_id) else { return };
                 let mut record = self.machine.record.borrow_mut();
-                (record.assigned, record.alive_until_ns) = (reply.partitions, at_ns + WORKER_SILENCE_NS);
+                record.assigned = reply.partitions;
+                record.alive_until_ns = at_ns + WORKER_SILENCE_NS;
                 for partition in partitions_in(reply.partitions) {
                     record.leases_ns.insert(partition, at_ns + WORKER_SILENCE_NS);
                 }
@@ -215,9 +218,10 @@ impl Tap {
         let Some(Sent::Advance { owner, position, attempts }) = self.sent.remove(&request_id) else { return };
         let mut record = self.machine.record.borrow_mut();
         let Some(&(consumer, most)) = record.opened.get(&owner) else { return };
-        let (epoch, stored) = (owner.1, (owner.0, self.node.1));
-        let (partition, is_fenced) =
-            (usize::from(consumer - record.number), matches!(outcome, AdvanceOutcome::Fenced { .. }));
+        let epoch = owner.1;
+        let stored = (owner.0, self.node.1);
+        let partition = usize::from(consumer - record.number);
+        let is_fenced = matches!(outcome, AdvanceOutcome::Fenced { .. });
         let is_done = matches!(outcome, AdvanceOutcome::Done { .. });
         record
             .unstored
@@ -278,7 +282,8 @@ impl Read for Local<Tap> {
         let is_tapped = tap.purpose == Purpose::Publisher
             || (tap.purpose == Purpose::Subscriber && (is_worker || !tap.is_accepted));
         if let (Ok(count), true) = (&result, is_tapped) {
-            let (mut received, mut at) = (std::mem::take(&mut tap.received), 0);
+            let mut received = std::mem::take(&mut tap.received);
+            let mut at = 0;
             received.extend_from_slice(&out[..*count]);
             while let Some((frame, bytes)) = split_frame(&received[at..]).expect("nodes send valid frames") {
                 tap.note_reply(&ServerMessage::decode(frame).expect("nodes send valid messages"));
@@ -334,7 +339,8 @@ impl NetStream for Local<Tap> {
 
     fn shutdown(&mut self) {
         // The leader may take the closed connection for the end of the program.
-        let (tap, mut record) = (&self.0, self.0.machine.record.borrow_mut());
+        let tap = &self.0;
+        let mut record = self.0.machine.record.borrow_mut();
         if let Some(running) = &mut record.running {
             running.is_excused |= tap.is_working;
         }

@@ -30,10 +30,13 @@ fn draw_name(machine: &Machine) -> String {
 }
 
 pub fn set_timers(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
-    let (mut leases, timers) = (cluster.table(LEASES)?, cluster.timers());
+    let mut leases = cluster.table(LEASES)?;
+    let timers = cluster.timers();
     let note = |offset: u64| machine.record.borrow().history.borrow_mut().time.note_timer(offset);
     let step = |publisher: &mut Publisher| {
-        let (name, time, body) = (draw_name(machine), draw_time(machine), machine.now_ns().to_string());
+        let name = draw_name(machine);
+        let time = draw_time(machine);
+        let body = machine.now_ns().to_string();
         let attributes = [("key", body.as_bytes()), ("tercet.after", b"1")];
         let event =
             Event::new(ALARMS, &body).with_attributes(&attributes).with_timestamp_unix_ns(machine.now_ns());
@@ -78,8 +81,8 @@ pub fn remind(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let mut consumer = cluster.consumer(REMINDERS, StartAt::Earliest, ALARMS)?.keep_thread().with_attempts(0);
     let step = |consumer: &mut Consumer| {
         let Some((alarm, mut outputs)) = consumer.begin(WAIT)? else { return Ok(()) };
-        let (event, due) =
-            (Event::new(REMINDERS, alarm.body).with_timestamp_unix_ns(1), Due::from(draw_time(machine)));
+        let event = Event::new(REMINDERS, alarm.body).with_timestamp_unix_ns(1);
+        let due = Due::from(draw_time(machine));
         match machine.between(0, 9) {
             0 => outputs.send_later(event, due)?,
             1 | 2 => outputs.send_later(event, due.named(draw_name(machine)))?,
@@ -114,7 +117,8 @@ pub fn take_turns(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 /// It releases the lock, crashes, or hangs like a frozen process.
 fn hold(machine: &Machine, lock: &mut Lock) {
     let believe = |lock: &Lock, left: Duration| {
-        let (mut record, now_ns) = (machine.record.borrow_mut(), machine.now_ns());
+        let mut record = machine.record.borrow_mut();
+        let now_ns = machine.now_ns();
         let noted = record
             .history
             .borrow_mut()

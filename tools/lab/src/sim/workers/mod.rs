@@ -54,7 +54,8 @@ impl Workers {
     #[must_use]
     pub fn new(world: SharedWorld, nodes: u16, plan: WorkersPlan, prng: Prng) -> Self {
         let WorkersPlan { is_shared, hosts, takeover_ms, has_poison } = plan;
-        let (stored, waiting_since_ns) = ([Offset(1); PARTITIONS], [0; PARTITIONS]);
+        let stored = [Offset(1); PARTITIONS];
+        let waiting_since_ns = [0; PARTITIONS];
         let mut workers = Self {
             world,
             prng,
@@ -79,7 +80,8 @@ impl Workers {
         // The old program must end first: it has the same host.
         self.list[place] = None;
         let role = (if self.is_shared { Kind::Shared } else { Kind::Standby }, FIRST_PARTITION);
-        let (host, prng) = (HOSTS + place as Host, Prng::new(self.prng.next_u64()));
+        let host = HOSTS + place as Host;
+        let prng = Prng::new(self.prng.next_u64());
         let program = Program::new(role, self.nodes, (&self.world, host), prng);
         program.record_mut().takeover_ms = self.takeover_ms;
         program.record_mut().is_reliable = self.has_poison;
@@ -95,7 +97,9 @@ impl Workers {
     }
 
     fn begin_checks(&mut self, now_ns: u64) {
-        (self.is_checked, self.waiting_since_ns, self.checked_ns) = (true, [now_ns; PARTITIONS], now_ns);
+        self.is_checked = true;
+        self.waiting_since_ns = [now_ns; PARTITIONS];
+        self.checked_ns = now_ns;
     }
 
     pub fn kill_all(&mut self) {
@@ -254,7 +258,8 @@ impl Workers {
             (1, _) => worker.frozen_until_ns = until_ns,
             (2, Some(leader)) if now_ns >= self.cut_until_ns[place] => {
                 self.cut_until_ns[place] = until_ns;
-                let (mut world, host) = (self.world.borrow_mut(), HOSTS + place as Host);
+                let mut world = self.world.borrow_mut();
+                let host = HOSTS + place as Host;
                 [(host, leader), (leader, host)]
                     .into_iter()
                     .for_each(|(from, to)| world.clog(from, to, until_ns));

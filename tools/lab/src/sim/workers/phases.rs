@@ -25,7 +25,8 @@ impl Cluster {
         set_busy(self, true);
         self.reach("a busy worker", |cluster| find(cluster).is_some())?;
         set_busy(self, false);
-        let (place, until_ns) = (find(self).unwrap_or_default(), self.now_ns() + duration_ns);
+        let place = find(self).unwrap_or_default();
+        let until_ns = self.now_ns() + duration_ns;
         for worker in self.workers.iter().flat_map(|workers| &workers.list[place]) {
             worker.record_mut().running.iter_mut().for_each(|running| running.until_ns = until_ns);
         }
@@ -37,7 +38,8 @@ impl Cluster {
         let now_ns = self.now_ns();
         self.workers.iter_mut().for_each(|workers| workers.begin_checks(now_ns));
         self.run_for(4 * NS_PER_S)?;
-        let (place, until_ns) = (self.reach_busy_worker(0)?, self.now_ns() + 12 * NS_PER_S);
+        let place = self.reach_busy_worker(0)?;
+        let until_ns = self.now_ns() + 12 * NS_PER_S;
         for worker in self.workers.iter_mut().flat_map(|workers| &mut workers.list[place]) {
             worker.frozen_until_ns = until_ns;
             excuse(worker);
@@ -63,7 +65,8 @@ impl Cluster {
         for _ in 0..3 {
             self.run_for(4 * NS_PER_S)?;
             self.reach_busy_worker(2 * NS_PER_S)?;
-            let (now_ns, Some(leader)) = (self.now_ns(), self.leading_place()) else { continue };
+            let now_ns = self.now_ns();
+            let Some(leader) = self.leading_place() else { continue };
             self.nodes[leader].crash(Crash::Killed);
             self.nodes[leader].restart_at_ns = Some(now_ns + 200 * NS_PER_MS);
             self.coverage.count(rare::BUSY_WORKER_LOST_LEADER);
@@ -148,18 +151,21 @@ impl Cluster {
         };
         workers.begin_checks(now_ns);
         workers.start_all();
-        let (mut prng, mut elections) = (workers.prng.fork(1), 0);
+        let mut prng = workers.prng.fork(1);
+        let mut elections = 0;
         // They would take most of the time of this long phase.
         self.short_subscribers.clear();
         self.commit_readers.clear();
         for _ in 0..FAULTS {
             self.publishers.iter_mut().for_each(|publisher| publisher.publish_more(prng.below(30)));
             self.advance(self.now_ns() + prng.below(1200) * NS_PER_MS, |_| false)?;
-            let (now_ns, leader) = (self.now_ns(), self.leading_place().map(|place| &mut self.nodes[place]));
+            let now_ns = self.now_ns();
+            let leader = self.leading_place().map(|place| &mut self.nodes[place]);
             match (leader, &mut self.workers) {
                 (Some(leader), _) if elections < 2 && prng.chance(150_000) => {
                     leader.crash(Crash::Killed);
-                    (leader.restart_at_ns, elections) = (Some(now_ns + 200 * NS_PER_MS), elections + 1);
+                    leader.restart_at_ns = Some(now_ns + 200 * NS_PER_MS);
+                    elections += 1;
                 }
                 (leader, Some(workers)) => workers.disturb(leader.map(|leader| leader.host()), now_ns),
                 _ => {}

@@ -104,7 +104,8 @@ impl Backup {
             if now_ns >= self.deadline_ns {
                 let node = NodeId(1 + self.prng.below(u64::from(self.nodes)) as u16);
                 self.link = Link::dial(&mut self.net, client_address(node), Purpose::Control);
-                (self.is_asking, self.deadline_ns) = (true, now_ns + self.net.client_timeout_ns());
+                self.is_asking = true;
+                self.deadline_ns = now_ns + self.net.client_timeout_ns();
             }
             return Ok(());
         }
@@ -115,7 +116,8 @@ impl Backup {
             match step.map_err(|what| Violation::new("nodes send valid messages", what))? {
                 Some(Ok(Step::Continue)) => {}
                 Some(Ok(Step::Next)) => {
-                    (self.is_asking, self.deadline_ns) = (false, now_ns + self.prng.below(40 * NS_PER_MS));
+                    self.is_asking = false;
+                    self.deadline_ns = now_ns + self.prng.below(40 * NS_PER_MS);
                 }
                 Some(Ok(Step::Leave)) => leave = true,
                 Some(Err(what)) => return Err(Violation::new("backups have the committed log", what)),
@@ -123,7 +125,8 @@ impl Backup {
             }
         }
         if leave || (self.is_asking && now_ns >= self.deadline_ns) {
-            (self.link, self.deadline_ns) = (None, now_ns + self.prng.between(NS_PER_MS, 50 * NS_PER_MS));
+            self.link = None;
+            self.deadline_ns = now_ns + self.prng.between(NS_PER_MS, 50 * NS_PER_MS);
         } else if now_ns >= self.deadline_ns {
             self.ask(now_ns);
         }
@@ -131,7 +134,8 @@ impl Backup {
     }
 
     fn ask(&mut self, now_ns: u64) {
-        (self.is_asking, self.deadline_ns) = (true, now_ns + self.net.client_timeout_ns());
+        self.is_asking = true;
+        self.deadline_ns = now_ns + self.net.client_timeout_ns();
         self.request_id += 1;
         let (what, from) = if self.needs_checkpoint() {
             (CopyKind::Checkpoint, self.image.len() as u64)
@@ -184,7 +188,8 @@ impl Backup {
                 Some(last) if entry.index() > last.index().next() => {
                     // Retention was faster, so the copy begins again.
                     self.entries.clear();
-                    (self.checkpoint, self.image) = (None, Vec::new());
+                    self.checkpoint = None;
+                    self.image = Vec::new();
                 }
                 Some(last)
                     if entry.index() != last.index().next() || entry.header().prev_chain != last.chain() =>

@@ -67,7 +67,8 @@ impl CommitReader {
         }
         if self.link.is_none() {
             if is_due {
-                (self.is_accepted, self.requests_on_link) = (false, 0);
+                self.is_accepted = false;
+                self.requests_on_link = 0;
                 self.link = Link::dial(&mut self.net, client_address(self.node), Purpose::Control);
             }
             return Ok(());
@@ -79,7 +80,10 @@ impl CommitReader {
             self.link = Some(link);
             match step.map_err(|what| Violation::new("nodes send valid messages", what))? {
                 Some(Step::Continue) => {}
-                Some(Step::Request) => (self.is_accepted, must_request) = (true, true),
+                Some(Step::Request) => {
+                    self.is_accepted = true;
+                    must_request = true;
+                }
                 Some(Step::Leave) => leave = true,
                 None => break,
             }

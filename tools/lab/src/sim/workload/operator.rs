@@ -91,7 +91,8 @@ impl Operator {
 
     /// Stops the transfers. It still replaces lost disks.
     pub fn stop_transfers(&mut self) {
-        (self.transfers_leadership, self.sets_ids_max) = (false, false);
+        self.transfers_leadership = false;
+        self.sets_ids_max = false;
     }
 
     /// Handles replies and begins a request if one is due. `to_replace` has the new disks that do not vote yet, and `changes`
@@ -172,7 +173,8 @@ impl Operator {
 
     /// Sends this request to `leader`, instead of any other one.
     pub fn request(&mut self, now_ns: u64, leader: NodeId, job: Job) {
-        (self.server, self.job) = (leader, Some(job));
+        self.server = leader;
+        self.job = Some(job);
         self.deadline_ns = now_ns + TIMEOUT_NS.max(self.net.client_timeout_ns());
         self.dial();
     }
@@ -201,7 +203,8 @@ impl Operator {
 
     fn send_request(&mut self) {
         let request_id = self.request_id;
-        let (Some(link), Some(job)) = (&mut self.link, self.job) else { return };
+        let Some(link) = &mut self.link else { return };
+        let Some(job) = self.job else { return };
         match job {
             Job::Transfer(to) => {
                 self.counts.requested += 1;
@@ -211,7 +214,8 @@ impl Operator {
             Job::SetIdsMax(ids_max) => link.send(&ClientMessage::SetIdsMax { request_id, ids_max }),
             Job::ChangeArchive(change) => link.send(&ClientMessage::ChangeArchive { request_id, change }),
             Job::Add(node) | Job::AddStandby(node) => {
-                let (client, peer) = (&client_address(node).to_string(), &peer_address(node).to_string());
+                let client = &client_address(node).to_string();
+                let peer = &peer_address(node).to_string();
                 link.send(&match job {
                     Job::Add(_) => ClientMessage::AddMember { request_id, node, client, peer },
                     _ => ClientMessage::AddStandby { request_id, node, client, peer },

@@ -282,7 +282,8 @@ impl Publisher {
                 let name = format!("unused-{:x}", self.prng.next_u64());
                 link.send(&ClientMessage::OpenProducer { request_id: 2, name: &name, is_anonymous: false });
             }
-            let (request_id, is_anonymous) = (self.request_id, self.plan.is_anonymous);
+            let request_id = self.request_id;
+            let is_anonymous = self.plan.is_anonymous;
             link.send(&ClientMessage::OpenProducer { request_id, name: &name, is_anonymous });
         }
     }
@@ -294,7 +295,8 @@ impl Publisher {
                 if leader.is_some() && self.prng.chance(800_000) {
                     return Step::Leave(leader);
                 }
-                (self.credit, self.term) = (accept.credit_events as usize, accept.term);
+                self.credit = accept.credit_events as usize;
+                self.term = accept.term;
                 self.begin(now_ns);
                 Step::Continue
             }
@@ -304,7 +306,8 @@ impl Publisher {
             }
             ServerMessage::PublishAck(ack) => {
                 self.timeout_at_ns = now_ns + self.net.client_timeout_ns();
-                (self.gaps, self.committed_term) = (0, self.term);
+                self.gaps = 0;
+                self.committed_term = self.term;
                 for run in ack.runs.iter() {
                     if let Err(violation) = self.acknowledged(&run, facts) {
                         return Step::Fail(violation);
@@ -368,7 +371,8 @@ impl Publisher {
         if next.0 < self.first_unacknowledged {
             return Step::Fail(self.lost_events(next));
         }
-        (self.identity, self.committed_term) = (Some((id, epoch)), self.term);
+        self.identity = Some((id, epoch));
+        self.committed_term = self.term;
         self.stage = Stage::Publishing;
         self.deadline_ns = now_ns;
         self.timeout_at_ns = now_ns + self.net.client_timeout_ns();
@@ -512,8 +516,11 @@ impl Publisher {
 
     fn change_producer(&mut self) {
         self.producer += PUBLISHERS_MAX;
-        (self.identity, self.first_with_id) = (None, None);
-        (self.first_unacknowledged, self.next_to_send, self.sent_below) = (1, 1, 1);
+        self.identity = None;
+        self.first_with_id = None;
+        self.first_unacknowledged = 1;
+        self.next_to_send = 1;
+        self.sent_below = 1;
         self.acknowledged.clear();
         self.unanswered.clear();
     }

@@ -107,7 +107,8 @@ impl Service for Counter {
             outputs.put(ROWS, "k0", format!("for {}", event.offset))?;
         }
         assert!(!event.topic.starts_with(LATER_PREFIX), "a service gets no event that waits");
-        let (due, name) = (Due::after(Duration::from_millis(account)), [draw as u8 % 4]);
+        let due = Due::after(Duration::from_millis(account));
+        let name = [draw as u8 % 4];
         match draw % 16 {
             0 if event.topic == ALARMS => outputs.send_later(Event::new(REMINDERS, event.body), due)?,
             1 if event.topic == ALARMS => {
@@ -125,7 +126,8 @@ impl Service for Counter {
 
     fn save(&self) -> Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send> {
         self.record.saves.fetch_add(1, Ordering::Relaxed);
-        let (offset, balances) = (self.offset, self.balances.clone());
+        let offset = self.offset;
+        let balances = self.balances.clone();
         Box::new(move |out| {
             writeln!(out, "{offset}")?;
             balances.iter().try_for_each(|(account, balance)| writeln!(out, "{account} {balance}"))

@@ -205,7 +205,9 @@ impl ShortSubscriber {
             }
             ServerMessage::TopicRows { request_id, first_offset: first, next_offset: next, bytes } => {
                 TopicRow::parse_all(bytes).map_err(|error| error.to_string()).map(|rows| {
-                    let (filter, first, next) = (FILTERS[*request_id as usize / 2], *first, *next);
+                    let filter = FILTERS[*request_id as usize / 2];
+                    let first = *first;
+                    let next = *next;
                     let events = rows.iter().map(|(_, row)| row.events).sum();
                     let hash = (request_id % 2 == 0).then(|| hash_topics(rows.into_iter()));
                     facts.push(Fact::TopicsCounted(TopicsCounted { filter, first, next, events, hash }));
@@ -260,7 +262,8 @@ impl ShortSubscriber {
         facts: &mut Vec<Fact>,
     ) -> Result<(), String> {
         let subscription = self.subscription(number)?;
-        (subscription.start, subscription.next_offset) = (start, start);
+        subscription.start = start;
+        subscription.next_offset = start;
         let ShortSubscription { subscription_id, from, filter, received, .. } = *subscription;
         facts.push(Fact::SubscriptionBegan(SubscriptionStart {
             passing: tercet::entry::Passing::NONE,

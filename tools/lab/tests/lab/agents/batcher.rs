@@ -306,7 +306,8 @@ fn entry_with_wrong_chain_stops_the_node() {
 #[test]
 fn pitfall_29_subscribers_get_only_committed_entries() {
     let first = first_entry();
-    let (old, new) = (noop_after(&first, 2), noop_after(&first, 3));
+    let old = noop_after(&first, 2);
+    let new = noop_after(&first, 3);
     let mut bench = Bench::fresh();
     bench.receive_entries(2, 2, id(0, 1), std::slice::from_ref(&old), 1);
     bench.flush();
@@ -393,7 +394,8 @@ fn pitfall_48_only_the_pinned_incarnation_is_accepted() {
         bench.conductor.from_batcher.pop()
     };
     let decided = |contact, verdict| Some(ConductorNotice::Decided(contact, verdict));
-    let (dialled, later) = (contact(6, 1, false), contact(6, 2, true));
+    let dialled = contact(6, 1, false);
+    let later = contact(6, 2, true);
     assert_eq!(
         post(&mut bench, dialled),
         decided(dialled, ContactVerdict::Accepted),
@@ -404,7 +406,8 @@ fn pitfall_48_only_the_pinned_incarnation_is_accepted() {
         decided(later, ContactVerdict::Accepted),
         "its log may contain another incarnation"
     );
-    let (first, other) = (contact(5, 1, true), contact(6, 1, true));
+    let first = contact(5, 1, true);
+    let other = contact(6, 1, true);
     assert_eq!(post(&mut bench, first), None, "the pin is not durable yet");
     assert_eq!(post(&mut bench, other), decided(other, ContactVerdict::Refused), "another incarnation");
     bench.turn();
@@ -599,7 +602,8 @@ fn pitfall_60_operator_can_discard_unconfirmed_tail() {
     assert_eq!(told.discarded_tail, Some(tail));
     assert!(told.cut.is_some(), "the report must still mention the torn tail");
     assert_eq!(told.start.restored.hard_state.unconfirmed_tail, None);
-    let (last, commit_hint) = (told.start.restored.log.last_id(), told.start.restored.commit_hint);
+    let last = told.start.restored.log.last_id();
+    let commit_hint = told.start.restored.commit_hint;
     drop(told);
     disk.restart();
     let again = boot_with(disk.clone(), data_dir(), options(), false, None).unwrap();

@@ -350,7 +350,8 @@ impl Bench {
 
     /// A peer in repair requests these entries. Returns the immediate answer, if no read of the log is needed.
     pub fn receive_fetch(&mut self, from: u16, first: u64, last: u64) -> Option<CopyState> {
-        let (first, last) = (LogIndex(first), LogIndex(last));
+        let first = LogIndex(first);
+        let last = LogIndex(last);
         let body = PeerMessageBody::Repair {
             message: RepairMessage::Fetch { question: 7, first, last },
             entries: Vec::new(),

@@ -24,7 +24,8 @@ fn open(bench: &mut Bench, term: u64, reset_to: u64) -> ConsumerOpened {
 
 /// Outputs with these sequences. The last one stores `position`.
 fn outputs(first: u64, count: u64, position: u64) -> Vec<u8> {
-    let (mut bytes, position) = (Vec::new(), position.to_string());
+    let mut bytes = Vec::new();
+    let position = position.to_string();
     for sequence in first..first + count {
         let position = [(POSITION_ATTRIBUTE, position.as_bytes())];
         let parts = EventParts {
@@ -147,7 +148,8 @@ fn names_of_publishers_and_consumers_are_kept_apart() {
     bench.ask(&open("p", Offset(0)));
     bench.ask(&open("q", Offset(1)));
     let codes: Vec<_> = bench.answers().iter().map(code_of).collect();
-    let (bad_name, other_kind) = (RequestErrorCode::BadProducerName, RequestErrorCode::OtherKindOfName);
+    let bad_name = RequestErrorCode::BadProducerName;
+    let other_kind = RequestErrorCode::OtherKindOfName;
     assert_eq!(codes, [bad_name, bad_name, other_kind, other_kind, RequestErrorCode::UnknownConsumer]);
     bench.ask(&ClientMessage::ListProducers { request_id: 1, after: "" });
     bench.ask(&ClientMessage::ListConsumers { request_id: 1, after: "" });
@@ -258,7 +260,8 @@ pub fn request(
         events: outputs(first, count, position).into(),
         received_ns: 0,
     };
-    let (next_sequence, position) = (Sequence(first), Offset(position));
+    let next_sequence = Sequence(first);
+    let position = Offset(position);
     let attempts = if count > 0 { 0 } else { 3 };
     BatcherRequest::Advance(AdvanceFrame { request_id: 2, next_sequence, position, attempts, outputs })
 }

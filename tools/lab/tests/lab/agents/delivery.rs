@@ -62,7 +62,9 @@ impl Harness {
             access: tercet::agent::connections::access::Access::default(),
         };
         let agent = Delivery::new(PipeNet, server_info, limits, rings.delivery, &counters);
-        let (conductor, batcher, reader) = (rings.conductor, rings.batcher, rings.reader);
+        let conductor = rings.conductor;
+        let batcher = rings.batcher;
+        let reader = rings.reader;
         Self { agent, conductor, batcher, reader, now_ns: NS_PER_MS, log: vec![first_entry()] }
     }
 
@@ -80,7 +82,8 @@ impl Harness {
         if is_notified {
             assert!(self.batcher.to_delivery.push(DeliveryNotice::Committed(entry.clone())).is_ok());
         }
-        let (index, offset) = (entry.index().0, entry.header().base_offset.0);
+        let index = entry.index().0;
+        let offset = entry.header().base_offset.0;
         self.batcher.commit_tail.set_readable(index, offset);
         self.batcher.commit_tail.set_committed(index, offset);
         self.turn(&[]);
@@ -128,7 +131,8 @@ impl Harness {
 
     fn return_entries(&mut self, requested: &ColdReadRequest, events: std::ops::RangeInclusive<usize>) {
         // `log[n]` holds event n. The first entry holds none.
-        let (entries, last) = (self.log[events.clone()].to_vec(), self.log[*events.end()].header());
+        let entries = self.log[events.clone()].to_vec();
+        let last = self.log[*events.end()].header();
         let found =
             Found { entries, last_index: last.index, next_offset: last.next_offset(), ..Found::default() };
         let reply = ColdReadReply { key: requested.key, offset: requested.offset, found: Ok(found) };
@@ -230,7 +234,8 @@ fn entries_for_a_full_socket_are_read_again() {
     let first = harness.requested().unwrap();
     harness.return_entries(&first, 1..=EVENTS as usize);
     assert!(harness.requested().is_none(), "nothing is read for a full socket");
-    let (mut reads, mut received) = (vec![first.offset.0], Vec::new());
+    let mut reads = vec![first.offset.0];
+    let mut received = Vec::new();
     for _ in 0..EVENTS {
         let readiness = slow.end.add_capacity(5 * BODY_BYTES);
         harness.turn(&[readiness]);

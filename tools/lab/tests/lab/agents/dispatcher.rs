@@ -46,7 +46,8 @@ fn events(event_count: u16) -> Vec<u8> {
 }
 
 fn publish_frame(event_count: u16) -> Vec<u8> {
-    let (mut frame, bytes) = (Vec::new(), events(event_count));
+    let mut frame = Vec::new();
+    let bytes = events(event_count);
     let publish = Publish { producer_id: ProducerId(1), epoch: Epoch(1), event_count, bytes: &bytes };
     ClientMessage::Publish(publish).encode(GroupId(0), &mut frame);
     frame
@@ -95,7 +96,8 @@ fn end_of_a_consumer_is_not_lost_when_the_ring_is_full() {
         let mut leftover = Vec::new();
         (0..count).for_each(|_| message.encode(GroupId(0), &mut leftover));
         let (stream, end) = pipe(1 << 20);
-        let (purpose, cluster_id) = (Purpose::Publisher, ClusterId(0xc1));
+        let purpose = Purpose::Publisher;
+        let cluster_id = ClusterId(0xc1);
         let new = NewClient { stream, purpose, protocol: 1, features: 0, cluster_id, leftover };
         assert!(rings.conductor.gauge.try_enter(100) && rings.conductor.to_dispatcher.push(new).is_ok());
         end
@@ -150,7 +152,8 @@ fn import_continues_only_after_commits_while_others_publish() {
     for frames in [1, 10] {
         let (stream, end) = pipe(1 << 20);
         let leftover = publish_frame(1).repeat(frames);
-        let (purpose, cluster_id) = (Purpose::Publisher, ClusterId(0xc1));
+        let purpose = Purpose::Publisher;
+        let cluster_id = ClusterId(0xc1);
         let new = NewClient { stream, purpose, protocol: 1, features: 0, cluster_id, leftover };
         assert!(rings.conductor.gauge.try_enter(100) && rings.conductor.to_dispatcher.push(new).is_ok());
         agent.do_work(1, &[]);
@@ -188,7 +191,8 @@ fn import_continues_only_after_commits_while_others_publish() {
 #[test]
 fn outputs_of_consumers_count_as_published() {
     let advance = |event_count| {
-        let (mut frame, bytes) = (Vec::new(), events(event_count));
+        let mut frame = Vec::new();
+        let bytes = events(event_count);
         let advance = Advance {
             request_id: 1,
             producer_id: ProducerId(7),
@@ -214,7 +218,8 @@ fn outputs_of_consumers_count_as_published() {
         let limits = DispatcherLimits { shared_bytes_min: 4_000, ..DispatcherLimits::default() };
         let mut agent = Dispatcher::new(PipeNet, server_info(), limits, rings.dispatcher, counters);
         let _ends = [small, import.repeat(10)].map(|leftover| {
-            let ((stream, end), purpose) = (pipe(1 << 20), Purpose::Publisher);
+            let (stream, end) = pipe(1 << 20);
+            let purpose = Purpose::Publisher;
             let new = NewClient {
                 stream,
                 purpose,

@@ -46,7 +46,8 @@ impl Harness {
         let counters = Counters::new();
         let control = Control::new();
         let rings: NodeRings<(), SimFile> = make_rings(&[], |_| WakeHandle::none(), &counters);
-        let (ends, clock) = (rings.log_writer, TestClock::default());
+        let ends = rings.log_writer;
+        let clock = TestClock::default();
         let writer = LogWriter::new(store, durability, clock.clone(), ends, control.clone(), &counters);
         let mut harness = Self {
             disk,
@@ -124,7 +125,8 @@ fn run_of(count: u64, term: u64, body_bytes: usize) -> Vec<Entry> {
 #[test]
 fn pitfall_28_flush_reports_contain_the_generation() {
     let mut harness = Harness::new();
-    let (old, new) = (run_after_first(3, 1), run_after_first(1, 2));
+    let old = run_after_first(3, 1);
+    let new = run_after_first(1, 2);
     old.into_iter().for_each(|entry| harness.hand(LogCommand::Append(entry)));
     assert_eq!(harness.turn(), [progress(0, 4)]);
     harness.hand(LogCommand::TruncateFrom { first_removed: LogIndex(2), generation: 1 });
@@ -208,7 +210,8 @@ fn node_does_not_write_to_a_slow_disk() {
         harness.clock.step_ns.set(step_ns);
         entries.by_ref().take(100).map(|entry| harness.write(entry)).collect()
     };
-    let (slow, fast_again) = (write(NS_PER_S), write(0));
+    let slow = write(NS_PER_S);
+    let fast_again = write(0);
     assert!(slow[0] && slow[1] && !slow[10..].contains(&true), "{slow:?}");
     assert!(!fast_again[0] && !fast_again[50..].contains(&false), "{fast_again:?}");
 }
@@ -512,7 +515,8 @@ fn pitfall_55_failed_flush_in_a_memory_cluster_counts_as_power_loss() {
 fn pitfall_55_failed_flush_at_the_start_counts_as_power_loss() {
     let disk = formatted(1);
     let open = |disk: &SimDisk| LogStore::open(disk.clone(), data_dir(), options(), &mut |_, _| ());
-    let (boot_id, mount) = (disk.boot_id(), disk.mount_number(data_dir()));
+    let boot_id = disk.boot_id();
+    let mount = disk.mount_number(data_dir());
     let (mut store, recovered) = open(&disk).unwrap();
     let boot_id_hash = boot_id_hash(boot_id.as_deref(), mount);
     store.write_hard_state(&StoredHardState { boot_id_hash, closed: false, ..recovered.hard_state }).unwrap();

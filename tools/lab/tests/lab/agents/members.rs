@@ -140,7 +140,8 @@ fn clients_get_a_random_id_once_it_is_committed() {
     assert_eq!(for_clients, None, "another leader could still choose another one");
     bench.settle(term);
     assert_eq!(ids_sent(&mut bench), Some((id, Some(id))));
-    let (client, peer) = ("127.0.0.1:9", "127.0.0.1:10");
+    let client = "127.0.0.1:9";
+    let peer = "127.0.0.1:10";
     bench.ask(&ClientMessage::AddMember { request_id: 1, node: n(2), client, peer });
     bench.settle(term);
     assert_eq!(answers(&mut bench), [(1, ChangeOutcome::Done)]);

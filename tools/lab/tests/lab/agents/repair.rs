@@ -55,7 +55,8 @@ impl Harness {
         let (disk, lost) = damaged();
         let log = LogRepair::open(disk.clone(), data_dir(), options()).unwrap();
         assert_eq!(log.runs().len(), 1);
-        let (counters, control) = (Counters::new(), Control::new());
+        let counters = Counters::new();
+        let control = Control::new();
         let rings: NodeRings<(), SimFile> = make_rings(&[PEER], |_| WakeHandle::none(), &counters);
         let NodeRings { batcher: ends, senders, receivers, .. } = rings;
         let settings = RepairSettings {
@@ -183,7 +184,8 @@ fn pitfall_63_cut_needs_two_rounds_of_answers() {
     harness.says(message, lost);
     (7..9).for_each(|turn| drop(harness.questions(turn * 300_000_000)));
     assert_eq!(harness.repair.requested_index(), None, "the log must be repaired");
-    let (repair, disk) = (harness.repair, harness.disk);
+    let repair = harness.repair;
+    let disk = harness.disk;
     drop(repair);
     let (_, recovered) = LogStore::open(disk, data_dir(), options(), &mut |_, _| ()).unwrap();
     assert_eq!(recovered.last.index, LogIndex(5));

@@ -47,7 +47,11 @@ fn start_count_grows_after_a_peer_accepts() {
     assert_eq!((second.count, start(&disk, false)), (2, second));
     assert_ne!(first.nonce, second.nonce);
     // However often a rolled-back node restarts, its peers know a later start.
-    change(&disk, |state| (state.start_seen, state.rolled_back, state.term) = (true, true, Term(7)));
+    change(&disk, |state| {
+        state.start_seen = true;
+        state.rolled_back = true;
+        state.term = Term(7);
+    });
     assert_eq!([start(&disk, false), start(&disk, false)], [second; 2]);
     let accepted = start(&disk, true);
     assert!(accepted.count > 1 << 32, "{accepted:?}");
@@ -73,7 +77,8 @@ fn new_start_of_a_peer_is_durable_before_the_peer_counts() {
         bench.conductor.from_batcher.pop()
     };
     let decided = |contact, verdict| Some(ConductorNotice::Decided(contact, verdict));
-    let (known, next) = (contact(START.count, START.nonce), contact(5, 50));
+    let known = contact(START.count, START.nonce);
+    let next = contact(5, 50);
     assert_eq!(post(&mut bench, known), decided(known, ContactVerdict::Known));
     assert_eq!(post(&mut bench, next), None, "the start is not durable yet");
     bench.turn();

@@ -300,7 +300,8 @@ fn trim(world: &mut World, id: u16, last_removed: LogIndex) -> CommandResult {
 fn checkpoint(world: &mut World, (from, to): (u16, u16)) -> CommandResult {
     let raft = world.raft(from)?;
     ensure(raft.needs_checkpoint(NodeId(to)), "it needs none")?;
-    let (term, index) = (raft.term(), raft.commit_index());
+    let term = raft.term();
+    let index = raft.commit_index();
     let at = raft.log().term_at(index).ok_or("the log lacks the entry of the checkpoint")?;
     let id = tercet::base::ids::EntryId::new(at, index);
     let config = world.nodes[&from].log.config_at(index);
@@ -328,7 +329,8 @@ fn crash(world: &mut World, id: u16, torn: Option<LogIndex>) -> CommandResult {
 fn restart(world: &mut World, id: u16) -> CommandResult {
     let node = world.nodes.get(&id).ok_or("there is no such node")?;
     ensure(node.raft.is_none(), "it is up")?;
-    let (hard, last) = (words::hard(&node.disk_hard), words::entry(node.disk.last()));
+    let hard = words::hard(&node.disk_hard);
+    let last = words::entry(node.disk.last());
     world.print(format!("n{id} reads from its disk: {hard}; log up to {last}"));
     world.start(id);
     Ok(())
@@ -349,7 +351,8 @@ fn deliver(world: &mut World, links: &[(u16, u16)]) -> CommandResult {
 
 fn flush(world: &mut World, id: u16, vote: bool, log: bool) -> CommandResult {
     let raft = world.raft(id)?;
-    let (leads, stable) = (raft.role() == Role::Leader, raft.stable_index());
+    let leads = raft.role() == Role::Leader;
+    let stable = raft.stable_index();
     let mut any = false;
     if vote && world.flush_hard(id) {
         any = true;

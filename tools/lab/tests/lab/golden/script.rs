@@ -67,7 +67,8 @@ pub fn difference(old: &str, new: &str) -> Option<String> {
     if old == new {
         return None;
     }
-    let (a, b): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
+    let a: Vec<&str> = old.lines().collect();
+    let b: Vec<&str> = new.lines().collect();
     // `common[x][y]` is the length of the longest common subsequence of `a[x..]` and `b[y..]`.
     let mut common = vec![vec![0usize; b.len() + 1]; a.len() + 1];
     for x in (0..a.len()).rev() {
@@ -76,11 +77,14 @@ pub fn difference(old: &str, new: &str) -> Option<String> {
                 if a[x] == b[y] { common[x + 1][y + 1] + 1 } else { common[x + 1][y].max(common[x][y + 1]) };
         }
     }
-    let (mut x, mut y, mut lines) = (0, 0, Vec::new());
+    let mut x = 0;
+    let mut y = 0;
+    let mut lines = Vec::new();
     while x < a.len() || y < b.len() {
         if x < a.len() && y < b.len() && a[x] == b[y] {
             lines.push((' ', x + 1, a[x]));
-            (x, y) = (x + 1, y + 1);
+            x = x + 1;
+            y = y + 1;
         } else if x < a.len() && (y == b.len() || common[x + 1][y] >= common[x][y + 1]) {
             lines.push(('-', x + 1, a[x]));
             x += 1;

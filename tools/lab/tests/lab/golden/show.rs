@@ -59,7 +59,8 @@ fn log(node: &Node) -> &Log {
 }
 
 fn cell(node: &Node, index: LogIndex) -> String {
-    let (log, disk) = (log(node), &node.disk);
+    let log = log(node);
+    let disk = &node.disk;
     let Some(slot) = log.get(index) else {
         return if index <= log.base.index { " removed".to_owned() } else { String::new() };
     };

@@ -350,7 +350,8 @@ impl World {
                 }
             }
         }
-        let (generation, last) = (node.disk_generation, node.disk.last().index);
+        let generation = node.disk_generation;
+        let last = node.disk.last().index;
         if let Some(raft) = &mut node.raft {
             raft.log_stable(generation, last);
             node.hint = raft.commit_index().min(raft.stable_index());
@@ -400,7 +401,8 @@ impl World {
         let Some(flight) = self.wire.remove(at) else { return };
         self.print(flight.words("->"));
         self.indent += 1;
-        let (from, to) = (NodeId(flight.from), flight.to);
+        let from = NodeId(flight.from);
+        let to = flight.to;
         let mut arrived = Vec::new();
         if let Some(raft) = &mut self.node(to).raft {
             match flight.payload {
@@ -474,8 +476,11 @@ impl World {
         let node = &self.nodes[&id];
         let Some(raft) = &node.raft else { return };
         assert_eq!(raft.last_id(), node.log.last(), "n{id}: `Raft` and the log differ");
-        let (term, commit, leads) = (raft.term(), raft.commit_index(), raft.role() == Role::Leader);
-        let (voters, quorum) = (raft.membership().voters().to_vec(), raft.membership().quorum());
+        let term = raft.term();
+        let commit = raft.commit_index();
+        let leads = raft.role() == Role::Leader;
+        let voters = raft.membership().voters().to_vec();
+        let quorum = raft.membership().quorum();
         if leads {
             let holder = *self.leaders.entry(term).or_insert(id);
             assert_eq!(holder, id, "election safety: two leaders in term {term}");

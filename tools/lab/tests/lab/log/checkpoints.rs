@@ -170,7 +170,8 @@ fn newest_checkpoint_is_written_last_after_a_full_disk() {
 fn damaged_checkpoint_is_replaced_by_the_older() {
     let disk = SimDisk::new(1);
     let log = trimmed(&disk, 20);
-    let (newest, older) = (checkpoint_path(0), checkpoint_path(1));
+    let newest = checkpoint_path(0);
+    let older = checkpoint_path(1);
     disk.flip_bit(&newest, 300, 1);
     let (store, recovered, seen) = open(disk.clone(), dir(), small()).unwrap();
     assert_eq!(recovered.report.checkpoint, Some(log[29].id()), "the older one must be used");
@@ -257,7 +258,8 @@ fn trimmed_log_is_verified_and_repaired() {
     let report = verify(&disk, dir(), &small(), &mut |entry, _| seen.push(entry.header().index)).unwrap();
     assert_eq!(report.last, log[39].id());
     assert_eq!(seen.last(), Some(&LogIndex(40)));
-    let (first, second) = (&report.segments[0], &report.segments[1]);
+    let first = &report.segments[0];
+    let second = &report.segments[1];
     // Damage the log's first header, and an entry in the second segment.
     disk.flip_bit(&first.file, 50, 1);
     disk.flip_bit(&second.file, ENTRIES_POSITION + 300, 1);
@@ -422,7 +424,8 @@ fn pitfall_59_recycled_entries_have_no_log_time() {
     drop(store);
     disk.kill();
     let (_, recovered, _) = open(disk.clone(), dir(), small()).unwrap();
-    let (mark, last) = (recovered.segment_starts.last().unwrap(), log.last().unwrap());
+    let mark = recovered.segment_starts.last().unwrap();
+    let last = log.last().unwrap();
     assert_eq!((mark.log_start.index, recovered.last), (base, last.id()));
     assert!(leftover.log_time_ns < last.header().log_time_ns);
     assert_eq!(mark.log_time_ns, last.header().log_time_ns);
@@ -498,7 +501,8 @@ fn leading(log: &[Entry]) -> (Vec<Entry>, CheckpointRequest, LogBase) {
     let mut leading = log.to_vec();
     leading.extend(run_after(log.last().unwrap(), 2, 20, 600));
     let last = leading.last().unwrap();
-    let (chain, log_time_ns) = (last.chain(), last.header().log_time_ns);
+    let chain = last.chain();
+    let log_time_ns = last.header().log_time_ns;
     let base = LogBase { id: last.id(), chain, next_offset: last.header().next_offset(), log_time_ns };
     let order = CheckpointRequest { runs: TermRuns::after(base.id), ..order_at(&leading, 61) };
     (leading, order, base)
@@ -621,7 +625,8 @@ fn count_reads<D: Disk>(store: &mut LogStore<D>, log: &[Entry]) -> [u64; 4] {
         assert_eq!(entries, log[next..next + entries.len()]);
         next += entries.len();
     }
-    let (mut follower, mut backup) = (reader(), reader());
+    let mut follower = reader();
+    let mut backup = reader();
     // A backup sends fewer entries than it reads.
     for (reader, unsent) in [(&mut follower, 0), (&mut backup, 3)] {
         let mut next = 0;

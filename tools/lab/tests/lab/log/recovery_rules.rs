@@ -65,7 +65,8 @@ impl TestLog {
 
     /// Damages entry `index` so that recovery finds `found` there.
     fn damage(&self, found: Found, index: u64) {
-        let (path, position) = (segment_path(1), self.position(index));
+        let path = segment_path(1);
+        let position = self.position(index);
         let entry = self.entry(index);
         match found {
             Found::Whole => {}
@@ -589,7 +590,8 @@ fn verify_matches_recovery_and_writes_nothing() {
 #[test]
 fn pitfall_51_random_damage_never_panics() {
     let test_log = TestLog::new(17);
-    let (mut refused, mut shorter) = (0, 0);
+    let mut refused = 0;
+    let mut shorter = 0;
     for seed in 0..400 {
         let copy = test_log.disk.snapshot(seed);
         let mut prng = tercet::base::prng::Prng::new(seed);

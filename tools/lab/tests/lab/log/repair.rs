@@ -259,7 +259,8 @@ fn wrong_copies_are_rejected() {
     test_log.damage(20, 100);
     test_log.damage(21, 100);
     let runs = test_log.runs();
-    let (run, right) = (&runs[0], test_log.copy_of(&runs[0]));
+    let run = &runs[0];
+    let right = test_log.copy_of(&runs[0]);
     assert_eq!((run.first, run.last), (LogIndex(20), LogIndex(21)));
     assert_eq!(check_copy(run, &right), Ok(()));
     assert_eq!(check_copy(run, &right[..1]), Err(Mismatch::Range));

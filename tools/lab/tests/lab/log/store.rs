@@ -56,7 +56,8 @@ fn real_disk_log_survives_close_and_kill() {
 
 #[test]
 fn reader_skips_bodies_of_other_kinds() {
-    let (disk, options) = (SimDisk::new(1), options(ENTRIES_POSITION + (64 << 10)));
+    let disk = SimDisk::new(1);
+    let options = options(ENTRIES_POSITION + (64 << 10));
     format_here(&disk, dir(), &options);
     let mut log = vec![first_entry()];
     for _ in 0..10 {
@@ -67,7 +68,9 @@ fn reader_skips_bodies_of_other_kinds() {
     append_all(&mut store, &log[1..]);
     store.flush().unwrap();
     disk.flip_bit(&segment_path(1), ENTRIES_POSITION + 15_000, 0);
-    let (mut reader, last, mut found) = (reader_of(&mut store), log[20].index(), Vec::new());
+    let mut reader = reader_of(&mut store);
+    let last = log[20].index();
+    let mut found = Vec::new();
     let end = reader.visit_kind(Some(EntryKind::Noop), LogIndex(1), last, u64::MAX, |entry| {
         found.push(Entry::copy_of(entry));
         true
@@ -247,7 +250,8 @@ fn flush_needs_one_write_and_one_sync() {
     append_all(&mut store, &log[1..33]);
     store.flush().unwrap();
     append_all(&mut store, &log[33..]);
-    let (operations, syncs) = (disk.operations(), disk.syncs());
+    let operations = disk.operations();
+    let syncs = disk.syncs();
     store.flush().unwrap();
     assert_eq!((disk.operations() - operations, disk.syncs() - syncs), (2, 1));
     store.flush().unwrap();
@@ -376,7 +380,8 @@ fn pitfall_58_full_disk_error_is_retryable() {
 fn truncation_starts_a_new_segment() {
     let options = options(ENTRIES_POSITION + 8192);
     let (disk, mut store, mut log) = fresh(options);
-    let (mut reader, mut late) = (LogReader::new(), LogReader::new());
+    let mut reader = LogReader::new();
+    let mut late = LogReader::new();
     log.extend(run_after(&log[0], 1, 20, 700));
     append_all(&mut store, &log[1..]);
     store.flush().unwrap();
@@ -509,14 +514,16 @@ fn pitfall_2_hard_state_is_durable_on_return() {
                 "term {term}: {:?}",
                 recovered.hard_state
             );
-            (store, state) = (reopened, recovered.hard_state);
+            store = reopened;
+            state = recovered.hard_state;
         } else {
             store.write_hard_state(&next).unwrap();
             drop(store);
             disk.restart();
             let (reopened, recovered, _) = open(disk.clone(), dir(), options).unwrap();
             assert_eq!(recovered.hard_state, next);
-            (store, state) = (reopened, next);
+            store = reopened;
+            state = next;
         }
     }
 }
@@ -654,6 +661,7 @@ fn reader_finds_the_first_event_of_a_time() {
             assert_eq!(find(unix_ns, 41), Some((time + 1, 10 * time)), "at {unix_ns}");
         }
     }
-    let (first, twentieth) = (Some((2, 10)), Some((20, 190)));
+    let first = Some((2, 10));
+    let twentieth = Some((20, 190));
     assert_eq!([find(0, 41), find(401, 41), find(200, 20), find(190, 20)], [first, None, None, twentieth]);
 }

@@ -78,7 +78,8 @@ fn only_ended_and_committed_segments_get_lists() {
     let mut bench = Bench::new(ListLimits { step_bytes: 1, ..ListLimits::default() });
     assert_eq!((bench.work(LogIndex(20)), bench.lists.has_work()), (1, true));
     assert_eq!((bench.work(ALL), bench.starts()), (3, vec![1, 12, 22, 32]));
-    let (list, mut rows) = (bench.lists.find(Offset(21), ALL).unwrap(), Vec::new());
+    let list = bench.lists.find(Offset(21), ALL).unwrap();
+    let mut rows = Vec::new();
     let take = |topic: &str, row: tercet::entry::TopicRow| {
         rows.push((topic.to_owned(), row.events, row.first_offset.0, row.last_offset.0));
     };

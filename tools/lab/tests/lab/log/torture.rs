@@ -169,7 +169,8 @@ impl Model {
         let base = if self.prng.chance(500_000) { length } else { committed as u64 };
         let before = log[base as usize - 1].clone();
         let next_offset = before.header().next_offset();
-        let (chain, log_time_ns) = (before.chain(), before.header().log_time_ns);
+        let chain = before.chain();
+        let log_time_ns = before.header().log_time_ns;
         let base = LogBase { id: before.id(), chain, next_offset, log_time_ns };
         let order = CheckpointRequest {
             runs: TermRuns::after(base.id),
@@ -188,7 +189,10 @@ impl Model {
         self.committed = leading.len() as u64;
         self.leading = leading;
         let last = base as u64;
-        (self.flushed_last, self.written, self.stable, self.begins) = (last, last, last, last + 1);
+        self.flushed_last = last;
+        self.written = last;
+        self.stable = last;
+        self.begins = last + 1;
     }
 
     fn vote<D: Disk>(&mut self, run: &mut Run<D>) -> Result<(), LogError> {
@@ -197,7 +201,8 @@ impl Model {
         let next = StoredHardState { term: Term(self.term), unconfirmed_tail, ..self.hard_state.clone() };
         self.hard_state_maybe = Some(next.clone());
         run.store.write_hard_state(&next)?;
-        (self.hard_state, self.hard_state_maybe) = (next, None);
+        self.hard_state = next;
+        self.hard_state_maybe = None;
         Ok(())
     }
 
@@ -275,7 +280,9 @@ impl Model {
         self.hard_state = recovered.hard_state.clone();
         self.hard_state_maybe = None;
         self.log.truncate(last as usize);
-        (self.flushed_last, self.written, self.stable) = (last, last, last);
+        self.flushed_last = last;
+        self.written = last;
+        self.stable = last;
         // A requested checkpoint that never reached the disk trims nothing.
         self.committed = self.committed.min(at.map_or(0, |at| at.index.0).max(last));
         self.begins = recovered.log_start.index.0;

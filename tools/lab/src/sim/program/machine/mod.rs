@@ -141,7 +141,8 @@ impl Machine {
 
     /// Passes the news of the network to all polls.
     fn collect_wakeups(&self) {
-        let (mut polls, mut watchers) = (self.polls.borrow_mut(), Vec::new());
+        let mut polls = self.polls.borrow_mut();
+        let mut watchers = Vec::new();
         for (descriptor, poll) in &mut *polls {
             let events = self.world.borrow_mut().take_ready(self.owner(*descriptor));
             watchers.extend(poll.watcher.filter(|_| !events.is_empty()));

@@ -65,7 +65,8 @@ impl Poll for SimPoll {
 
     /// As with `epoll`, the events that nobody has taken go too.
     fn close(&mut self, mut stream: Stream) {
-        let (machine, token) = (&self.machine.0, Token(stream.descriptor() as u32));
+        let machine = &self.machine.0;
+        let token = Token(stream.descriptor() as u32);
         stream.shutdown();
         machine.collect_wakeups();
         machine.polls.borrow_mut().entry(self.descriptor).and_modify(|poll| {
