@@ -21,6 +21,7 @@ use super::workload::{
 use tercet::agent::batcher::RetentionSettings;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset};
+use tercet::base::prng::Prng;
 use tercet::base::units::show_ns;
 use tercet::entry::{Durability, IDS_SINCE, Member};
 use tercet::log::LogError;
@@ -132,6 +133,12 @@ pub struct Cluster {
     steps_at_this_time: u64,
 }
 
+fn format_and_schedule(id: NodeId, shape: &Shape, world: &SharedWorld, prng: Prng) -> SimNode {
+    let mut node = SimNode::format(id, shape, world, prng);
+    node.restart_at_ns = Some(NS_PER_MS);
+    node
+}
+
 impl Cluster {
     /// Formats all nodes and schedules their start.
     #[must_use]
@@ -140,11 +147,7 @@ impl Cluster {
         let world = World::new(plan.generator("network"));
         let prng = |host: Host| plan.generator(&format!("host {host}"));
         let net = |host: Host| SimNet::new(Rc::clone(&world), client_owner(host));
-        let nodes = shape.ids().map(|id| {
-            let mut node = SimNode::format(id, &shape, &world, prng(id.0));
-            node.restart_at_ns = Some(NS_PER_MS);
-            node
-        });
+        let nodes = shape.ids().map(|id| format_and_schedule(id, &shape, &world, prng(id.0)));
         let publishers = (0..).zip(&plan.publishers).map(|(place, publisher)| {
             let publisher = PublisherPlan { nodes: shape.nodes, ..*publisher };
             Publisher::new(place, publisher, net(PUBLISHERS + place), prng(PUBLISHERS + place))

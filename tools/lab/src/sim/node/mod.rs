@@ -9,6 +9,7 @@
 
 mod assemble;
 pub(super) mod clock;
+mod counted;
 mod running;
 mod service;
 pub(super) mod shape;
@@ -26,6 +27,7 @@ use super::coverage::{rare, recovery::recovery_row};
 use super::disk::SimDisk;
 use super::net::{Host, Owner, SharedWorld};
 use super::report::Violation;
+use counted::COUNTED;
 use site::Site;
 use tercet::agent::Agent;
 use tercet::agent::batcher::RetentionSettings;
@@ -43,45 +45,6 @@ use tercet::raft::is_unknown_tail;
 
 /// Small, so that some writes of the thread `node` leave entries for the log writer.
 const INLINE_BYTES_MAX: usize = 16 << 10;
-
-/// Rare states, with the agents' counters that count them.
-const COUNTED: [(&str, &str); 35] = [
-    ("sealed_early", "batcher_batches_sealed_early"),
-    ("trim", "batcher_trims"),
-    ("single_entry", "log_writer_single_entries"),
-    ("checkpoint", "log_writer_checkpoints"),
-    ("checkpoint_installed", "batcher_checkpoints_installed"),
-    ("checkpoint_reached", "batcher_checkpoints_reached"),
-    ("duplicate", "batcher_duplicates"),
-    ("duplicate_id", "batcher_duplicate_ids"),
-    ("duplicate_of_appended", "batcher_duplicates_of_appended"),
-    ("duplicate_of_gathering", "batcher_duplicates_of_gathering"),
-    ("name_forgotten", "batcher_producers_forgotten"),
-    ("leadership_lost", "batcher_leaderships_lost"),
-    ("self_suspicion", "batcher_self_suspicions"),
-    ("false_election", "batcher_false_elections"),
-    ("cold_read", "delivery_cold_reads"),
-    ("topic_list_written", "reader_lists_written"),
-    ("topic_list_unusable", "reader_lists_damaged"),
-    ("deleted_events_skipped", "reader_deleted_lists_skipped"),
-    ("handshake_timed_out", "conductor_timed_out"),
-    ("entry_mended", "mending_entries_mended"),
-    ("mending_answer", "mending_answers"),
-    ("disk_stall_noticed", "batcher_disk_stalls"),
-    ("disk_full_noticed", "log_writer_disk_full"),
-    ("checkpoint_without_log", "batcher_checkpoints_without_log"),
-    ("service_state_saved", "service_states_saved"),
-    ("service_part_sent_again", "service_parts_sent_again"),
-    ("transfer_for_service", "service_transfers"),
-    ("tables_state_saved", "tables_states_saved"),
-    ("conflict", "batcher_conflicts"),
-    ("row_expired", "batcher_rows_expired"),
-    ("condition_asked_again", "batcher_conditions_asked_again"),
-    ("put_refused", "batcher_refused_rows"),
-    ("archive_written", "archive_files"),
-    ("archive_damage_found", "reader_archive_damage"),
-    ("rollback_noticed", "batcher_rolled_back"),
-];
 
 /// How a node went down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
