@@ -174,16 +174,24 @@ fn find_circles(sources: &[Source]) -> Vec<String> {
     imports.keys().filter_map(find).collect()
 }
 
+/// The two largest commands have folders beside `commands`.
+fn command_of(module: &str) -> Option<&str> {
+    let mut names = module.strip_prefix("cli::")?.split("::");
+    match names.next()? {
+        "commands" => names.next(),
+        name @ ("bench" | "web") => Some(name),
+        _ => None,
+    }
+}
+
 /// Imports of a command by other code than its own, and than the file that runs all commands.
 fn find_command_imports(sources: &[Source]) -> Vec<String> {
-    let command_of =
-        |module: &str| Some(module.strip_prefix("cli::commands::")?.split("::").next()?.to_owned());
     let mut found = Vec::new();
     for (module, imports) in find_imports(sources) {
         let is_foreign = |other: &&String| {
-            is_within(other, "cli::commands")
-                && !is_within(other, &module)
-                && command_of(other) != command_of(&module)
+            let is_command = *other == "cli::commands" || command_of(other).is_some();
+            let runs_all = ["cli", "cli::commands"].contains(&module.as_str());
+            is_command && !runs_all && command_of(other) != command_of(&module)
         };
         found.extend(imports.iter().filter(is_foreign).map(|other| format!("{module} -> {other}")));
     }
@@ -212,7 +220,7 @@ fn circles_and_imported_commands_are_found() {
         ("src/cli/events.rs", "use super::commands::top::draw;\n// crate::cli::commands::web::Web"),
         ("src/cli/commands/mod.rs", "use self::top::draw;"),
         ("src/cli/commands/top.rs", ""),
-        ("src/cli/web/mod.rs", "use super::top;"),
+        ("src/cli/web/mod.rs", "use super::commands::top;"),
         ("src/cli/web/read.rs", "use super::query;\nuse crate::cli::events;"),
         ("src/cli/web/query.rs", ""),
     ];
@@ -226,7 +234,7 @@ fn circles_and_imported_commands_are_found() {
     let through_parent =
         through_parent.map(|(path, text)| Source { path: path.to_owned(), text: text.to_owned() });
     assert_eq!(find_circles(&through_parent)[0], "b -> c -> c::d -> b");
-    let imported = ["cli::commands::web -> cli::commands::top", "cli::events -> cli::commands::top"];
+    let imported = ["cli::events -> cli::commands::top", "cli::web -> cli::commands::top"];
     assert_eq!(find_command_imports(&sources), imported);
 }
 

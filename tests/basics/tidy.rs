@@ -17,6 +17,63 @@ fn files_are_short() {
     assert!(long.is_empty(), "over {FILE_LINES_MAX} lines: {long:?}");
 }
 
+/// For a text that begins with `(`: whether these parentheses contain a comma of their own, and the text after them.
+fn skip_parentheses(text: &str) -> Option<(bool, &str)> {
+    let inside = text.strip_prefix('(')?;
+    let mut depth = 0;
+    let mut has_comma = false;
+    for (at, letter) in inside.char_indices() {
+        match letter {
+            ')' if depth == 0 => return Some((has_comma, inside[at + 1..].trim_start())),
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' => depth -= 1,
+            ',' if depth == 0 => has_comma = true,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Whether the text begins with a statement that sets several values from a tuple literal.
+fn unpacks_tuple_literal(text: &str) -> bool {
+    let text = text.strip_prefix("let ").unwrap_or(text);
+    let Some((true, mut rest)) = skip_parentheses(text) else { return false };
+    if let Some((_, after_type)) = rest.strip_prefix(": ").and_then(skip_parentheses) {
+        rest = after_type;
+    }
+    let value = rest.strip_prefix('=').map(str::trim_start);
+    value.and_then(skip_parentheses).is_some_and(|(is_tuple, after)| is_tuple && !after.starts_with('.'))
+}
+
+/// A reader would have to count positions, and could miss a mutation.
+#[test]
+fn one_statement_sets_one_value() {
+    let mut found = Vec::new();
+    for source in rust_files(&["src", "tests", "tools", "benches"]) {
+        let mut rest = source.text.as_str();
+        for (number, line) in (1..).zip(source.text.split_inclusive('\n')) {
+            let match_arm = line.find("=> ").map(|at| &rest[at + "=> ".len()..]);
+            if unpacks_tuple_literal(rest.trim_start_matches(' '))
+                || match_arm.is_some_and(unpacks_tuple_literal)
+            {
+                found.push(format!("{}:{number}", source.path));
+            }
+            rest = &rest[line.len()..];
+        }
+    }
+    assert!(found.is_empty(), "write a statement for each value: {found:#?}");
+}
+
+#[test]
+fn tuple_literals_are_told_from_other_values() {
+    for packed in ["let (a, b) = (f(1), 2);", "(s.a, b) =\n (1, 2);", "let (a, b): (u8, u8) = (1, 2);"] {
+        assert!(unpacks_tuple_literal(packed), "{packed}");
+    }
+    for allowed in ["let (a, b) = f(1, 2);", "let (a, b) = (0..f(1, 2)).unzip();", "(a, b) == (1, 2)"] {
+        assert!(!unpacks_tuple_literal(allowed), "{allowed}");
+    }
+}
+
 /// The test runner shows 'ok' for such a test, and hides what it prints.
 #[test]
 fn no_test_is_skipped_in_silence() {

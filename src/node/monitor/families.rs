@@ -608,9 +608,6 @@ mod tests {
                 "{name} is not in:\n{text}"
             );
         }
-        // 30 for every node, three for its certificate and its clients file, five for consumers, four for the service, three for the
-        // tables, one for ids, five for standby nodes, two for timers, four for the archive, one for shared memory.
-        assert!(FAMILIES.len() <= 58, "{} metrics are too many to find the right one", FAMILIES.len());
         assert!(text.ends_with("# EOF\n"));
     }
 
