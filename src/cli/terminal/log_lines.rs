@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::{Format, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::base::ids::NodeId;
 use crate::config::LogFormat;
@@ -134,25 +135,29 @@ fn send(line: String) {
 pub fn init_logging() -> Result<(), String> {
     let filter = match std::env::var("TERCET_LOG") {
         Ok(text) if !text.is_empty() => parse_filter(&text)?,
-        _ => EnvFilter::new("info"),
+        _ => Targets::new().with_default(LevelFilter::INFO),
     };
     let _ = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+        .with_max_level(LevelFilter::TRACE)
         .with_writer(|| LogLine(Vec::new()))
         .with_ansi(io::stderr().is_terminal())
         .log_internal_errors(false)
         .event_format(TextOrJson(Format::default().with_target(false)))
+        .finish()
+        .with(filter)
         .try_init();
     Ok(())
 }
 
-fn parse_filter(text: &str) -> Result<EnvFilter, String> {
+fn parse_filter(text: &str) -> Result<Targets, String> {
     let is_level = text.parse::<LevelFilter>().is_ok();
     // A single word that is no level would be the name of a module, and hide all other messages.
     if !is_level && !text.contains(['=', ',']) {
         return Err(format!("TERCET_LOG: '{text}' is not one of error, warn, info, debug, trace, off"));
     }
-    EnvFilter::try_new(text).map_err(|error| format!("TERCET_LOG: '{text}' is not a valid filter: {error}"))
+    // `Targets` would take an empty part for the level `error`.
+    let parts: Vec<&str> = text.split(',').filter(|part| !part.is_empty()).collect();
+    parts.join(",").parse().map_err(|error| format!("TERCET_LOG: '{text}' is not a valid filter: {error}"))
 }
 
 struct TextOrJson(Format);
@@ -253,6 +258,18 @@ mod tests {
         let counted = "10:00Z  WARN a\nthe last message was repeated 2 times\n10:02Z  WARN b\nc\n";
         assert_eq!(written(Duration::from_secs(60)), counted);
         assert_eq!(written(Duration::ZERO), lines.concat());
+    }
+
+    #[test]
+    fn filter_selects_levels_and_modules() {
+        let shows_info =
+            |text| parse_filter(text).unwrap().would_enable("tercet::node", &tracing::Level::INFO);
+        for text in ["info", "info,", "debug", "TRACE", "warn,tercet=debug"] {
+            assert!(shows_info(text), "{text}");
+        }
+        for text in ["off", "error", "warn", "info,tercet=warn"] {
+            assert!(!shows_info(text), "{text}");
+        }
     }
 
     #[test]
