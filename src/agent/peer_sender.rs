@@ -16,7 +16,7 @@ use crate::base::ids::GroupId;
 use crate::base::net::{Net, NetStream, Readiness};
 use crate::metrics::{Counter, Counters};
 use crate::protocol::peer::{
-    encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
+    AppendHeader, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 
 /// Bytes that may wait for the socket. Above that, commands stay in the ring.
@@ -194,7 +194,7 @@ fn queue<S: NetStream>(connection: &mut Connection<S>, group: GroupId, command: 
         SenderCommand::Repair { message, entries } => {
             let bytes = entries.iter().map(crate::entry::Entry::len_bytes).sum();
             let count = entries.len();
-            connection.outbox.push_with(|out| encode_repair_header(group, &message, (count, bytes), out));
+            connection.outbox.push_with(|out| encode_repair_header(group, &message, count, bytes, out));
             for entry in entries {
                 connection.outbox.push_shared(entry);
             }
@@ -203,8 +203,8 @@ fn queue<S: NetStream>(connection: &mut Connection<S>, group: GroupId, command: 
             let bytes = entries.iter().map(crate::entry::Entry::len_bytes).sum();
             let count = entries.len();
             connection.outbox.push_with(|out| {
-                let prev = (prev, prev_chain);
-                encode_append_header(group, term, prev, commit, wants_reply, (count, bytes), out);
+                let header = AppendHeader { term, prev, prev_chain, commit, wants_reply };
+                encode_append_header(group, header, count, bytes, out);
             });
             for entry in entries {
                 connection.outbox.push_shared(entry);

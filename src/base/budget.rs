@@ -1,4 +1,7 @@
 //! Memory that the connections of a gateway share.
+//!
+//! A limit for each connection would not limit their sum. So a connection takes a [`Share`] of one [`Budget`], and can wait until
+//! enough bytes are free. The budget only counts bytes; it allocates no buffers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,7 +15,7 @@ struct Shared {
     bytes_max: usize,
     used: Mutex<usize>,
     has_fallen: Condvar,
-    /// Its holder is next, so that small requests don't keep a large one waiting for ever.
+    /// The holder of this lock is served next, so that small requests don't keep a large one waiting for ever.
     turn: Mutex<()>,
 }
 
@@ -24,8 +27,9 @@ pub struct Share {
 
 impl Budget {
     pub fn new(bytes_max: usize) -> Self {
-        let (used, has_fallen, turn) = Default::default();
-        Self(Arc::new(Shared { bytes_max, used, has_fallen, turn }))
+        let shared =
+            Shared { bytes_max, used: Mutex::new(0), has_fallen: Condvar::new(), turn: Mutex::new(()) };
+        Self(Arc::new(shared))
     }
 
     pub fn empty_share(&self) -> Share {
@@ -52,7 +56,7 @@ impl Share {
         self.bytes
     }
 
-    /// False: it can't grow, and is as before.
+    /// Returns false, and changes nothing, if the budget has too few free bytes.
     pub fn resize(&mut self, bytes: usize) -> bool {
         let mut used = self.budget.used.lock();
         let new = *used - self.bytes + bytes;
@@ -64,7 +68,7 @@ impl Share {
         true
     }
 
-    /// Takes more, until it has `bytes` or nothing is free.
+    /// Takes more bytes, until the share has `bytes` or nothing is free.
     pub fn grow_to(&mut self, bytes: usize) {
         let mut used = self.budget.used.lock();
         let added = bytes.saturating_sub(self.bytes).min(self.budget.bytes_max.saturating_sub(*used));

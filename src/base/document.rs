@@ -1,4 +1,4 @@
-//! Where an installed program has its documentation.
+//! The path of a page of the documentation, for messages that refer to it.
 
 use std::fmt;
 use std::path::Path;
@@ -11,7 +11,7 @@ const INSTALLED: &str = "/usr/share/doc/tercet";
 pub struct Document<'a>(pub &'a str);
 
 impl Document<'_> {
-    fn find_below(self, installed: &Path) -> String {
+    fn path_below(self, installed: &Path) -> String {
         let page = format!("docs/{}", self.0);
         let path = installed.join(&page);
         if path.exists() { path.display().to_string() } else { page }
@@ -20,7 +20,7 @@ impl Document<'_> {
 
 impl fmt::Display for Document<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.find_below(Path::new(INSTALLED)))
+        f.write_str(&self.path_below(Path::new(INSTALLED)))
     }
 }
 
@@ -34,7 +34,7 @@ mod tests {
         std::fs::create_dir(dir.path().join("docs")).expect("writable");
         std::fs::write(dir.path().join("docs/a.md"), "").expect("writable");
         let installed = dir.path().join("docs/a.md").display().to_string();
-        assert_eq!(Document("a.md").find_below(dir.path()), installed);
-        assert_eq!(Document("b.md").find_below(dir.path()), "docs/b.md");
+        assert_eq!(Document("a.md").path_below(dir.path()), installed);
+        assert_eq!(Document("b.md").path_below(dir.path()), "docs/b.md");
     }
 }

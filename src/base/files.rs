@@ -1,4 +1,4 @@
-//! Files that a running program reads again.
+//! Reads the small files that a running program reloads: settings, certificates and keys.
 
 use std::path::Path;
 use std::{fs, io};

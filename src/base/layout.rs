@@ -154,6 +154,7 @@ impl Field {
     #[inline]
     pub fn read<T: Stored>(&self, reader: &mut ByteReader<'_>) -> Result<T, LayoutError> {
         let bytes = reader.take(self.bytes)?;
+        // The field as a little-endian number, for the limits `from` and `to`.
         let number = bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let is_in_range = (self.least.unwrap_or(0)..=self.most.unwrap_or(u64::MAX)).contains(&number);
         match T::from_bytes(bytes).filter(|_| is_in_range) {

@@ -1,4 +1,5 @@
-//! PEM files, as other programs write them.
+//! Prepares PEM files from other programs for the parser. Also recognizes other formats of keys and certificates, so that an
+//! error can name the command that converts them.
 
 use super::text::{BYTE_ORDER_MARK, ForeignFormat, find_foreign_format, format};
 
@@ -47,7 +48,7 @@ pub fn find_other_format(bytes: &[u8]) -> Option<ForeignFormat> {
     label.or_else(der).map(|(_, format)| *format).or_else(|| find_foreign_format(bytes))
 }
 
-/// Empty if it is no DER.
+/// The bytes after the header of the outer DER sequence. Empty if the file is no DER.
 fn der_content(bytes: &[u8]) -> &[u8] {
     match bytes {
         // The length of the length.

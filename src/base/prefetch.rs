@@ -1,4 +1,6 @@
 //! Asks the processor to load memory into its cache.
+//!
+//! Lookups in a large table mostly wait for memory. If several loads start early, their waits overlap. No result depends on this.
 
 use std::sync::Arc;
 

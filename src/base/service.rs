@@ -1,4 +1,5 @@
-//! The condition of a node's service. Nodes send it to each other, and `tercet status` shows it.
+//! The kinds of state machines in a node, and their conditions. Nodes send the condition to each other, and `tercet status` shows
+//! it.
 
 /// A node can run two state machines, each with its own thread and saved state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,24 +27,25 @@ pub enum ServiceCondition {
     /// The node has no service.
     #[default]
     None = 0,
-    /// It waits until the cluster has its name.
+    /// The service waits until the cluster has its name.
     Waiting = 1,
-    /// It loads the saved state.
+    /// The service loads the saved state.
     Loading = 2,
     Running = 3,
-    /// It waits until more of its outputs are in the log.
+    /// The service waits until more of its outputs are in the log.
     Paused = 4,
-    /// It is slow, or hangs.
+    /// The service is slow, or hangs.
     Behind = 5,
     /// The node's log begins after the saved state, so it waits for the next one.
     LacksState = 6,
-    /// It has a defect.
+    /// The service has a defect.
     Stopped = 7,
-    /// It can't begin, because of its name or the cluster version.
+    /// The service can't begin, because of its name or the cluster version.
     Refused = 8,
 }
 
 impl ServiceCondition {
+    /// In the order of the numbers.
     const ALL: [(Self, &'static str); 9] = [
         (Self::None, "none"),
         (Self::Waiting, "waiting"),
@@ -61,7 +63,8 @@ impl ServiceCondition {
     }
 
     pub const fn name(self) -> &'static str {
-        Self::ALL[self as usize].1
+        let (_, name) = Self::ALL[self as usize];
+        name
     }
 
     /// Whether outputs would be written in time if this node led.

@@ -1,4 +1,7 @@
 //! Recognizes files that must be converted first, by how they begin.
+//!
+//! Examples are UTF-16, gzip, and CSV in place of JSON lines. A parser's error would not help the user, so each format comes with
+//! the command that converts it. This file only guesses the format, and converts nothing.
 
 use std::fmt;
 
@@ -88,15 +91,19 @@ fn has_key_before_object(line: &[u8]) -> bool {
         && key.iter().rfind(|byte| **byte != b' ').is_some_and(|separator| b":\t;,|=".contains(separator))
 }
 
-/// Every newline is this one, and no character is zero. Or over three quarters of the characters have their zeros where it has them, and the first newline
-/// is this one.
+/// Whether the text seems to have the encoding of 2 or 4 bytes in which a newline is `newline`.
 fn is_wide(text: &[u8], newline: &[u8]) -> bool {
     let chars = || text.chunks_exact(newline.len());
+
+    // It is enough if every newline has this form, and no character is zero.
     let mut newlines = chars().filter(|char| char.contains(&b'\n')).peekable();
     let has_zeros_only = |char: &[u8]| char.iter().all(|byte| *byte == 0);
     if newlines.peek().is_some() && newlines.all(|char| char == newline) && !chars().any(has_zeros_only) {
         return true;
     }
+
+    // Otherwise, over three quarters of the characters must have their zeros where `newline` has them. The first newline, if
+    // there is one, must also have this form.
     let groups = text.len() / 4;
     let width = newline.len();
     let mut zeros = [0; 4];

@@ -1,4 +1,4 @@
-//! Threads that run inside the programs of users.
+//! Starts the library's threads inside the programs of users, without taking signals away from these programs.
 
 use std::io;
 use std::mem::MaybeUninit;

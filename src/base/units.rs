@@ -38,9 +38,10 @@ pub fn parse_duration_ns(text: &str) -> Result<u64, UnitError> {
     let mut rest = text;
     let mut previous_unit = "";
     loop {
-        let (number, after) = split(rest).ok_or_else(|| error(DURATION))?;
+        let (number, after) = split_number(rest).ok_or_else(|| error(DURATION))?;
         let (unit, next) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
         let unit = unit.trim();
+        // In `1y6m` or `6m2d`, the user probably means months.
         if matches!((previous_unit, unit), ("y", "m") | ("m", "d" | "w" | "y")) {
             return Err(error(WITHOUT_MONTHS));
         }
@@ -78,7 +79,7 @@ fn unit_ns(unit: &str) -> Option<u64> {
 /// [`UnitError`] if the text is not a size or the result does not fit 64 bits.
 pub fn parse_size_bytes(text: &str) -> Result<u64, UnitError> {
     let error = || UnitError { text: text.to_owned(), expected: SIZE };
-    let (number, unit) = split(text).ok_or_else(error)?;
+    let (number, unit) = split_number(text).ok_or_else(error)?;
     let scale: u64 = match unit {
         "" | "B" => 1,
         "KiB" => 1 << 10,
@@ -94,7 +95,8 @@ pub fn parse_size_bytes(text: &str) -> Result<u64, UnitError> {
     u64::try_from(value).map_err(|_| UnitError { expected: IN_RANGE, ..error() })
 }
 
-fn split(text: &str) -> Option<(&str, &str)> {
+/// The number at the start of the text, and the rest.
+fn split_number(text: &str) -> Option<(&str, &str)> {
     let text = text.trim();
     let end = text.find(|c: char| !(c.is_ascii_digit() || c == '_' || c == '.')).unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
@@ -130,8 +132,8 @@ pub fn show_ns(ns: u64) -> String {
 /// Formats a size with a unit that keeps the number short.
 #[must_use]
 pub fn show_bytes(bytes: u64) -> String {
-    match SIZE_UNITS.iter().find(|(scale, _)| bytes >= *scale) {
-        Some((scale, unit)) => format!("{:.1} {unit}", bytes as f64 / *scale as f64),
+    match SIZE_UNITS.iter().find(|unit| bytes >= unit.scale) {
+        Some(Unit { scale, symbol }) => format!("{:.1} {symbol}", bytes as f64 / *scale as f64),
         None => format!("{bytes} B"),
     }
 }
@@ -179,9 +181,25 @@ pub fn counted(count: u64, one: &str, several: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { several })
 }
 
-const DURATION_UNITS: [(u64, &str); 5] =
-    [(3_600 * NS_PER_S, "h"), (60 * NS_PER_S, "m"), (NS_PER_S, "s"), (NS_PER_MS, "ms"), (1_000, "us")];
-const SIZE_UNITS: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+/// A unit for printing. In a list, the largest unit is first.
+struct Unit {
+    /// In nanoseconds or bytes.
+    scale: u64,
+    symbol: &'static str,
+}
+
+const DURATION_UNITS: [Unit; 5] = [
+    Unit { scale: 3_600 * NS_PER_S, symbol: "h" },
+    Unit { scale: 60 * NS_PER_S, symbol: "m" },
+    Unit { scale: NS_PER_S, symbol: "s" },
+    Unit { scale: NS_PER_MS, symbol: "ms" },
+    Unit { scale: 1_000, symbol: "us" },
+];
+const SIZE_UNITS: [Unit; 3] = [
+    Unit { scale: 1 << 30, symbol: "GiB" },
+    Unit { scale: 1 << 20, symbol: "MiB" },
+    Unit { scale: 1 << 10, symbol: "KiB" },
+];
 
 /// The exact duration, in the largest possible unit.
 #[must_use]
@@ -201,10 +219,10 @@ pub fn size_text(bytes: u64) -> String {
     in_units(bytes, &SIZE_UNITS, "B")
 }
 
-fn in_units(value: u64, units: &[(u64, &str)], smallest: &str) -> String {
-    let whole = units.iter().find(|(scale, _)| value != 0 && value.is_multiple_of(*scale));
+fn in_units(value: u64, units: &[Unit], smallest: &str) -> String {
+    let whole = units.iter().find(|unit| value != 0 && value.is_multiple_of(unit.scale));
     match whole {
-        Some((scale, unit)) => format!("{}{unit}", value / scale),
+        Some(Unit { scale, symbol }) => format!("{}{symbol}", value / scale),
         None => format!("{value}{smallest}"),
     }
 }

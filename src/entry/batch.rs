@@ -1,4 +1,8 @@
 //! Collects events for the leader's next batch.
+//!
+//! One entry for each event would pay for a header, checksums and replication each time. So up to 64 events share an entry. They
+//! arrive already encoded, and are copied straight into the buffer that becomes the entry. This file changes only the open batch;
+//! the batcher appends the sealed entry.
 
 use super::error::EntryError;
 use super::event::{EVENT_BYTES_MIN, PRODUCER_SLOT_AT, declared_bytes};
@@ -21,6 +25,13 @@ const _: () = assert!(
     "every valid event fits into an empty batch"
 );
 
+/// Identifies a producer within a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SlotKey {
+    id: ProducerId,
+    epoch: Epoch,
+}
+
 /// Collects events into the body of one entry.
 ///
 /// The batcher calls [`push`](Self::push) for the events that have arrived and [`seal`](Self::seal) once
@@ -33,8 +44,9 @@ pub struct BatchAccumulator {
     pub(super) limits: BatchLimits,
     /// Empty, or the start of an entry: space for the header and the fixed part, then events.
     pub(super) buffer: Vec<u8>,
+    /// The encoded producers.
     section: Vec<u8>,
-    pub(super) slots: Vec<(ProducerId, Epoch)>,
+    pub(super) slots: Vec<SlotKey>,
     /// The slot of the last event. The next event often has the same producer.
     last_slot: usize,
     event_count: usize,
@@ -147,10 +159,10 @@ impl BatchAccumulator {
         if known.is_none() {
             check_producer(&producer)?;
         }
-        let (used_bytes, events_max, bytes_max) = match self.is_empty() {
-            true => (EVENTS_AT + TRAILER_BYTES, BATCH_EVENTS_MAX, ENTRY_BYTES_MAX),
-            false => (self.entry_bytes(), self.limits.events_max, self.limits.bytes_max),
-        };
+
+        let used_bytes = if self.is_empty() { EVENTS_AT + TRAILER_BYTES } else { self.entry_bytes() };
+        let events_max = if self.is_empty() { BATCH_EVENTS_MAX } else { self.limits.events_max };
+        let bytes_max = if self.is_empty() { ENTRY_BYTES_MAX } else { self.limits.bytes_max };
         let producer_bytes = if known.is_some() { 0 } else { producer_bytes(producer.name.len()) };
         if self.event_count + count > events_max
             || used_bytes + producer_bytes + encoded_events.len() > bytes_max
@@ -189,6 +201,7 @@ impl BatchAccumulator {
     fn append(&mut self, encoded_events: &[u8]) {
         let mut at = self.buffer.len();
         self.buffer.extend_from_slice(encoded_events);
+        // Clients send zero as the producer slot, because only the batch knows the right one.
         let slot = (self.last_slot as u16).to_le_bytes();
         while let Some(bytes) = declared_bytes(&self.buffer[at..]) {
             self.buffer[at + PRODUCER_SLOT_AT..][..2].copy_from_slice(&slot);
@@ -225,6 +238,7 @@ impl BatchAccumulator {
         let mut buffer = std::mem::take(&mut self.buffer);
         let fixed = encode_fixed(self.slots.len(), buffer.len() - EVENTS_AT);
         buffer[EntryHeader::BYTES..EVENTS_AT].copy_from_slice(&fixed);
+
         let total_bytes = buffer.len() + self.section.len() + TRAILER_BYTES;
         // The hot tail keeps this buffer: return unused memory, so that its size is close to the sum of its entries.
         buffer.reserve_exact(total_bytes - buffer.len());
@@ -233,6 +247,7 @@ impl BatchAccumulator {
             buffer.shrink_to(total_bytes);
         }
         self.capacity_hint = total_bytes.max(self.capacity_hint - self.capacity_hint / 16);
+
         let event_count = self.event_count as u32;
         self.clear();
         let entry = finish(buffer, EntryKind::Events, event_count, context);
@@ -257,15 +272,16 @@ impl BatchAccumulator {
     }
 
     fn slot_of(&self, id: ProducerId, epoch: Epoch) -> Option<usize> {
-        if self.slots.get(self.last_slot) == Some(&(id, epoch)) {
+        let wanted = SlotKey { id, epoch };
+        if self.slots.get(self.last_slot) == Some(&wanted) {
             return Some(self.last_slot);
         }
-        self.slots.iter().position(|&key| key == (id, epoch))
+        self.slots.iter().position(|&key| key == wanted)
     }
 
     fn add_producer(&mut self, producer: &ProducerRef<'_>) -> usize {
         encode_producer(&mut self.section, producer);
-        self.slots.push((producer.id, producer.epoch));
+        self.slots.push(SlotKey { id: producer.id, epoch: producer.epoch });
         self.slots.len() - 1
     }
 }

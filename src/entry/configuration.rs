@@ -1,9 +1,13 @@
 //! The body of a configuration entry: the members and the settings that all nodes of a cluster must share.
 //!
-//! Version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
-//! from cluster version 3 on, 5 with `ids_max`, 6 with standby nodes, 7 with an archive, or 8 if its rules have a history.
-//! Builds without support for a version
-//! halt at such an entry. So they never apply the log with the wrong rules (decisions 0003 and 0006).
+//! These values are in the log, and not in settings files, so that all nodes change them at the same entry. The *cluster version*
+//! says which features the log may contain. The *entry version* is the format of this body, and is the lowest one that fits the
+//! configuration. A build halts at an entry version that it doesn't know, so it never applies the log with the wrong rules
+//! (decisions 0003 and 0006).
+//!
+//! Entry version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
+//! from cluster version 3 on. They have 5 with `ids_max`, 6 with standby nodes, 7 with an archive, or 8 if its rules have a
+//! history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -122,9 +126,11 @@ impl Configuration {
         if self.producers_window_ns > COUNTER_MAX {
             return Err(EntryError::OutOfRange("producers_window_ns"));
         }
-        if self.ids_max > if self.cluster_version >= IDS_MAX_SINCE { IDS_MAX } else { 0 } {
+        let ids_allowed = if self.cluster_version >= IDS_MAX_SINCE { IDS_MAX } else { 0 };
+        if self.ids_max > ids_allowed {
             return Err(EntryError::OutOfRange("ids_max"));
         }
+
         if self.voters.is_empty() {
             return Err(EntryError::Malformed("a configuration has no voter"));
         }
@@ -143,6 +149,7 @@ impl Configuration {
         if self.learners.iter().any(votes) {
             return Err(EntryError::Malformed("a node is both voter and learner"));
         }
+
         if !self.standbys.is_empty() && self.cluster_version < STANDBYS_SINCE {
             return Err(EntryError::Malformed("this cluster version has no standby nodes"));
         }
@@ -246,6 +253,7 @@ impl Configuration {
         out.put(&header.encode());
         out.extend(self.members().flat_map(Member::encode));
         out.put(self.cluster_name.as_bytes());
+
         if self.entry_version() >= ENTRY_VERSION_NAMES {
             out.put_u32(self.producers_names_max);
         }
@@ -253,6 +261,7 @@ impl Configuration {
             out.put_u32(self.ids_max);
         }
         if self.entry_version() >= ENTRY_VERSION_STANDBYS {
+            // One bit for each learner says whether it is a standby node.
             let bits =
                 self.learners.iter().enumerate().filter(|(_, learner)| self.is_standby(learner.node_id));
             out.put_u8(bits.map(|(at, _)| 1 << at).sum());
@@ -283,6 +292,7 @@ impl Configuration {
         }
         let archive =
             (version >= ENTRY_VERSION_ARCHIVE).then(|| ArchiveRules::parse(&mut reader)).transpose()?;
+
         let mut addresses = BTreeMap::new();
         if version >= ENTRY_VERSION_ADDRESSES {
             for member in &members {
@@ -298,6 +308,7 @@ impl Configuration {
         if reader.left() != 0 {
             return Err(EntryError::Malformed("bytes follow the last field of a configuration"));
         }
+
         let learners = members.split_off(usize::from(header.voter_count));
         members.shrink_to_fit();
         let standbys = learners.iter().enumerate().filter(|(at, _)| standby_bits >> at & 1 == 1);

@@ -1,4 +1,6 @@
 //! A dead letter is the copy of an event that a consumer has given up.
+//!
+//! This file has the names that mark dead letters, and finds the oldest event of which an entry may contain a copy.
 
 use super::event::EventView;
 use super::events::EventsView;

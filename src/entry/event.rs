@@ -1,4 +1,8 @@
 //! One event. Publish frames, batches and subscribers use the same layout.
+//!
+//! An event is a fixed part of 32 bytes, the topic, the attributes, the body, and padding to a multiple of 8 bytes. With one
+//! layout, nodes pass events on without encoding them again. [`check_event`] and [`parse_event`] accept any input. The other
+//! readers skip the checks, and need bytes that one of these two has accepted.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -57,6 +61,13 @@ pub struct EventView<'a> {
     pub body: &'a [u8],
     /// The complete encoded event, including padding.
     pub encoded: &'a [u8],
+}
+
+/// The id of an event, and the topic within which it is unique.
+#[derive(Clone, Copy, Debug)]
+pub struct TopicAndId<'a> {
+    pub topic: &'a [u8],
+    pub id: &'a [u8],
 }
 
 /// The fields of an event to encode.
@@ -144,6 +155,7 @@ pub fn check_event(bytes: &[u8]) -> Result<&RawEvent, EntryError> {
     if event_bytes != pad8(used) {
         return Err(EntryError::Malformed("the sizes of an event contradict each other"));
     }
+
     let Some(encoded) = bytes.get(..event_bytes) else {
         return Err(EntryError::Truncated { needed: event_bytes, left: bytes.len() });
     };
@@ -153,6 +165,7 @@ pub fn check_event(bytes: &[u8]) -> Result<&RawEvent, EntryError> {
     if raw.flags.get() != 0 {
         return Err(EntryError::Malformed("the flags of an event are not zero"));
     }
+
     check_sequence(raw.sequence())?;
     let topic_end = EVENT_FIXED_BYTES + usize::from(raw.topic_bytes);
     check_topic(&encoded[EVENT_FIXED_BYTES..topic_end])?;
@@ -178,7 +191,9 @@ pub fn raw_events(mut bytes: &[u8]) -> impl Iterator<Item = (&RawEvent, &[u8])> 
     std::iter::from_fn(move || {
         let (raw, _) = RawEvent::ref_from_prefix(bytes).ok()?;
         let rest = bytes.get(raw.event_bytes()..)?;
-        Some((raw, std::mem::replace(&mut bytes, rest)))
+        let from_start = bytes;
+        bytes = rest;
+        Some((raw, from_start))
     })
 }
 
@@ -224,9 +239,9 @@ impl RawEvent {
 
     /// The topic and the id, if the event has one. `bytes` begin with this event, which [`check_event`] has accepted.
     #[inline]
-    pub fn id<'a>(&self, bytes: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+    pub fn id<'a>(&self, bytes: &'a [u8]) -> Option<TopicAndId<'a>> {
         let id = self.find_attribute(bytes, ID_ATTRIBUTE)?;
-        Some((self.topic(bytes), id))
+        Some(TopicAndId { topic: self.topic(bytes), id })
     }
 
     /// `bytes` are as for [`id`](Self::id).

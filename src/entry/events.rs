@@ -1,4 +1,7 @@
 //! The body of an events entry: a batch of events and their producers.
+//!
+//! The body has a fixed part, the events, and then each producer once. An event names its producer by a *slot*: its position in
+//! that list. `parse` checks the whole body once. The views then borrow the bytes, and read them without copying.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -87,6 +90,7 @@ impl<'a> ProducersView<'a> {
                 return Err(EntryError::OutOfRange("producer epoch"));
             }
             decode_name(&bytes[PRODUCER_FIXED_BYTES..name_end])?;
+
             let key = &bytes[..PRODUCER_KEY_BYTES];
             if view.positions[..slot].iter().any(|&known| section[usize::from(known)..].starts_with(key)) {
                 return Err(EntryError::Malformed("a producer occurs twice in a batch"));
@@ -147,13 +151,22 @@ impl std::fmt::Debug for ProducersView<'_> {
     }
 }
 
-/// What an [`Entry`](super::Entry) knows of its events. When it is applied, they have left the processor's cache.
+/// Facts about the events, which an [`Entry`](super::Entry) computes when it is created. Reading the events again when the entry is
+/// applied would be slow, because they have left the processor's cache. The default means that nothing is known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Summary {
     single_run: Option<Sequence>,
     has_no_ids: bool,
     has_no_rows: bool,
     has_one_topic: bool,
+}
+
+/// Identifies an event among those of its batch.
+#[derive(Clone, Copy, Debug)]
+pub struct EventIdentity {
+    /// Index of the event's producer in the batch.
+    pub slot: u16,
+    pub sequence: Sequence,
 }
 
 /// A decoded batch. The decoder checked everything, so reading it can't fail.
@@ -199,6 +212,7 @@ impl<'a> EventsView<'a> {
             return Err(EntryError::Malformed("the events of a batch exceed its size"));
         };
         let producers = ProducersView::parse(section, producer_count)?;
+
         let mut slots_used = 0u64;
         let mut at = 0;
         for _ in 0..event_count {
@@ -238,8 +252,9 @@ impl<'a> EventsView<'a> {
     }
 
     /// The `producer_slot` and the sequence of each event, in order. Cheaper than [`EventsView::iter`].
-    pub fn identities(&self) -> impl Iterator<Item = (u16, Sequence)> + use<'a> {
-        raw_events(self.events).map(|(raw, _)| (raw.producer_slot(), raw.sequence()))
+    pub fn identities(&self) -> impl Iterator<Item = EventIdentity> + use<'a> {
+        raw_events(self.events)
+            .map(|(raw, _)| EventIdentity { slot: raw.producer_slot(), sequence: raw.sequence() })
     }
 
     /// The first sequence, if it is known that all events have one producer and consecutive sequences. An

@@ -1,4 +1,8 @@
 //! The header and trailer of an entry, and its chain value.
+//!
+//! The header has its own checksum, so recovery can identify an entry even if its body is damaged. Checksums alone would accept
+//! an intact entry of another history, such as a stale one in a recycled file. So each header also has the chain value of the
+//! entry before it.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -168,6 +172,7 @@ impl EntryHeader {
         if raw.header_crc.get() != computed {
             return Err(EntryError::HeaderCrc { stored: raw.header_crc.get(), computed });
         }
+
         if !(ENTRY_VERSION..=ENTRY_VERSION_MAX).contains(&raw.version) {
             return Err(EntryError::UnknownVersion(raw.version));
         }
@@ -222,6 +227,7 @@ impl EntryHeader {
         if self.body_bytes as usize > ENTRY_BYTES_MAX || total != self.end_of_body() + TRAILER_BYTES {
             return Err(EntryError::Malformed("the sizes of entry and body contradict each other"));
         }
+
         let ranges = [
             ("term", 0, self.term.0),
             ("index", 1, self.index.0),
@@ -233,6 +239,7 @@ impl EntryHeader {
                 return Err(EntryError::OutOfRange(name));
             }
         }
+
         let count_ok = match self.kind {
             EntryKind::Events => (1..=BATCH_EVENTS_MAX).contains(&(self.event_count as usize)),
             EntryKind::Noop

@@ -55,10 +55,10 @@ pub use configuration::{
 pub use dead_letter::{DEAD_LETTER_SUFFIX, LETTER_OFFSET_ATTRIBUTE};
 pub use error::EntryError;
 pub use event::{
-    EVENT_BYTES_MIN, EventParts, EventView, check_event, checked_events, encode_event, encoded_event_bytes,
-    next_checked, parse_event, raw_events, set_sequences,
+    EVENT_BYTES_MIN, EventParts, EventView, TopicAndId, check_event, checked_events, encode_event,
+    encoded_event_bytes, next_checked, parse_event, raw_events, set_sequences,
 };
-pub use events::{Events, EventsView, ProducerRef, ProducersView};
+pub use events::{EventIdentity, Events, EventsView, ProducerRef, ProducersView};
 pub use header::{
     ENTRY_BYTES_MIN, ENTRY_MAGIC, ENTRY_VERSION, ENTRY_VERSION_MAX, EntryHeader, EntryKind, TRAILER_BYTES,
     TRAILER_MAGIC, chain64,
@@ -67,10 +67,13 @@ pub use names::{find_foreign_wildcard, validate_name, validate_topic};
 pub use open_producer::{OpenProducer, put_filter, read_filter};
 pub use owned::Entry;
 pub use partition::{
-    KEY_ATTRIBUTE, PARTITIONS, consumer_of, partition_name, partition_of, partitions_in, split_partition,
+    KEY_ATTRIBUTE, PARTITIONS, PartitionName, consumer_of, partition_name, partition_of, partitions_in,
+    split_partition,
 };
 pub use probe::{Probe, probe};
-pub use row::{DEAD_LETTER_ATTRIBUTE, DueClock, RETRY_SUFFIX, ROW_ATTRIBUTE, RowChange, check_key};
+pub use row::{
+    DEAD_LETTER_ATTRIBUTE, DueClock, RETRY_SUFFIX, ROW_ATTRIBUTE, RowChange, TimeAttribute, check_key,
+};
 pub use row_time::{
     ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes,
     encode_delayed, find_key_of_timer, find_target, is_time_attribute, matches_prefix, strip_later,
@@ -80,7 +83,7 @@ pub use seal::{
     encode_noop, encode_open_producer, encode_state_part, encode_trim,
 };
 pub use service_state::{STATE_PART_BYTES_MAX, StatePart};
-pub use topic_counts::{ArchivedTopics, CopiedList, Place, TopicCounts, TopicRow};
+pub use topic_counts::{ArchivedTopic, ArchivedTopics, CopiedList, Place, TopicCounts, TopicRow};
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
 

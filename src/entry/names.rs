@@ -31,29 +31,30 @@ pub fn validate_topic(topic: &str) -> Result<(), EntryError> {
 
 /// Says what is wrong with a topic filter in the syntax of another system. Here, `orders.>` is the name of a topic.
 pub fn find_foreign_wildcard(filter: &str) -> Option<String> {
-    let starts = std::iter::once(0).chain(filter.match_indices(['.', '/']).map(|(at, _)| at + 1));
-    let mut parts = starts.map(|at| (at, filter[at..].split(['.', '/']).next().unwrap_or_default()));
-    let general = || "Use topics, or prefixes that end in '*', each as a filter of its own".to_owned();
-    let (mistake, advice) = if filter.starts_with('^')
+    const GENERAL_ADVICE: &str = "Use topics, or prefixes that end in '*', each as a filter of its own";
+    let explain = |mistake: &str, advice: &str| match filter.strip_suffix('*') {
+        Some(prefix) => format!("{mistake}: this selects only topics that begin with '{prefix}'. {advice}"),
+        None => format!("{mistake}: this selects only the topic '{filter}'. {advice}"),
+    };
+
+    let is_regular_expression = filter.starts_with('^')
         || filter.ends_with('$')
         || filter == ".*"
         || filter.contains("\\.")
-        || filter.ends_with("]*")
-    {
-        ("a filter is not a regular expression".to_owned(), general())
-    } else if let Some(separator) = filter.matches([',', '|']).next() {
-        (format!("'{separator}' doesn't separate topics"), general())
-    } else {
-        let (at, part) = parts.find(|(_, part)| matches!(*part, ">" | "#" | "+"))?;
-        (
-            format!("'{part}' is no wildcard"),
-            format!("Use '{}*' for all topics with this prefix", &filter[..at]),
-        )
-    };
-    Some(match filter.strip_suffix('*') {
-        Some(prefix) => format!("{mistake}: this selects only topics that begin with '{prefix}'. {advice}"),
-        None => format!("{mistake}: this selects only the topic '{filter}'. {advice}"),
-    })
+        || filter.ends_with("]*");
+    if is_regular_expression {
+        return Some(explain("a filter is not a regular expression", GENERAL_ADVICE));
+    }
+    if let Some(separator) = filter.matches([',', '|']).next() {
+        return Some(explain(&format!("'{separator}' doesn't separate topics"), GENERAL_ADVICE));
+    }
+
+    // The wildcards of NATS and MQTT are whole parts between dots or slashes.
+    let starts = std::iter::once(0).chain(filter.match_indices(['.', '/']).map(|(at, _)| at + 1));
+    let mut parts = starts.map(|at| (at, filter[at..].split(['.', '/']).next().unwrap_or_default()));
+    let (at, part) = parts.find(|(_, part)| matches!(*part, ">" | "#" | "+"))?;
+    let advice = format!("Use '{}*' for all topics with this prefix", &filter[..at]);
+    Some(explain(&format!("'{part}' is no wildcard"), &advice))
 }
 
 /// Checks the name of a producer, cluster or attribute: 1 to [`PRODUCER_NAME_BYTES_MAX`] bytes, no control

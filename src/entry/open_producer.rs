@@ -65,11 +65,12 @@ impl<'a> OpenProducer<'a> {
         let mut reader = ByteReader::new(body);
         let OpenProducerHeader { name_bytes, kind } = OpenProducerHeader::parse(&mut reader)?;
         let name = decode_name(reader.take(usize::from(name_bytes))?)?;
-        let (consumer, filter) = match kind {
-            CONSUMER | PASSING_CONSUMER => (Some(Offset(reader.u64()?)), ""),
-            FILTERED_CONSUMER => (Some(Offset::ZERO), read_filter(&mut reader)?),
-            _ => (None, ""),
+        let consumer = match kind {
+            CONSUMER | PASSING_CONSUMER => Some(Offset(reader.u64()?)),
+            FILTERED_CONSUMER => Some(Offset::ZERO),
+            _ => None,
         };
+        let filter = if kind == FILTERED_CONSUMER { read_filter(&mut reader)? } else { "" };
         let passing = if kind == PASSING_CONSUMER { Passing::parse(&mut reader)? } else { Passing::NONE };
         if kind == PASSING_CONSUMER && (consumer == Some(Offset::ZERO) || passing.is_none()) {
             return Err(EntryError::Malformed("a consumer passes nothing, or has no position"));

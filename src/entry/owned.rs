@@ -1,4 +1,7 @@
 //! An entry that owns its bytes.
+//!
+//! The same entry goes to the disk, to peers and to subscribers. So its contents are checked once, and all users share one
+//! buffer.
 
 use std::fmt;
 use std::sync::Arc;

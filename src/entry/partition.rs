@@ -1,4 +1,7 @@
 //! The partitions of a shared consumer: their names, and which one an event belongs to.
+//!
+//! Workers share a consumer by taking different partitions. The partition follows from the key, so events with one key stay
+//! together. Events without a key are spread by their offsets.
 
 use crate::base::ids::Offset;
 
@@ -21,28 +24,39 @@ pub fn partition_name(consumer: &str, partition: usize) -> String {
     format!("{consumer}*{partition}")
 }
 
+/// The parts of a [`partition_name`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PartitionName<'a> {
+    pub consumer: &'a str,
+    pub partition: usize,
+}
+
 /// The consumer and the number, if this is the name of a partition.
-pub fn split_partition(name: &str) -> Option<(&str, usize)> {
+pub fn split_partition(name: &str) -> Option<PartitionName<'_>> {
     let (consumer, number) = name.rsplit_once('*')?;
+    // `parse` also accepts `+1` and `01`, but a partition has only one name.
     let is_plain = number == "0" || number.starts_with(|first| matches!(first, '1'..='9'));
     let partition = number.parse().ok().filter(|partition| is_plain && *partition < PARTITIONS)?;
-    Some((consumer, partition))
+    Some(PartitionName { consumer, partition })
 }
 
 /// The name that users know: for a partition, that of its consumer.
 pub fn consumer_of(name: &str) -> &str {
-    split_partition(name).map_or(name, |(consumer, _)| consumer)
+    split_partition(name).map_or(name, |parts| parts.consumer)
 }
 
 /// The numbers in a set of partitions, the lowest first.
 pub fn partitions_in(set: u64) -> impl Iterator<Item = usize> + Clone {
+    // Each step clears the lowest bit that is set.
     let sets = std::iter::successors(Some(set), |rest| Some(rest & rest.wrapping_sub(1)));
     sets.take_while(|rest| *rest != 0).map(|rest| rest.trailing_zeros() as usize)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{PARTITIONS, consumer_of, partition_name, partition_of, partitions_in, split_partition};
+    use super::{
+        PARTITIONS, PartitionName, consumer_of, partition_name, partition_of, partitions_in, split_partition,
+    };
     use crate::base::ids::{Offset, Sequence};
     use crate::entry::{EventParts, encode_event, next_checked};
 
@@ -71,7 +85,10 @@ mod tests {
     #[test]
     fn each_partition_has_one_name() {
         for partition in 0..PARTITIONS {
-            assert_eq!(split_partition(&partition_name("a/b", partition)), Some(("a/b", partition)));
+            assert_eq!(
+                split_partition(&partition_name("a/b", partition)),
+                Some(PartitionName { consumer: "a/b", partition })
+            );
         }
         for name in ["a", "a*", "a*64", "a*07", "a*+7", "a*7x"] {
             assert_eq!((split_partition(name), consumer_of(name)), (None, name));

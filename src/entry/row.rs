@@ -1,4 +1,8 @@
-//! Which events change a row of a table (decision 0028).
+//! Recognizes the events that change a row of a table in the key-value store (decision 0028).
+//!
+//! A put or a delete is an ordinary event: its topic is the table, its attribute `key` is the key, and its body is the value.
+//! [`ROW_ATTRIBUTE`] marks it. A plain flag would not do, because a copy of the event in another topic would change a table too.
+//! So the mark contains the topic. This file only reads events; the module `tables` has the rows.
 
 use super::event::EventView;
 use super::partition::KEY_ATTRIBUTE;
@@ -39,6 +43,13 @@ impl DueClock {
     }
 }
 
+/// An attribute with the name of a due time. Its value is not checked yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TimeAttribute<'a> {
+    pub clock: DueClock,
+    pub value: &'a [u8],
+}
+
 /// A put or a delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowChange<'a> {
@@ -47,7 +58,7 @@ pub struct RowChange<'a> {
     /// `None` for a delete.
     pub value: Option<&'a [u8]>,
     /// The first attribute with the name of a due time. [`time_of`](Self::time_of) decides whether it counts.
-    pub time: Option<(DueClock, &'a [u8])>,
+    pub time: Option<TimeAttribute<'a>>,
 }
 
 impl<'a> RowChange<'a> {
@@ -68,8 +79,8 @@ impl<'a> RowChange<'a> {
             match name {
                 ROW_ATTRIBUTE => mark = mark.or(Some(value)),
                 KEY_ATTRIBUTE => key = key.or(Some(value)),
-                AFTER_ATTRIBUTE => time = time.or(Some((DueClock::Log, value))),
-                AT_ATTRIBUTE => time = time.or(Some((DueClock::Unix, value))),
+                AFTER_ATTRIBUTE => time = time.or(Some(TimeAttribute { clock: DueClock::Log, value })),
+                AT_ATTRIBUTE => time = time.or(Some(TimeAttribute { clock: DueClock::Unix, value })),
                 DEAD_LETTER_ATTRIBUTE => return None,
                 _ => {}
             }
@@ -88,6 +99,8 @@ impl<'a> RowChange<'a> {
     }
 }
 
+/// Checks the length of a key.
+///
 /// # Errors
 /// A line for the user.
 pub fn check_key(key: &[u8]) -> Result<(), String> {

@@ -1,10 +1,14 @@
-//! Rows with a due time, and delayed events, which wait as such rows. `agent/batcher/tables/timers.rs` describes the whole way of a timer.
+//! The format of rows with a due time, and of delayed events, which wait as such rows.
+//!
+//! A due time is an attribute of a put: a delay in log time, or a Unix time. A delayed event for `orders` waits as a row of the
+//! table `tercet.later.orders`, so timers need no storage of their own. This file converts between such rows and their events,
+//! and compares times. It fires nothing: `agent/batcher/tables/timers.rs` describes all steps of a timer.
 
 use super::advance::POSITION_ATTRIBUTE;
 use super::attributes::{AttributesView, ID_ATTRIBUTE};
 use super::event::{EventParts, EventView, encode_event};
 use super::partition::{KEY_ATTRIBUTE, consumer_of};
-use super::row::{AFTER_ATTRIBUTE, AT_ATTRIBUTE, DueClock, ROW_ATTRIBUTE, RowChange};
+use super::row::{AFTER_ATTRIBUTE, AT_ATTRIBUTE, DueClock, ROW_ATTRIBUTE, RowChange, TimeAttribute};
 use crate::base::ids::Sequence;
 
 /// The delete of a due row has this attribute: the offset of that row, in decimal digits.
@@ -94,7 +98,7 @@ pub fn find_target(table: &str) -> Option<&str> {
 impl RowChange<'_> {
     /// The due time of a put that this producer has written.
     pub fn time_of(&self, producer: &str) -> Option<RowTime> {
-        let (clock, value) = self.time.filter(|_| self.value.is_some())?;
+        let TimeAttribute { clock, value } = self.time.filter(|_| self.value.is_some())?;
         let (ns, _) = str::from_utf8(value).ok()?.split_once(' ')?;
         let time = RowTime { clock, ns: ns.parse().ok()? };
         (time.to_value(producer).as_bytes() == value).then_some(time)
@@ -116,8 +120,9 @@ pub fn find_key_of_timer(of_row: AttributesView<'_>) -> Option<&[u8]> {
     delayed_attributes(of_row).into_iter().find_map(|(name, value)| (name == KEY_ATTRIBUTE).then_some(value))
 }
 
-/// The attributes of the delayed event that waits in a row with these.
+/// The attributes of the delayed event that waits in a row with the attributes `of_row`.
 pub fn delayed_attributes(of_row: AttributesView<'_>) -> Vec<(&str, &[u8])> {
+    // The first key, mark and due time belong to the row. Later attributes with these names belong to the delayed event.
     let mut own = [Some(KEY_ATTRIBUTE), Some(ROW_ATTRIBUTE), Some(AFTER_ATTRIBUTE)];
     let is_kept = |(name, _): &(&str, &[u8])| {
         let name = if *name == AT_ATTRIBUTE { AFTER_ATTRIBUTE } else { name };
@@ -131,7 +136,8 @@ pub fn delayed_attributes(of_row: AttributesView<'_>) -> Vec<(&str, &[u8])> {
 pub fn encode_delayed(
     table: &str,
     of_row: AttributesView<'_>,
-    (priority, timestamp_unix_ns): (u8, u64),
+    priority: u8,
+    timestamp_unix_ns: u64,
 ) -> Option<Vec<u8>> {
     let topic = find_target(table)?;
     let attributes = &delayed_attributes(of_row);

@@ -1,4 +1,7 @@
 //! Encodes the leader's new entries.
+//!
+//! To *seal* an entry is to give its body a header, checksums and a trailer, for one place in the log. Its bytes never change
+//! afterwards. These functions only return the entry; the caller appends it.
 
 use super::advance::{ConsumerPosition, POSITIONS_MAX};
 use super::configuration::Configuration;

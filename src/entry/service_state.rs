@@ -1,4 +1,7 @@
 //! The body of a `service_state` entry: a part of a service's saved state (decision 0022).
+//!
+//! A snapshot can be larger than an entry, so it is stored in parts. A save can stop halfway, so only its last part makes the
+//! state valid. That part has the index of the first one.
 
 use super::error::EntryError;
 use crate::base::bytes::ByteReader;
@@ -30,12 +33,12 @@ layout! {
 }
 
 impl StatePart {
-    /// Whether it makes the state valid.
+    /// Whether this part makes the state valid.
     pub const fn is_last(&self) -> bool {
         self.first_part.0 > 0
     }
 
-    /// Whether it is valid in an entry with this index and `base_offset`: a state contains only what precedes its parts.
+    /// Whether this part is valid in an entry with this index and `base_offset`: a state contains only what precedes its parts.
     pub fn fits(&self, index: LogIndex, base_offset: Offset) -> bool {
         let is_in_order = !self.is_last() || (self.next_index..index).contains(&self.first_part);
         is_in_order && self.next_index <= index && self.next_offset <= base_offset

@@ -1,4 +1,7 @@
 //! How many events each topic has in a part of the log. Topic lists and the replies to `topics` contain these rows.
+//!
+//! The rows of consecutive parts can be added up, so a count need not read their events again. This file adds, encodes and
+//! decodes rows in memory.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -74,7 +77,7 @@ pub struct CopiedList {
 impl CopiedList {
     pub const ROWS_BYTES_MAX: usize = ENTRY_BYTES_MAX;
 
-    /// The answer of a node that still counts the topics. Each request continues that.
+    /// The answer of a node that still counts the topics. Each request continues the count.
     pub const fn unfinished(end: Place) -> Self {
         Self { start: end, end, rows: Vec::new() }
     }
@@ -157,10 +160,18 @@ impl TopicCounts {
     }
 }
 
+/// The archived events of one topic.
+#[derive(Clone, Copy, Debug)]
+pub struct ArchivedTopic {
+    pub row: TopicRow,
+    /// Their size before compression.
+    pub bytes: u64,
+}
+
 /// The archived events of each topic, and their bytes before compression. Add them in the order of the log.
 #[derive(Default, Debug)]
 pub struct ArchivedTopics {
-    pub rows: BTreeMap<Box<str>, (TopicRow, u64)>,
+    pub rows: BTreeMap<Box<str>, ArchivedTopic>,
     encoded_bytes: usize,
 }
 
@@ -170,18 +181,18 @@ impl ArchivedTopics {
     }
 
     pub fn add(&mut self, topic: &str, row: TopicRow, bytes: u64) {
-        if let Some((known, known_bytes)) = self.rows.get_mut(topic) {
+        if let Some(ArchivedTopic { row: known, bytes: known_bytes }) = self.rows.get_mut(topic) {
             let events = known.events.saturating_add(row.events);
             *known = TopicRow { events, first_offset: known.first_offset, ..row };
             *known_bytes = known_bytes.saturating_add(bytes);
         } else {
             self.encoded_bytes += TopicRow::BYTES + 9 + topic.len();
-            self.rows.insert(topic.into(), (row, bytes));
+            self.rows.insert(topic.into(), ArchivedTopic { row, bytes });
         }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        for (topic, (row, bytes)) in &self.rows {
+        for (topic, ArchivedTopic { row, bytes }) in &self.rows {
             out.put(&row.encode());
             out.put_u64(*bytes);
             put_name(out, topic);

@@ -1,4 +1,6 @@
 //! A decoded entry that borrows its bytes.
+//!
+//! `parse` verifies the checksums without a copy. The body is decoded only on request, by the method for its kind.
 
 use super::advance::PositionsView;
 use super::configuration::Configuration;

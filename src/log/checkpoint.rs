@@ -303,7 +303,7 @@ pub(super) fn encode_prefix(
         request.runs.term_at(floor_before).expect("the log's start must lie within the log")
     };
     let mut runs: Vec<TermRun> = Vec::new();
-    for (term, first) in request.runs.runs() {
+    for EntryId { term, index: first } in request.runs.runs() {
         let first_index = first.max(request.log_start.index);
         if first_index > request.id.index {
             break;
@@ -380,7 +380,9 @@ impl StoredCheckpoint {
 
 /// Decodes the terms after `base` up to `last`; `None` if they do not fit.
 fn restore_runs(bytes: &[u8], base: EntryId, last: EntryId) -> Option<TermRuns> {
-    let pair = |run| TermRun::parse(&mut ByteReader::new(run)).ok().map(|run| (run.term, run.first_index));
+    let pair = |run| {
+        TermRun::parse(&mut ByteReader::new(run)).ok().map(|run| EntryId::new(run.term, run.first_index))
+    };
     let pairs: Option<Vec<_>> = bytes.chunks(TermRun::BYTES).map(pair).collect();
     let runs = TermRuns::from_runs(base, &pairs?, last.index)?;
     (runs.last_id() == last).then_some(runs)

@@ -1,4 +1,8 @@
 //! The parts of messages about the archive, between nodes and with clients (decision 0033).
+//!
+//! Nodes report what their archives lack ([`ArchiveReport`]), and fetch missing events from each other ([`Piece`]). Clients ask
+//! about the archive ([`ArchiveQuestion`]), and change its rules ([`ArchiveChange`]). This file has only the types and their
+//! encodings.
 
 use super::frame::{wire_choice, wire_struct};
 use crate::base::ids::{LogIndex, NodeId, Offset};
@@ -18,7 +22,7 @@ wire_struct!(Stored { first, passing, lost: list(LOST_SPANS_MAX) });
 /// What the archive of a node has on its disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ArchiveReport {
-    /// The index of the rules that it uses.
+    /// The index of the rules that the node uses.
     pub rules_index: LogIndex,
     /// No file has an event that the rules of this index, or earlier ones, have removed.
     pub clean_index: LogIndex,
@@ -43,13 +47,13 @@ wire_struct!(ArchiveReport {
 });
 
 impl ArchiveReport {
-    /// The first event from this one on that it lacks.
+    /// The first event from `offset` on that the archive lacks.
     pub fn find_gap(&self, offset: Offset) -> Offset {
         let gap = self.gaps.iter().find(|gap| gap.next > offset);
         gap.map_or(crate::entry::NEVER, |gap| gap.first.max(offset))
     }
 
-    /// Its gaps are exact only before this offset, because a full report joins the later ones.
+    /// The gaps are exact only before this offset, because a full report joins the later ones.
     pub fn find_exact_end(&self) -> Offset {
         self.gaps.get(GAPS_MAX - 1).map_or(crate::entry::NEVER, |joined| joined.first)
     }
@@ -74,11 +78,11 @@ wire_struct!(PieceRequest { rules_index, span });
 /// All kept events of a span.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Piece {
-    /// The index of the sender's rules. Zero: it can't read its archive now.
+    /// The index of the sender's rules. Zero: the sender can't read its archive now.
     pub rules_index: LogIndex,
-    /// It begins at the requested offset. If it is empty, the sender lacks that event.
+    /// The span begins at the requested offset. If it is empty, the sender lacks that event.
     pub span: Span,
-    /// If it is empty: the next event that the sender has. Otherwise the end of the sender's file, or [`Self::UNKNOWN_ORIGIN`].
+    /// If the span is empty: the next event that the sender has. Otherwise the end of the sender's file, or [`Self::UNKNOWN_ORIGIN`].
     pub boundary: Offset,
     /// The latest log time that the first of these events can have. Release 0.4 sends the first time of that file.
     pub first_time_ns: u64,

@@ -131,6 +131,8 @@ impl Raft {
             }
             _ => {}
         }
+
+        // A leader tracks exactly the other members, and transfers leadership only to a voter.
         let next = self.log.last_index().next();
         let id = self.config.id;
         let membership = self.memberships.newest();

@@ -6,6 +6,10 @@
 //!      ▲                 │ same term, nothing written          │ term + 1 and own vote: hard state first
 //!      └─────────────────┴─────────────────────────────────────┘ message from a leader, or a higher term
 //! ```
+//!
+//! A node that is cut off would raise its term at each timeout, and depose a working leader when it returns. So it first asks for
+//! pre-votes, which change no term. This file changes the role, the term, the vote and the count of votes. `pre_vote.rs` decides
+//! when pre-votes are requested.
 
 use super::hard_state::HardState;
 use super::message::Message;
@@ -96,6 +100,7 @@ impl Raft {
         } else if term > own && is_leader_suspected && last < self.last_id() {
             self.skip_pre_vote_wait();
         } else if term > own && self.leading.is_none() && !is_leader_suspected && self.could_vote_for(last) {
+            // Only the live leader is in the way. If it turns out to be down, `suspect_leader` answers this request again.
             self.refused_pre_vote = Some(PreVoteRequest { from, term, last });
         }
         let term = if granted { term } else { own };
@@ -128,8 +133,10 @@ impl Raft {
             self.adopt_term(term);
         }
         let hard = *self.hard.get();
-        let free = hard.voted_for == Some(from) || (hard.voted_for.is_none() && self.leader.is_none());
-        let granted = term == hard.term && free && self.leading.is_none() && self.could_vote_for(last);
+        let is_vote_free =
+            hard.voted_for == Some(from) || (hard.voted_for.is_none() && self.leader.is_none());
+        let granted =
+            term == hard.term && is_vote_free && self.leading.is_none() && self.could_vote_for(last);
         if granted {
             self.become_passive();
             self.hard.put(HardState { voted_for: Some(from), ..hard });
@@ -170,8 +177,9 @@ impl Raft {
     /// Handles a leadership transfer: campaigns at once, without pre-votes. Only the leader of the current term may
     /// ask for it (PITFALLS 35).
     pub(super) fn on_timeout_now(&mut self, from: NodeId, term: Term) {
-        let current = term == self.term() && self.leader == Some(from) && self.role == Role::Follower;
-        if current && self.unconfirmed_tail().is_none() && !self.disk_stalled && self.knows_all_voters() {
+        let is_from_leader = term == self.term() && self.leader == Some(from) && self.role == Role::Follower;
+        let may_campaign = self.unconfirmed_tail().is_none() && !self.disk_stalled && self.knows_all_voters();
+        if is_from_leader && may_campaign {
             self.campaign();
         }
     }

@@ -11,6 +11,10 @@
 //!                                      ──▶ Accepted{matched, min(stable, matched)}   when that minimum rises,
 //!   log_stable ──────────────────────────────────────────────────────────────────▶   or on request
 //! ```
+//!
+//! The end of a follower's log may come from an earlier leader. So the follower commits and acknowledges only up to `matched`,
+//! the last index that it has compared with this term's leader. This file changes the terms of the log, `matched` and the commit
+//! index. The caller stores the entries, as the [`LogOp`]s say.
 
 use super::membership::MembershipLog;
 use super::message::{AppendOutcome, Message};

@@ -1,4 +1,7 @@
 //! Hard state: it must be durable before messages that depend on it are sent (Raft paper, figure 2).
+//!
+//! A node that forgets its vote in a crash could vote twice in a term. But the core can't wait for the disk. So each change gets
+//! a version: the caller writes the state and reports that version, and the core holds its messages until then.
 
 use std::hash::{Hash, Hasher};
 
@@ -19,6 +22,14 @@ impl HardState {
     pub fn has_other_leader(&self, own: NodeId, after: Term) -> bool {
         self.term > after && self.voted_for != Some(own)
     }
+}
+
+/// A hard state that the caller must make durable.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct HardStateWrite {
+    /// Pass it to [`Raft::hard_state_flushed`](super::Raft::hard_state_flushed) afterwards.
+    pub version: u64,
+    pub state: HardState,
 }
 
 /// The unconfirmed tail of a node that does not know which entries it lost, in terms up to `term`.
@@ -97,12 +108,12 @@ impl HardStateCell {
         self.reported < self.version
     }
 
-    pub(super) fn take_new(&mut self) -> Option<(u64, HardState)> {
+    pub(super) fn take_new(&mut self) -> Option<HardStateWrite> {
         if self.reported == self.version {
             return None;
         }
         self.reported = self.version;
-        Some((self.version, self.state))
+        Some(HardStateWrite { version: self.version, state: self.state })
     }
 
     /// Notes a durable version, unless it was never reported. Returns the newest durable one.

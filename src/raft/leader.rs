@@ -2,6 +2,9 @@
 //!
 //! Entries are pulled. The caller asks [`Raft::next_send`], sends what it can, and reports that with [`Raft::sent`].
 //! So a slow peer delays no other, and no entry is queued twice.
+//!
+//! This file changes the [`Progress`] of the peers, and decides what is committed. A leader that is cut off never receives a
+//! higher term, so it steps down by itself when no quorum answers (*check-quorum*).
 
 use super::message::{AppendOutcome, Message};
 use super::node::Raft;
@@ -16,6 +19,12 @@ impl Raft {
     pub(super) fn become_leader(&mut self) {
         assert!(self.role == Role::Candidate, "election invariant: a {:?} must not become leader", self.role);
         assert!(self.hard.is_durable(), "hard state invariant: a leader's term and vote must be durable");
+        let votes = self.tally.granted.len() + 1;
+        assert!(
+            votes >= self.memberships.newest().quorum(),
+            "election invariant: {votes} votes are no quorum"
+        );
+
         let id = self.config.id;
         let next = self.log.last_index().next();
         let peers: Vec<Progress> = self
@@ -25,6 +34,8 @@ impl Raft {
             .filter(|&peer| peer != id)
             .map(|peer| Progress::new(peer, next))
             .collect();
+
+        // Entries of older terms are committed only together with an entry of this term, so append one at once.
         let first = self.log.push(self.term());
         self.log_ops.push(LogOp::AppendTermStart { id: first });
         self.tally = Tally::default();
@@ -187,6 +198,7 @@ impl Raft {
         let log = &self.log;
         let progress = self.leading.as_mut()?.peer_mut(peer)?;
         assert!(durable, "hard state invariant: nothing may be sent in a term that is not durable");
+
         if progress.needs_checkpoint() {
             return None;
         }
@@ -197,6 +209,7 @@ impl Raft {
         if progress.state() == ProgressState::Probe {
             return (!progress.is_probe_pending()).then(|| plan(prev.index, true));
         }
+
         let capacity =
             u64::from(self.config.inflight_entries_limit).saturating_sub(progress.in_flight_entries());
         if capacity == 0 || progress.in_flight_bytes() >= self.config.inflight_bytes_limit {

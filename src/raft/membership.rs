@@ -1,4 +1,8 @@
-//! Voters and learners.
+//! Voters and learners, and which membership is in force.
+//!
+//! A configuration counts as soon as its entry is appended, but that entry can still be truncated. So the newest membership alone
+//! is not enough: [`InForce`] also keeps the earlier ones, until a later one is committed. `change.rs` decides which changes are
+//! allowed.
 
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::limits::NODES_MAX;
@@ -27,7 +31,7 @@ pub struct Membership {
     /// See [`Membership::with_replaced`].
     replaced: Option<NodeId>,
     /// See [`Membership::waiting_for_voters`].
-    is_awaiting: bool,
+    is_waiting_for_voters: bool,
 }
 
 impl Membership {
@@ -46,14 +50,14 @@ impl Membership {
         if let Some(pair) = all.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(MembershipError::Twice(pair[0]));
         }
-        Ok(Self { voters, learners, standbys: Vec::new(), replaced: None, is_awaiting: false })
+        Ok(Self { voters, learners, standbys: Vec::new(), replaced: None, is_waiting_for_voters: false })
     }
 
-    /// The same members, of which these learners are standby nodes. The next change can't make one a voter, so it has no say
-    /// about an unconfirmed tail.
+    /// The same members, of which these learners are standby nodes. The next change can't make a standby node a voter, so it
+    /// has no say about an unconfirmed tail.
     ///
     /// # Panics
-    /// If one is no learner.
+    /// If a standby node is no learner.
     pub fn with_standbys(self, standbys: Vec<NodeId>) -> Self {
         assert!(standbys.iter().all(|node| self.learners.contains(node)), "a standby node is a learner");
         Self { standbys, ..self }
@@ -69,16 +73,16 @@ impl Membership {
     /// has not contacted them all. It does not campaign, and votes only for candidates whose log goes beyond this
     /// membership's entry, because that names them. Otherwise two reformatted nodes could elect each other.
     pub fn waiting_for_voters(self) -> Self {
-        Self { is_awaiting: true, ..self }
+        Self { is_waiting_for_voters: true, ..self }
     }
 
     pub(super) const fn set_contacted(&mut self) {
-        self.is_awaiting = false;
+        self.is_waiting_for_voters = false;
     }
 
     /// Whether this node does not know all voters yet.
     pub const fn is_waiting_for_voters(&self) -> bool {
-        self.is_awaiting
+        self.is_waiting_for_voters
     }
 
     /// Whether the configuration names another incarnation of this node, `node`.
@@ -136,9 +140,16 @@ impl Membership {
 /// Ascending by index, and never empty. All but the first may be uncommitted. In tests, index zero means: no entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct InForce<T> {
-    older: Vec<(LogIndex, T)>,
+    older: Vec<Superseded<T>>,
     index: LogIndex,
     newest: T,
+}
+
+/// The value of an earlier configuration entry.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Superseded<T> {
+    index: LogIndex,
+    value: T,
 }
 
 /// The membership in force, and those that a truncation could restore.
@@ -158,11 +169,11 @@ impl<T> InForce<T> {
     /// Puts the value of the entry at `index` in force.
     ///
     /// # Panics
-    /// If that is not after the last one.
+    /// If `index` is not after the entry in force.
     pub fn push(&mut self, index: LogIndex, value: T) {
         assert!(index > self.index, "configurations follow each other: {index} after {}", self.index);
         let older = std::mem::replace(&mut self.newest, value);
-        self.older.push((self.index, older));
+        self.older.push(Superseded { index: self.index, value: older });
         self.index = index;
     }
 
@@ -170,7 +181,7 @@ impl<T> InForce<T> {
     pub fn truncate_from(&mut self, first_removed: LogIndex) -> bool {
         let before = self.index;
         while self.index >= first_removed
-            && let Some((index, value)) = self.older.pop()
+            && let Some(Superseded { index, value }) = self.older.pop()
         {
             self.index = index;
             self.newest = value;
@@ -185,14 +196,14 @@ impl<T> InForce<T> {
         }
         if self.index <= commit {
             self.older.clear();
-        } else if let Some(last) = self.older.iter().rposition(|(index, _)| *index <= commit) {
+        } else if let Some(last) = self.older.iter().rposition(|older| older.index <= commit) {
             self.older.drain(..last);
         }
     }
 
     /// All values, the oldest first.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.older.iter_mut().map(|(_, value)| value).chain(std::iter::once(&mut self.newest))
+        self.older.iter_mut().map(|older| &mut older.value).chain(std::iter::once(&mut self.newest))
     }
 
     pub const fn newest(&self) -> &T {
@@ -206,8 +217,11 @@ impl<T> InForce<T> {
 
     /// Converts the values.
     pub fn try_map<U, E>(&self, mut convert: impl FnMut(&T) -> Result<U, E>) -> Result<InForce<U>, E> {
-        let older: Result<Vec<_>, E> =
-            self.older.iter().map(|(index, value)| Ok((*index, convert(value)?))).collect();
+        let older: Result<Vec<_>, E> = self
+            .older
+            .iter()
+            .map(|older| Ok(Superseded { index: older.index, value: convert(&older.value)? }))
+            .collect();
         Ok(InForce { older: older?, index: self.index, newest: convert(&self.newest)? })
     }
 }

@@ -1,4 +1,4 @@
-//! Messages between nodes.
+//! Raft's messages between nodes, and the check that a message is well formed. `protocol/peer/raft.rs` encodes them.
 
 use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, Term};
 

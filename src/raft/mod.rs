@@ -21,7 +21,8 @@
 //!
 //! 1. [`Raft::new`] with the recovered state, then [`Raft::start`].
 //! 2. Any of [`Raft::step`], [`Raft::timer_fired`], [`Raft::log_stable`], [`Raft::hard_state_flushed`],
-//!    [`Raft::connection_changed`], [`Raft::read_index`]. After an `Append` with entries, call `ready` before the next `step`, because `AppendReceived` refers to the last `Append`.
+//!    [`Raft::connection_changed`], [`Raft::read_index`]. After an `Append` with entries, call `ready` before the next `step`,
+//!    because `AppendReceived` refers to the last `Append`.
 //! 3. [`Raft::ready`]. Apply its `log_ops` to the log in memory, in order and at once. Pass `hard_state` to the
 //!    disk, `messages` to the network and `timers` to the timer layer. None of these has to wait for another.
 //! 4. [`Raft::propose`] for new entries, after the `log_ops` of step 3. Then [`Raft::membership_appended`] for each
@@ -68,12 +69,14 @@ mod unconfirmed_tail;
 mod tests;
 
 pub use change::{ChangeError, PROMOTION_LAG_MAX};
-pub use hard_state::{HardState, is_unknown_tail, unknown_tail};
+pub use hard_state::{HardState, HardStateWrite, is_unknown_tail, unknown_tail};
 pub use membership::{InForce, Membership, MembershipError, MembershipLog};
 pub use message::{AppendOutcome, Message};
 pub use node::{Raft, RaftConfig, Restored};
 pub use progress::{Progress, ProgressState};
-pub use ready::{LogOp, NotLeader, READS_PENDING_MAX, ReadAborted, Ready, Role, RoleChange, SendPlan};
+pub use ready::{
+    FinishedRead, LogOp, NotLeader, READS_PENDING_MAX, ReadAborted, Ready, Role, RoleChange, SendPlan,
+};
 pub use term_runs::TermRuns;
 pub use timer::{TimerKind, TimerRequest};
 pub use transfer::TransferError;

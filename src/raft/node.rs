@@ -1,11 +1,14 @@
 //! The state of a node and the calls that the layers around the core make. The work of each role is in its own file.
+//!
+//! Each call changes only the [`Raft`] in memory. Its effects on the disk, the network and the timers are collected until the
+//! caller takes them with [`Raft::ready`].
 
 use super::hard_state::{HardState, HardStateCell, is_unknown_tail};
 use super::membership::{Membership, MembershipLog};
 use super::message::Message;
 use super::outbox::Outbox;
 use super::progress::Progress;
-use super::ready::{LogOp, NotLeader, ReadAborted, Ready, Role, RoleChange};
+use super::ready::{FinishedRead, LogOp, NotLeader, ReadAborted, Ready, Role, RoleChange};
 use super::state::{Leading, PreVoteCampaign, PreVoteRequest, TailReply, Tally};
 use super::term_runs::TermRuns;
 use super::timer::{TimerKind, TimerSlots};
@@ -76,7 +79,7 @@ pub struct Raft {
     pub(super) out: Outbox,
     pub(super) timers: TimerSlots,
     pub(super) log_ops: Vec<LogOp>,
-    pub(super) reads_out: Vec<(u64, Result<LogIndex, ReadAborted>)>,
+    pub(super) reads_out: Vec<FinishedRead>,
     reported_role: RoleChange,
     reported_commit: LogIndex,
 }
@@ -111,6 +114,7 @@ impl Raft {
                 hard.require_write();
             }
         }
+
         let role = if membership.is_voter(config.id) { Role::Follower } else { Role::Learner };
         let reported_role = RoleChange { role, term: hard.get().term, leader: None };
         Self {
@@ -341,8 +345,9 @@ impl Raft {
     /// Becomes a follower or learner in the current term. Keeps the vote.
     pub(super) fn become_passive(&mut self) {
         if let Some(leading) = self.leading.take() {
-            let aborted = ReadAborted::NotLeader { leader: None };
-            self.reads_out.extend(leading.reads.iter().map(|read| (read.token, Err(aborted))));
+            let outcome = Err(ReadAborted::NotLeader { leader: None });
+            self.reads_out
+                .extend(leading.reads.iter().map(|read| FinishedRead { token: read.token, outcome }));
             self.timers.cancel(TimerKind::Heartbeat);
             self.timers.cancel(TimerKind::CheckQuorum);
             if leading.transfer.is_some() {

@@ -1,5 +1,8 @@
 //! Outgoing messages. Messages that depend on hard state are held until it is durable. Each of the two lists has at
 //! most one message for each peer and slot.
+//!
+//! A *slot* is a kind of message. A newer message replaces the older one in its slot, so the lists don't grow while the disk is
+//! slow. That is safe, because Raft tolerates lost messages.
 
 use std::hash::{Hash, Hasher};
 
@@ -25,6 +28,7 @@ impl Hash for Held {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub(super) struct Outbox {
+    /// The messages that may be sent now, with their receivers.
     free: Vec<(NodeId, Message)>,
     held: Vec<Held>,
 }

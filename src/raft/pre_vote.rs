@@ -40,12 +40,9 @@ impl Raft {
         self.timers.set(TimerKind::Election);
         let refused = self.refused_pre_vote.take();
         if !self.disk_stalled && self.unconfirmed_tail().is_none() && self.knows_all_voters() {
-            let rivals = self
-                .memberships
-                .newest()
-                .voters()
-                .iter()
-                .filter(|&&voter| voter != peer && voter < self.config.id);
+            // Voters with lower ids ask first, so that the survivors don't split the vote.
+            let voters = self.memberships.newest().voters();
+            let rivals = voters.iter().filter(|&&voter| voter != peer && voter < self.config.id);
             self.start_pre_vote_campaign(rivals.count() as u8 * STAGGER_ROUNDS);
         }
         // The sender noticed the loss earlier and was refused. Answer now, so that it need not ask again.

@@ -11,6 +11,9 @@
 //! ```
 //!
 //! A probe carries no entries, so a superfluous one costs almost nothing.
+//!
+//! Waiting for each reply would allow only one append in a round trip. Streaming is faster, but wastes entries until the leader
+//! knows where the logs agree. That is the reason for the two states. This file changes only one [`Progress`], and sends nothing.
 
 use super::term_runs::TermRuns;
 use super::timer::TimerKind;

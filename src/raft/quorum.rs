@@ -12,6 +12,7 @@ pub fn blocking_others(voters: usize) -> usize {
     voters - majority(voters) + 1
 }
 
+/// One number for each voter, such as its stable index. It needs no allocation.
 pub(super) struct Values {
     values: [u64; NODES_MAX],
     count: usize,
@@ -27,6 +28,7 @@ impl Values {
         self.count += 1;
     }
 
+    /// The highest value that a majority has reached or passed.
     pub(super) fn reached_by_majority(&mut self) -> u64 {
         if self.count == 0 {
             return 0;

@@ -1,9 +1,15 @@
-//! All reads that are pending when a round starts share it.
+//! Read barriers: linearizable reads without an entry in the log (Raft thesis, section 6.4).
+//!
+//! A leader can't simply answer with its commit index. Another node may lead by now, and a new leader doesn't yet know all that
+//! is committed. So a read waits until an entry of this term is committed, and until a quorum has answered a heartbeat round that
+//! started after the request. All reads that are pending when a round starts share that round.
+//!
+//! This file changes the leader's pending reads, queues their results, and starts heartbeat rounds.
 
 use super::node::Raft;
 use super::progress::Progress;
 use super::quorum::Values;
-use super::ready::{READS_PENDING_MAX, ReadAborted};
+use super::ready::{FinishedRead, READS_PENDING_MAX, ReadAborted};
 use super::state::PendingRead;
 
 impl Raft {
@@ -13,11 +19,12 @@ impl Raft {
     pub fn read_index(&mut self, token: u64) {
         let commit = self.commit;
         let Some(leading) = &mut self.leading else {
-            self.reads_out.push((token, Err(ReadAborted::NotLeader { leader: self.leader })));
+            let outcome = Err(ReadAborted::NotLeader { leader: self.leader });
+            self.reads_out.push(FinishedRead { token, outcome });
             return;
         };
         if leading.reads.len() >= READS_PENDING_MAX {
-            self.reads_out.push((token, Err(ReadAborted::TooMany)));
+            self.reads_out.push(FinishedRead { token, outcome: Err(ReadAborted::TooMany) });
             return;
         }
         leading.reads.push(PendingRead { token, index: commit, round: 0 });
@@ -50,6 +57,10 @@ impl Raft {
 
     /// Answers confirmed reads. Starts a round for the others, unless an earlier one is still pending.
     fn advance_reads(&mut self) {
+        assert!(
+            self.has_committed_in_term(),
+            "read invariant: a leader must not answer reads before an entry of its term is committed"
+        );
         self.release_reads();
         let Some(leading) = &self.leading else { return };
         let is_round_pending = leading.reads.first().is_some_and(|read| read.round > 0);
@@ -68,6 +79,8 @@ impl Raft {
         }
         let confirmed = rounds.reached_by_majority();
         let done = leading.reads.iter().take_while(|read| read.round > 0 && read.round <= confirmed).count();
-        self.reads_out.extend(leading.reads.drain(..done).map(|read| (read.token, Ok(read.index))));
+        let released = leading.reads.drain(..done);
+        self.reads_out
+            .extend(released.map(|read| FinishedRead { token: read.token, outcome: Ok(read.index) }));
     }
 }

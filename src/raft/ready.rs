@@ -1,6 +1,8 @@
 //! The work that the core has for the log, the disk, the network and the timers.
+//!
+//! The core does no I/O, so it returns this work as plain values, in a [`Ready`].
 
-use super::hard_state::HardState;
+use super::hard_state::HardStateWrite;
 use super::message::Message;
 use super::timer::TimerRequest;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
@@ -67,6 +69,14 @@ pub enum ReadAborted {
     TooMany,
 }
 
+/// The result of a read barrier.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct FinishedRead {
+    /// The token that the caller passed to [`Raft::read_index`](super::Raft::read_index).
+    pub token: u64,
+    pub outcome: Result<LogIndex, ReadAborted>,
+}
+
 pub const READS_PENDING_MAX: usize = 1024;
 
 /// The proposal was refused because this node does not lead.
@@ -103,7 +113,7 @@ impl SendPlan {
 pub struct Ready {
     /// Hard state to make durable, with its version. Report it with `hard_state_flushed(version)`. A newer one
     /// replaces an older one.
-    pub hard_state: Option<(u64, HardState)>,
+    pub hard_state: Option<HardStateWrite>,
     pub log_ops: Vec<LogOp>,
     /// Messages to send now. The hard state that they depend on is durable.
     pub messages: Vec<(NodeId, Message)>,
@@ -113,5 +123,5 @@ pub struct Ready {
     /// The new role, term or leader, if one of them changed.
     pub role_changed: Option<RoleChange>,
     /// Results of read barriers, with the tokens of their callers.
-    pub reads: Vec<(u64, Result<LogIndex, ReadAborted>)>,
+    pub reads: Vec<FinishedRead>,
 }

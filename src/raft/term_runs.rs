@@ -75,6 +75,7 @@ impl TermRuns {
             return;
         }
         let Some(term) = self.term_at(last_removed) else { return };
+        // These runs begin in the deleted part. The last of them stays if it continues after that part.
         let deleted = self.runs.partition_point(|run| run.first <= last_removed);
         let end = self.runs.get(deleted).map_or(self.last_index.next(), |run| run.first);
         if end == last_removed.next() {
@@ -86,19 +87,19 @@ impl TermRuns {
         self.base = EntryId::new(term, last_removed);
     }
 
-    /// The terms of the log and the first index of each, in ascending order.
-    pub fn runs(&self) -> impl Iterator<Item = (Term, LogIndex)> + '_ {
-        self.runs.iter().map(|run| (run.term, run.first))
+    /// The first entry of each term in the log, in ascending order.
+    pub fn runs(&self) -> impl Iterator<Item = EntryId> + '_ {
+        self.runs.iter().map(|run| EntryId::new(run.term, run.first))
     }
 
-    /// A log with these runs after `base`, up to `last_index`. `None` if they are inconsistent.
-    pub fn from_runs(base: EntryId, runs: &[(Term, LogIndex)], last_index: LogIndex) -> Option<Self> {
-        let first = runs.first().map_or(base.index.next(), |run| run.1);
+    /// A log after `base` and up to `last_index`, whose terms begin with the entries `runs`. `None` if they are inconsistent.
+    pub fn from_runs(base: EntryId, runs: &[EntryId], last_index: LogIndex) -> Option<Self> {
+        let first = runs.first().map_or(base.index.next(), |run| run.index);
         let is_complete = first == base.index.next() && runs.is_empty() == (last_index == base.index);
-        let is_ascending = runs.is_sorted_by(|one, next| one.0 < next.0 && one.1 < next.1)
-            && runs.first().is_none_or(|run| run.0 >= base.term)
-            && runs.last().is_none_or(|run| run.1 <= last_index);
-        let runs = runs.iter().map(|&(term, first)| TermRun { term, first }).collect();
+        let is_ascending = runs.is_sorted_by(|one, next| one.term < next.term && one.index < next.index)
+            && runs.first().is_none_or(|run| run.term >= base.term)
+            && runs.last().is_none_or(|run| run.index <= last_index);
+        let runs = runs.iter().map(|run| TermRun { term: run.term, first: run.index }).collect();
         (is_complete && is_ascending && last_index >= base.index).then_some(Self { base, last_index, runs })
     }
 

@@ -18,7 +18,7 @@
 //!    other members have replied, the tail is lowered to the highest of these. With fewer replies, a silent node may
 //!    have an intact copy. This rule does not apply while one of the others has an unknown tail.
 //!
-//! Standby nodes are not asked, and their replies don't count. Their line can be broken, and their logs far behind.
+//! Standby nodes are not asked, and their replies don't count. Their WAN link can be broken, and their logs far behind.
 //!
 //! # Unknown tails
 //!
@@ -76,6 +76,7 @@ impl Raft {
         let reach = self.reach();
         let last = self.last_id();
         let leader_settles = self.leading.is_some() && is_unknown_tail(tail);
+        // A reply that lacks the entry counts only in a term above the tail's. Don't depose a live leader for that.
         if last < tail && self.term() <= tail.term && !leader_settles {
             if self.leading.is_some() || !self.is_leader_suspected {
                 return;
@@ -90,12 +91,15 @@ impl Raft {
             self.adopt_term(term);
         }
         let Some(tail) = self.unconfirmed_tail() else { return };
+
+        // The leader settles an unknown tail alone.
         if is_unknown_tail(tail) && self.leader == Some(from) && term == self.term() {
             self.tail_replies.clear();
             self.set_unconfirmed_tail(Some(reach));
             self.clear_tail_if_stable(self.stable.min(self.matched));
             return;
         }
+
         let witnesses = self.tail_witnesses();
         if term <= tail.term || !witnesses.contains(&from) {
             return;
@@ -111,15 +115,18 @@ impl Raft {
         if replies.len() < needed {
             return;
         }
+
+        // Each blocking set has a node with every committed entry, so use the set that reaches least far.
         replies.sort_unstable_by_key(|reply| reply.reach);
         let mut furthest = replies[needed - 1].reach;
-        if replies.len() >= others
-            && !is_unknown_tail(tail)
-            && !replies.iter().any(|reply| is_unknown_tail(reply.reach))
-        {
+        let has_unknown_tail =
+            is_unknown_tail(tail) || replies.iter().any(|reply| is_unknown_tail(reply.reach));
+        if replies.len() >= others && !has_unknown_tail {
+            // All witnesses have replied, so no node can supply an entry beyond their intact ones.
             let intact = replies.iter().map(|reply| reply.last).max();
             furthest = intact.map_or(furthest, |intact| intact.min(furthest));
         }
+
         // Only stable entries count: a crash would lose an appended one again, together with the tail.
         let stable = self.log.term_at(self.stable).map(|term| EntryId::new(term, self.stable));
         if stable.is_some_and(|stable| furthest <= stable) {

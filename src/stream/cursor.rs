@@ -1,4 +1,4 @@
-//! The position of a subscriber.
+//! The position and the filter of a subscriber. They decide which entries and events it gets next.
 
 use crate::base::ids::Offset;
 use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventView, Events, KEY_ATTRIBUTE};

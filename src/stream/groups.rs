@@ -1,8 +1,11 @@
 //! Groups the events of a batch by producer.
+//!
+//! A *run* is a series of events with consecutive sequences and offsets. With runs, the table and the overlay are updated once
+//! for each producer in a batch, and not for each event. This file changes neither of them.
 
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::limits::BATCH_EVENTS_MAX;
-use crate::entry::{EventsView, ProducerRef};
+use crate::entry::{EventIdentity, EventsView, ProducerRef};
 
 use super::runs::Run;
 
@@ -11,6 +14,14 @@ use super::runs::Run;
 struct Group {
     slot: u16,
     run: Run,
+}
+
+/// All runs of one producer in a batch.
+pub(super) struct ProducerRuns<'a, I> {
+    pub slot: u16,
+    pub producer: ProducerRef<'a>,
+    /// In log order.
+    pub runs: I,
 }
 
 /// The runs of a batch.
@@ -30,14 +41,15 @@ impl<'a> Groups<'a> {
         let mut groups: Vec<Group> = Vec::with_capacity(events.producers().len());
         // The last group is not in the vector yet, so that the loop needs no memory for it.
         let mut last: Option<Group> = None;
-        for (slot, sequence) in events.identities() {
+        for EventIdentity { slot, sequence } in events.identities() {
             match &mut last {
                 Some(last) if last.slot == slot && last.run.end_sequence() == sequence => {
                     last.run.count += 1;
                 }
                 _ => {
                     let run = Run { first_sequence: sequence, first_offset, count: 1 };
-                    groups.extend(last.replace(Group { slot, run }));
+                    let finished = last.replace(Group { slot, run });
+                    groups.extend(finished);
                 }
             }
             first_offset = first_offset.next();
@@ -57,13 +69,14 @@ impl<'a> Groups<'a> {
     /// The runs of each producer in log order, and its slot.
     pub(super) fn by_producer(
         &mut self,
-    ) -> impl Iterator<Item = (u16, ProducerRef<'a>, impl Iterator<Item = Run> + Clone)> {
+    ) -> impl Iterator<Item = ProducerRuns<'a, impl Iterator<Item = Run> + Clone>> {
         // The sort must be stable, to keep the log order within each producer.
         self.groups.sort_by_key(|group| group.slot);
         let this = &*self;
-        this.groups
-            .chunk_by(|a, b| a.slot == b.slot)
-            .map(|chunk| (chunk[0].slot, this.producer(chunk[0].slot), chunk.iter().map(|group| group.run)))
+        this.groups.chunk_by(|a, b| a.slot == b.slot).map(|chunk| {
+            let slot = chunk[0].slot;
+            ProducerRuns { slot, producer: this.producer(slot), runs: chunk.iter().map(|group| group.run) }
+        })
     }
 }
 

@@ -1,4 +1,16 @@
 //! The ids of recent events, so that an event is stored once, whoever publishes it (decision 0023).
+//!
+//! Sequences recognize only the retries of one producer. An id also recognizes the same event from another program. Memory is
+//! limited, so old ids must be forgotten, and every node must forget the same ones. With a single queue, one large import would
+//! push out the ids of all other producers.
+//!
+//! So [`IdTable`] links the rows of each producer into a chain. A full table forgets its oldest row, unless the adding producer
+//! has reached its own limit: that producer loses its own oldest row. A *place* is the position of a row in the vector of all
+//! rows. Only applied entries add and forget ids. The leader keeps uncommitted ids in [`PendingIds`], and drops them with its
+//! leadership.
+//!
+//! Encoding all rows at once would pause the node, so a checkpoint visits them in steps. Meanwhile, the places of forgotten rows
+//! are not used again.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -13,13 +25,13 @@ use crate::base::checksum::fold64;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
 use crate::base::prefetch::prefetch;
-use crate::entry::{EventsView, raw_events};
+use crate::entry::{EventsView, TopicAndId, raw_events};
 
 /// Stands for a topic and an id. Nobody can find another id with the same key.
 pub type IdKey = [u8; 16];
 
 /// A topic contains no zero, so no other pair has the same bytes.
-pub fn id_key((topic, id): (&[u8], &[u8])) -> IdKey {
+pub fn id_key(TopicAndId { topic, id }: TopicAndId<'_>) -> IdKey {
     // `chain_update` and `finalize` copy the hasher, which is slow.
     let mut hasher = Sha256::new();
     [topic, &[0], id].into_iter().for_each(|part| hasher.update(part));
@@ -84,7 +96,7 @@ pub(super) struct IdLimits {
 
 /// After the limit was lowered, each entry forgets at most this many ids, so that it causes no pause.
 const SURPLUS_PER_ENTRY_MAX: usize = 1024;
-/// A hash table moves all its places when it grows. So the index of all ids has this many.
+/// A hash table moves all its places when it grows. To keep that pause short, the index of all ids has this many tables.
 const SHARDS: usize = 64;
 
 /// Finds the place of a row by its key. It stores only the places, to be small. It is never iterated,
@@ -93,7 +105,7 @@ const SHARDS: usize = 64;
 struct Index<const TABLES: usize> {
     /// Empty until the first row.
     tables: Vec<HashTable<u32>>,
-    /// Clients don't know it, so they can't choose keys that collide.
+    /// Clients don't know this number, so they can't choose keys that collide.
     secret: u128,
 }
 
@@ -105,6 +117,12 @@ impl<const TABLES: usize> Default for Index<TABLES> {
     }
 }
 
+/// Where an [`Index`] has a key.
+struct Location {
+    table: usize,
+    hash: u64,
+}
+
 /// Keys are hashes already, so one multiplication is enough.
 fn mix(secret: u128, key: IdKey) -> u64 {
     let factors = secret ^ u128::from_le_bytes(key);
@@ -113,14 +131,14 @@ fn mix(secret: u128, key: IdKey) -> u64 {
 }
 
 impl<const TABLES: usize> Index<TABLES> {
-    /// The table of a key, and its hash. A table uses only the lowest and the highest bits.
-    fn locate(&self, key: IdKey) -> (usize, u64) {
+    fn locate(&self, key: IdKey) -> Location {
         let hash = mix(self.secret, key);
-        ((hash >> 40) as usize % TABLES, hash)
+        // A hash table uses only the lowest and the highest bits, so the middle ones choose the table.
+        Location { table: (hash >> 40) as usize % TABLES, hash }
     }
 
     fn find<'a>(&self, key: IdKey, row_at: impl Fn(u32) -> &'a IdRow) -> Option<Original> {
-        let (table, hash) = self.locate(key);
+        let Location { table, hash } = self.locate(key);
         let place = self.tables.get(table)?.find(hash, |place| row_at(*place).key == key)?;
         Some(row_at(*place).original())
     }
@@ -129,25 +147,40 @@ impl<const TABLES: usize> Index<TABLES> {
         if self.tables.is_empty() {
             self.tables.resize_with(TABLES, HashTable::new);
         }
-        let (table, hash) = self.locate(key);
+        let Location { table, hash } = self.locate(key);
         let hash_at = |place: &u32| mix(self.secret, row_at(*place).key);
         self.tables[table].entry(hash, |place| row_at(*place).key == key, hash_at)
     }
 
     /// Loads the memory that a change of this key needs. It compares no row, so nothing waits for the result.
     fn preload(&self, key: IdKey) {
-        let (table, hash) = self.locate(key);
+        let Location { table, hash } = self.locate(key);
         let place = self.tables.get(table).and_then(|table| table.find(hash, |_| true));
         place.into_iter().for_each(prefetch);
     }
 
     /// Does nothing if the key has another place by now.
     fn remove(&mut self, key: IdKey, place: u32) {
-        let (table, hash) = self.locate(key);
+        let Location { table, hash } = self.locate(key);
         if let Ok(known) = self.tables[table].find_entry(hash, |known| *known == place) {
             known.remove();
         }
     }
+}
+
+/// A row in a [`Chain`].
+#[derive(Clone, Copy, Debug)]
+struct LinkedRow {
+    row: IdRow,
+    /// The place of its producer's next row. The last row of a chain has its own place here.
+    next: u32,
+}
+
+/// Orders the chains by their oldest rows.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+struct ChainStart {
+    offset: Offset,
+    producer: ProducerId,
 }
 
 /// The rows of one producer, as a linked list from the oldest to the newest.
@@ -160,9 +193,9 @@ struct Chain {
 
 impl Chain {
     /// Returns the place of the row that was the first.
-    fn pop(&mut self, rows: &[(IdRow, u32)]) -> u32 {
+    fn pop(&mut self, rows: &[LinkedRow]) -> u32 {
         self.count -= 1;
-        let next = rows[self.first as usize].1;
+        let next = rows[self.first as usize].next;
         std::mem::replace(&mut self.first, next)
     }
 }
@@ -170,24 +203,24 @@ impl Chain {
 /// The ids of applied events.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdTable {
-    /// Each with the place of its producer's next row.
-    rows: Vec<(IdRow, u32)>,
+    /// Indexed by place.
+    rows: Vec<LinkedRow>,
     /// The places of forgotten rows. The next rows get them.
     free: Vec<u32>,
     /// Only producers that have rows.
     chains: BTreeMap<ProducerId, Chain>,
     /// For each chain, an offset that is at most that of its first row.
-    oldest: BinaryHeap<Reverse<(Offset, ProducerId)>>,
+    oldest: BinaryHeap<Reverse<ChainStart>>,
     index: Index<SHARDS>,
     /// The rows that a checkpoint has yet to take, the last producer first.
     unvisited: Vec<Chain>,
-    /// The places of the rows that were forgotten meanwhile.
+    /// The places of the rows that were forgotten during that checkpoint. It may still read them.
     held_back: Vec<u32>,
     /// The XOR of the checksums of all rows.
     checksum: u64,
     /// When the newest id was stored that this process has forgotten.
     forgotten_ns: Option<u64>,
-    /// It has forgotten no id since the cluster began. Only known from `IDS_MAX_SINCE` on.
+    /// The table has forgotten no id since the cluster began. Only known from `IDS_MAX_SINCE` on.
     pub(super) is_complete: bool,
 }
 
@@ -208,7 +241,7 @@ impl Hash for IdTable {
 
 impl IdTable {
     pub(super) fn find(&self, key: IdKey) -> Option<Original> {
-        self.index.find(key, |place| &self.rows[place as usize].0)
+        self.index.find(key, |place| &self.rows[place as usize].row)
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -226,9 +259,9 @@ impl IdTable {
     /// All ids, ordered by producer and then by offset.
     pub(super) fn iter(&self) -> impl Iterator<Item = &IdRow> {
         self.chains.values().flat_map(|chain| {
-            let next = |(_, next): &&(IdRow, u32)| self.rows.get(*next as usize);
+            let next = |linked: &&LinkedRow| self.rows.get(linked.next as usize);
             let rows = std::iter::successors(self.rows.get(chain.first as usize), next);
-            rows.take(chain.count).map(|(row, _)| row)
+            rows.take(chain.count).map(|linked| &linked.row)
         })
     }
 
@@ -241,7 +274,8 @@ impl IdTable {
     pub(super) fn visit(&mut self, rows_max: usize, mut take: impl FnMut(&IdRow)) -> bool {
         for _ in 0..rows_max {
             let Some(chain) = self.unvisited.last_mut() else { break };
-            take(&self.rows[chain.pop(&self.rows) as usize].0);
+            let place = chain.pop(&self.rows);
+            take(&self.rows[place as usize].row);
             self.unvisited.pop_if(|chain| chain.count == 0);
         }
         if self.unvisited.is_empty() {
@@ -257,40 +291,45 @@ impl IdTable {
         if self.len() < limits.rows_max {
             return;
         }
+
+        // A full table also forgets one id for each new one. Guess the chain that loses them, and load their keys too.
         let own = self.chains.get(&first.producer).filter(|own| own.count >= limits.own_max);
-        let oldest = || self.oldest.peek().and_then(|Reverse((_, producer))| self.chains.get(producer));
+        let oldest = || self.oldest.peek().and_then(|Reverse(start)| self.chains.get(&start.producer));
         let Some(mut losing) = own.or_else(oldest).copied() else { return };
         for _ in 0..added.len().min(losing.count) {
-            let (forgotten, _) = &self.rows[losing.pop(&self.rows) as usize];
-            self.index.preload(forgotten.key);
+            let place = losing.pop(&self.rows);
+            self.index.preload(self.rows[place as usize].row.key);
         }
     }
 
-    /// Adds the newest id of a producer. Returns false, and changes nothing, if it is known.
+    /// Adds the newest id of a producer. Returns false, and changes nothing, if the id is known.
     pub(super) fn add(&mut self, row: IdRow, limits: IdLimits) -> bool {
         let is_full = self.len() >= limits.rows_max;
         let place = self.free.last().copied().unwrap_or(self.rows.len() as u32);
-        match self.index.entry(row.key, |place| &self.rows[place as usize].0) {
+        match self.index.entry(row.key, |place| &self.rows[place as usize].row) {
             Entry::Occupied(_) => return false,
             Entry::Vacant(vacant) => vacant.insert(place),
         };
+
         match self.free.pop() {
-            Some(_) => self.rows[place as usize] = (row, place),
-            None => self.rows.push((row, place)),
+            Some(_) => self.rows[place as usize] = LinkedRow { row, next: place },
+            None => self.rows.push(LinkedRow { row, next: place }),
         }
         self.checksum ^= row.checksum();
+
         // `entry` alone is slow here: it waits for the writes above.
         let own = match self.chains.get_mut(&row.producer) {
             Some(own) => own,
             None => {
-                self.oldest.push(Reverse((row.offset, row.producer)));
+                self.oldest.push(Reverse(ChainStart { offset: row.offset, producer: row.producer }));
                 self.chains.entry(row.producer).or_insert(Chain { first: place, last: place, count: 0 })
             }
         };
         let loses_own = own.count >= limits.own_max;
-        self.rows[own.last as usize].1 = place;
+        self.rows[own.last as usize].next = place;
         own.last = place;
         own.count += 1;
+
         if is_full {
             let place = if loses_own { own.pop(&self.rows) } else { self.pop_oldest() };
             self.forget(place);
@@ -310,10 +349,13 @@ impl IdTable {
     fn pop_oldest(&mut self) -> u32 {
         loop {
             let mut oldest = self.oldest.peek_mut().expect("a full table has rows");
-            let Reverse((offset, producer)) = &mut *oldest;
+            let Reverse(ChainStart { offset, producer }) = &mut *oldest;
             let chain = self.chains.get_mut(producer).expect("each has a chain");
-            let first = self.rows[chain.first as usize].0.offset;
-            if std::mem::replace(offset, first) == first {
+            let first = self.rows[chain.first as usize].row.offset;
+            // Outdated offsets in the heap are corrected only here. After a correction, another chain may be the oldest.
+            let is_current = *offset == first;
+            *offset = first;
+            if is_current {
                 let place = chain.pop(&self.rows);
                 if chain.count == 0 {
                     self.chains.remove(producer);
@@ -325,7 +367,7 @@ impl IdTable {
     }
 
     fn forget(&mut self, place: u32) {
-        let (row, _) = &self.rows[place as usize];
+        let row = &self.rows[place as usize].row;
         self.checksum ^= row.checksum();
         self.index.remove(row.key, place);
         self.forgotten_ns = self.forgotten_ns.max(Some(row.log_time_ns));
@@ -334,11 +376,18 @@ impl IdTable {
     }
 }
 
+/// An id, and the uncommitted entry that contains its event.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct PendingId {
+    index: LogIndex,
+    row: IdRow,
+}
+
 /// The ids of the leader's staged and uncommitted events.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingIds {
     /// In the order of the log, with their entries.
-    rows: VecDeque<(LogIndex, IdRow)>,
+    rows: VecDeque<PendingId>,
     /// The place of the first row. Places count up, and wrap around.
     first: u32,
     index: Index<1>,
@@ -360,22 +409,22 @@ impl Hash for PendingIds {
 
 impl PendingIds {
     pub(super) fn find(&self, key: IdKey) -> Option<Original> {
-        self.index.find(key, |place| &self.rows[place.wrapping_sub(self.first) as usize].1)
+        self.index.find(key, |place| &self.rows[place.wrapping_sub(self.first) as usize].row)
     }
 
     pub(super) fn add(&mut self, index: LogIndex, row: IdRow) {
         let place = self.first.wrapping_add(self.rows.len() as u32);
         // An earlier leader may have forgotten the id, and stored it again. Then the later event counts.
         self.index
-            .entry(row.key, |place| &self.rows[place.wrapping_sub(self.first) as usize].1)
+            .entry(row.key, |place| &self.rows[place.wrapping_sub(self.first) as usize].row)
             .insert(place);
-        self.rows.push_back((index, row));
+        self.rows.push_back(PendingId { index, row });
     }
 
     /// Removes the rows of the entry that is applied. Their log time is not set.
     pub(super) fn take(&mut self, applied: LogIndex) -> Vec<IdRow> {
-        let count = self.rows.partition_point(|(index, _)| *index <= applied);
-        let rows: Vec<IdRow> = self.rows.drain(..count).map(|(_, row)| row).collect();
+        let count = self.rows.partition_point(|pending| pending.index <= applied);
+        let rows: Vec<IdRow> = self.rows.drain(..count).map(|pending| pending.row).collect();
         for row in &rows {
             self.index.remove(row.key, self.first);
             self.first = self.first.wrapping_add(1);
@@ -388,9 +437,10 @@ impl PendingIds {
 mod tests {
     use super::{IdLimits, IdRow, IdTable, LogIndex, Offset, PendingIds, ProducerId, Sequence, id_key};
     use crate::base::prng::Prng;
+    use crate::entry::TopicAndId;
 
     fn row(id: u64, offset: u64, producer: ProducerId) -> IdRow {
-        let key = id_key((b"t", &id.to_le_bytes()));
+        let key = id_key(TopicAndId { topic: b"t", id: &id.to_le_bytes() });
         IdRow { key, offset: Offset(offset), producer, sequence: Sequence(offset), log_time_ns: 0 }
     }
 
@@ -491,8 +541,14 @@ mod tests {
 
     #[test]
     fn id_counts_within_its_topic() {
-        assert_ne!(id_key((b"a", b"bc")), id_key((b"ab", b"c")));
+        assert_ne!(
+            id_key(TopicAndId { topic: b"a", id: b"bc" }),
+            id_key(TopicAndId { topic: b"ab", id: b"c" })
+        );
         // The SHA-256 of the bytes 61 00 62. Checkpoints contain it, so it must never change.
-        assert_eq!(u128::from_be_bytes(id_key((b"a", b"b"))), 0x59b2_71ae_1bbc_b1d3_1d41_9298_17f4_b16f);
+        assert_eq!(
+            u128::from_be_bytes(id_key(TopicAndId { topic: b"a", id: b"b" })),
+            0x59b2_71ae_1bbc_b1d3_1d41_9298_17f4_b16f
+        );
     }
 }

@@ -1,4 +1,7 @@
 //! The state of the log after an entry, without the producers.
+//!
+//! Limits and features come from configuration entries, and time comes from the entries' headers. Local settings or a local clock
+//! would make nodes expire different producers at the same entry.
 
 use super::ids::IdLimits;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
@@ -53,7 +56,7 @@ pub(super) struct LogState {
     pub(super) names_max: u32,
     /// The cluster version has ids of events.
     pub(super) has_ids: bool,
-    /// Their limit. `None`: the cluster version is too old, and the table has only `names_max` rows.
+    /// The limit of ids. `None`: the cluster version is too old, and the table has only `names_max` rows.
     pub(super) ids_max: Option<u32>,
     /// The cluster version has tables.
     pub(super) may_have_tables: bool,
@@ -61,7 +64,7 @@ pub(super) struct LogState {
     pub(super) may_have_times: bool,
     /// The cluster version records where the times of events go backward, and where terms begin.
     pub(super) has_history: bool,
-    /// `None` before the entry that begins them.
+    /// `None` before the entry that begins the tables.
     pub(super) tables: Option<TablesRow>,
 }
 
@@ -130,7 +133,7 @@ impl LogState {
     }
 
     /// Whether this is the producer of the leader's own events. It has no row, because nobody repeats its events.
-    pub(super) fn is_timers(&self, id: ProducerId) -> bool {
+    pub(super) fn is_timers_producer(&self, id: ProducerId) -> bool {
         self.tables.is_some_and(|tables| tables.id == id)
     }
 

@@ -48,7 +48,7 @@ pub use clock_steps::{ClockStep, ClockSteps, StepQuestion};
 pub use cursor::{Cursor, Matches};
 pub use ids::{IdKey, Original, id_key};
 pub use permissions::{ClientPermissions, Clients};
-pub use producer_table::{BrokenRule, ConsumerState, EXPIRED_PER_ENTRY_MAX, SavedState};
+pub use producer_table::{BrokenRule, ConsumerState, DispensableCounts, EXPIRED_PER_ENTRY_MAX, SavedState};
 pub use producers::{
     Admit, Applied, ApplyError, KnownProducer, OpenError, OpenPlan, Opened, Producers, StoredService,
     TABLES_NAME, join_filter,

@@ -1,4 +1,11 @@
 //! The changes by entries that the leader has appended but not committed.
+//!
+//! The leader must recognize a duplicate before the original is committed. It can't put the original into the producers' table
+//! yet: the entry may be truncated, and the table must be equal on all nodes. So the overlay has the newer state of each changed
+//! producer, and lookups try the overlay first. A producer leaves the overlay when its last change is applied. A leader that
+//! steps down drops the whole overlay, and has nothing to undo.
+//!
+//! An event is *staged* while it is in the batch that is being filled. This file only reads the table.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,6 +23,27 @@ use super::runs::Run;
 struct PendingRun {
     run: Run,
     index: LogIndex,
+}
+
+/// Consecutive events of one producer in the batch that is being filled.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct StagedRun {
+    id: ProducerId,
+    run: Run,
+}
+
+/// The entry that causes a change.
+#[derive(Clone, Copy)]
+pub(super) struct AppendedAt {
+    pub index: LogIndex,
+    pub log_time_ns: u64,
+}
+
+/// Where an appended, uncommitted sequence is in the log.
+pub(super) struct PendingSequence {
+    /// `None`: a duplicate of an id has used up the sequence.
+    pub offset: Option<Offset>,
+    pub index: LogIndex,
 }
 
 /// The state of a producer after the uncommitted entries and the staged events.
@@ -56,12 +84,12 @@ impl Pending {
         self.next_sequence
     }
 
-    /// The offset and the entry of an appended, uncommitted sequence. It has no offset if it was used up.
-    pub(super) fn find(&self, sequence: Sequence) -> Option<(Option<Offset>, LogIndex)> {
+    pub(super) fn find(&self, sequence: Sequence) -> Option<PendingSequence> {
         let at = self.runs.partition_point(|pending| pending.run.end_sequence() <= sequence);
         let pending = self.runs.get(at)?;
         let offset = pending.run.offset_of(sequence)?;
-        Some(((pending.run.first_offset > Offset::ZERO).then_some(offset), pending.index))
+        let has_events = pending.run.first_offset > Offset::ZERO;
+        Some(PendingSequence { offset: has_events.then_some(offset), index: pending.index })
     }
 }
 
@@ -92,7 +120,7 @@ pub(super) struct Overlay {
     /// After the last appended entry. `None` if all entries are applied.
     pub(super) log_state: Option<LogState>,
     /// The events of the batch that is being filled, in order. Offsets count from zero.
-    staged: Vec<(ProducerId, Run)>,
+    staged: Vec<StagedRun>,
     pub(super) ids: PendingIds,
 }
 
@@ -121,13 +149,13 @@ impl Overlay {
     }
 
     pub(super) fn staged_count(&self) -> u64 {
-        self.staged.last().map_or(0, |(_, run)| run.first_offset.0 + run.count)
+        self.staged.last().map_or(0, |last| last.run.first_offset.0 + last.run.count)
     }
 
     /// The position of a staged event in its batch, from 0.
     pub(super) fn staged_position(&self, id: ProducerId, sequence: Sequence) -> Option<u64> {
-        let mut runs = self.staged.iter().filter(|(staged, _)| *staged == id);
-        runs.find_map(|(_, run)| run.offset_of(sequence)).map(|position| position.0)
+        let mut runs = self.staged.iter().filter(|staged| staged.id == id);
+        runs.find_map(|staged| staged.run.offset_of(sequence)).map(|position| position.0)
     }
 
     /// Adds the next `count` events of a producer to the batch that is being filled.
@@ -147,8 +175,8 @@ impl Overlay {
         );
         pending.staged_count += count;
         match self.staged.last_mut() {
-            Some((last, run)) if *last == id => run.count += count,
-            _ => self.staged.push((id, Run { first_sequence, first_offset, count })),
+            Some(last) if last.id == id => last.run.count += count,
+            _ => self.staged.push(StagedRun { id, run: Run { first_sequence, first_offset, count } }),
         }
     }
 
@@ -162,7 +190,7 @@ impl Overlay {
         &mut self,
         id: ProducerId,
         next: Sequence,
-        at: (LogIndex, u64),
+        at: AppendedAt,
         committed: Option<&Producer>,
     ) {
         let pending = self.get_or_insert(id, committed);
@@ -186,7 +214,7 @@ impl Overlay {
         if self.staged.is_empty() {
             return;
         }
-        for (id, staged) in self.staged.drain(..) {
+        for StagedRun { id, run: staged } in self.staged.drain(..) {
             let found = appended.next().map(|(id, run)| (id, run.first_sequence, run.count));
             assert_eq!(
                 found,
@@ -206,7 +234,7 @@ impl Overlay {
         id: ProducerId,
         epoch: Epoch,
         runs: impl Iterator<Item = Run>,
-        (index, now_ns): (LogIndex, u64),
+        AppendedAt { index, log_time_ns }: AppendedAt,
         committed: Option<&Producer>,
     ) {
         let pending = self.get_or_insert(id, committed);
@@ -219,7 +247,7 @@ impl Overlay {
             pending.next_sequence = run.end_sequence();
             pending.runs.push_back(PendingRun { run, index });
         }
-        pending.last_active_ns = now_ns;
+        pending.last_active_ns = log_time_ns;
         pending.last_index = index;
     }
 
@@ -228,13 +256,13 @@ impl Overlay {
         &mut self,
         id: ProducerId,
         open: OpenProducer<'_>,
-        (index, now_ns): (LogIndex, u64),
+        AppendedAt { index, log_time_ns }: AppendedAt,
         committed: Option<&Producer>,
     ) {
         let pending = self.get_or_insert(id, committed);
         pending.is_reset = open.consumer > Some(Offset::ZERO);
         pending.epoch = Epoch(pending.epoch.0.saturating_add(1));
-        pending.last_active_ns = now_ns;
+        pending.last_active_ns = log_time_ns;
         pending.last_index = index;
     }
 
@@ -248,14 +276,14 @@ impl Overlay {
     }
 
     /// An appended entry creates a producer.
-    pub(super) fn create(&mut self, open: OpenProducer<'_>, (index, now_ns): (LogIndex, u64)) {
+    pub(super) fn create(&mut self, open: OpenProducer<'_>, AppendedAt { index, log_time_ns }: AppendedAt) {
         let id = ProducerId(index.0);
         let pending = Pending {
             epoch: Epoch(1),
             next_sequence: Sequence(1),
             staged_count: 0,
             staged_skips: 0,
-            last_active_ns: now_ns,
+            last_active_ns: log_time_ns,
             is_consumer: open.has_position(),
             is_service: open.service.is_some(),
             is_reset: false,

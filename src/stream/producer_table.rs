@@ -1,4 +1,11 @@
 //! The table of producers, as of the last applied entry.
+//!
+//! For each publisher, consumer and service, the table has the epoch and the next sequence, by which the leader recognizes
+//! duplicates. Only committed entries change it, and producers expire by log time, so all nodes have the same table.
+//!
+//! Each entry can expire producers, and nodes report a checksum of the table. A pass over all producers would be too slow for
+//! both. So sorted indexes answer such questions, and the checksum is the XOR of one hash for each producer. Every change of a
+//! producer must update both the indexes and the checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -53,11 +60,11 @@ pub struct ConsumerState {
     pub position: Offset,
     /// How often that event was started, as far as it was stored.
     pub attempts: u32,
-    /// It was reset since it was last opened.
+    /// The consumer was reset since it was last opened.
     pub is_reset: bool,
     /// The missing events that it passes, as of its start or its last reset.
     pub passing: Passing,
-    /// It is a service. Its position is then the first event that this state doesn't contain.
+    /// `Some` for a service. Its position is then the first event that this state doesn't contain.
     pub service: Option<SavedState>,
 }
 
@@ -94,9 +101,9 @@ impl ConsumerState {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Producer {
     pub(super) name: Arc<str>,
-    /// Also of the filter.
+    /// The hash of the name and the filter.
     name_hash: u64,
-    /// Of the program that has opened this consumer last. `None`: not known.
+    /// The topic filter of the program that has opened this consumer last. `None`: not known.
     pub(super) filter: Option<Arc<str>>,
     /// Increased each time the name is opened.
     pub(super) epoch: Epoch,
@@ -129,7 +136,7 @@ impl Producer {
         }
     }
 
-    /// Empty: it isn't known.
+    /// An empty text means that the filter isn't known.
     pub(super) fn set_filter(&mut self, filter: &str) {
         self.filter = (!filter.is_empty()).then(|| filter.into());
         self.name_hash = hash_name(&self.name, self.filter.as_deref());
@@ -141,7 +148,7 @@ impl Producer {
         is_unused && self.consumer.is_none()
     }
 
-    /// It counts towards the limit of active producers.
+    /// Whether this producer counts towards the limit of active producers.
     pub(super) const fn is_active(&self) -> bool {
         !self.is_expired && self.consumer.is_none()
     }
@@ -192,6 +199,54 @@ pub(super) enum OpenOutcome {
     Full,
 }
 
+/// An event of a committed entry that breaks a rule.
+#[derive(Debug)]
+pub(super) struct InvalidEvent {
+    pub offset: Option<Offset>,
+    pub rule: BrokenRule,
+}
+
+/// Orders producers by their last activity.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(super) struct ByActivity {
+    pub last_active_ns: u64,
+    pub id: ProducerId,
+}
+
+/// Orders consumers by their positions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(super) struct ByPosition {
+    pub position: Offset,
+    pub id: ProducerId,
+}
+
+/// Orders consumers by how often they have started their event.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+struct ByAttempts {
+    attempts: u32,
+    id: ProducerId,
+}
+
+/// The producers that the leader can delete to make space for a new name.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+struct Dispensable {
+    active: BTreeSet<ByActivity>,
+    expired: BTreeSet<ByActivity>,
+}
+
+impl Dispensable {
+    fn set_for(&mut self, producer: &Producer) -> &mut BTreeSet<ByActivity> {
+        if producer.is_expired { &mut self.expired } else { &mut self.active }
+    }
+}
+
+/// How many producers the leader can delete to make space for a new name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DispensableCounts {
+    pub active: usize,
+    pub expired: usize,
+}
+
 /// All producers.
 ///
 /// Invariants:
@@ -199,8 +254,7 @@ pub(super) enum OpenOutcome {
 /// - `by_activity` contains each active producer with its `last_active_ns`, but no consumers.
 /// - `positions` contains each consumer with its position.
 /// - `retrying` contains each consumer with [`Producer::retry_attempts`].
-/// - `dispensable` contains each producer that [`Producer::is_dispensable`], with its `last_active_ns`: first the active
-///   ones, then the expired ones.
+/// - `dispensable` contains each producer that [`Producer::is_dispensable`], with its `last_active_ns`.
 /// - `service` is the producer that has a [`SavedState`].
 /// - `checksum` is the XOR of the hashes of all producers.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -208,10 +262,10 @@ pub(super) struct ProducerTable {
     producers: BTreeMap<ProducerId, Producer>,
     names: BTreeMap<Arc<str>, ProducerId>,
     consumers: BTreeMap<Arc<str>, ProducerId>,
-    by_activity: BTreeSet<(u64, ProducerId)>,
-    positions: BTreeSet<(Offset, ProducerId)>,
-    retrying: BTreeSet<(u32, ProducerId)>,
-    dispensable: [BTreeSet<(u64, ProducerId)>; 2],
+    by_activity: BTreeSet<ByActivity>,
+    positions: BTreeSet<ByPosition>,
+    retrying: BTreeSet<ByAttempts>,
+    dispensable: Dispensable,
     service: Option<ProducerId>,
     checksum: u64,
     pub(super) ids: IdTable,
@@ -233,7 +287,7 @@ impl ProducerTable {
             by_activity: BTreeSet::new(),
             positions: BTreeSet::new(),
             retrying: BTreeSet::new(),
-            dispensable: [BTreeSet::new(), BTreeSet::new()],
+            dispensable: Dispensable::default(),
             service: None,
             checksum: 0,
             ids: IdTable::default(),
@@ -253,13 +307,14 @@ impl ProducerTable {
             return false;
         }
         self.checksum ^= producer.hash(id);
-        self.positions.extend(producer.position().map(|position| (position, id)));
-        self.retrying.extend(producer.retry_attempts().map(|attempts| (attempts, id)));
+        self.positions.extend(producer.position().map(|position| ByPosition { position, id }));
+        self.retrying.extend(producer.retry_attempts().map(|attempts| ByAttempts { attempts, id }));
+        let activity = ByActivity { last_active_ns: producer.last_active_ns, id };
         if producer.is_active() {
-            self.by_activity.insert((producer.last_active_ns, id));
+            self.by_activity.insert(activity);
         }
         if producer.is_dispensable() {
-            self.dispensable[usize::from(producer.is_expired)].insert((producer.last_active_ns, id));
+            self.dispensable.set_for(&producer).insert(activity);
         }
         if producer.consumer.is_some() {
             self.consumers.insert(Arc::clone(&producer.name), id);
@@ -305,23 +360,24 @@ impl ProducerTable {
     /// Active producers that the leader can delete to make space, the longest idle first. Only those that were active at this
     /// time or later.
     pub(super) fn dispensable_since(&self, last_active_ns: u64) -> impl Iterator<Item = ProducerId> + '_ {
-        self.dispensable[0].range((last_active_ns, ProducerId(0))..).map(|(_, id)| *id)
+        let first = ByActivity { last_active_ns, id: ProducerId(0) };
+        self.dispensable.active.range(first..).map(|producer| producer.id)
     }
 
     /// Expired producers that the leader can delete to make space, the longest idle first.
     pub(super) fn dispensable_expired(&self) -> impl Iterator<Item = ProducerId> + '_ {
-        self.dispensable[1].iter().map(|(_, id)| *id)
+        self.dispensable.expired.iter().map(|producer| producer.id)
     }
 
-    /// The numbers of active and of expired producers that the leader can delete to make space.
-    pub(super) fn dispensable_counts(&self) -> [usize; 2] {
-        self.dispensable.each_ref().map(BTreeSet::len)
+    pub(super) fn dispensable_counts(&self) -> DispensableCounts {
+        DispensableCounts { active: self.dispensable.active.len(), expired: self.dispensable.expired.len() }
     }
 
     /// The consumers that have a position, the one that is furthest behind first. The service is left out.
-    pub(super) fn positions(&self) -> impl Iterator<Item = (Offset, ProducerId)> + '_ {
-        let positions = self.positions.range((Offset(1), ProducerId(0))..).copied();
-        positions.filter(|(_, id)| self.service != Some(*id))
+    pub(super) fn positions(&self) -> impl Iterator<Item = ByPosition> + '_ {
+        let first = ByPosition { position: Offset(1), id: ProducerId(0) };
+        let positions = self.positions.range(first..).copied();
+        positions.filter(|consumer| self.service != Some(consumer.id))
     }
 
     pub(super) const fn service(&self) -> Option<ProducerId> {
@@ -329,24 +385,24 @@ impl ProducerTable {
     }
 
     pub(super) fn checksum(&self) -> u64 {
-        self.checksum ^ self.checksum_of_rest()
+        self.checksum ^ self.checksum_of_ids_and_tables()
     }
 
-    fn checksum_of_rest(&self) -> u64 {
+    fn checksum_of_ids_and_tables(&self) -> u64 {
         self.ids.checksum() ^ self.log_state.tables.map_or(0, |tables| hash64(0, &tables.encode()))
     }
 
     /// The checksum, computed again from all producers.
     #[cfg(test)]
     pub(super) fn recompute_checksum(&self) -> u64 {
-        self.producers.iter().fold(self.checksum_of_rest(), |sum, (id, producer)| {
+        self.producers.iter().fold(self.checksum_of_ids_and_tables(), |sum, (id, producer)| {
             let name_hash = hash_name(&producer.name, producer.filter.as_deref());
             sum ^ producer.hash_with(*id, name_hash, producer.runs.recompute_hash())
         })
     }
 
     /// Active producers with the time of their last activity, the longest idle first.
-    pub(super) fn longest_idle(&self) -> impl Iterator<Item = (u64, ProducerId)> + '_ {
+    pub(super) fn longest_idle(&self) -> impl Iterator<Item = ByActivity> + '_ {
         self.by_activity.iter().copied()
     }
 
@@ -361,9 +417,9 @@ impl ProducerTable {
         runs: impl Iterator<Item = Run> + Clone,
         position: impl FnOnce() -> Offset,
         now_ns: u64,
-    ) -> Result<(), (Option<Offset>, BrokenRule)> {
+    ) -> Result<(), InvalidEvent> {
         let first = runs.clone().next().map(|run| run.first_offset);
-        let broken = |rule| (first, rule);
+        let broken = |rule| InvalidEvent { offset: first, rule };
         let producer = self.get(id).ok_or_else(|| broken(BrokenRule::Unknown))?;
         if !self.log_state.is_known(producer.last_active_ns) {
             return Err(broken(BrokenRule::Expired));
@@ -371,11 +427,13 @@ impl ProducerTable {
         if producer.epoch != epoch {
             return Err(broken(BrokenRule::Epoch { found: epoch, current: producer.epoch }));
         }
+
+        // Check all runs first, so that an error changes nothing.
         let mut expected = producer.next_sequence;
         for run in runs.clone() {
             if run.first_sequence != expected {
                 let rule = BrokenRule::Sequence { found: run.first_sequence, expected };
-                return Err((Some(run.first_offset), rule));
+                return Err(InvalidEvent { offset: Some(run.first_offset), rule });
             }
             expected = run.end_sequence();
         }
@@ -451,11 +509,13 @@ impl ProducerTable {
             }
             self.remove(id);
         }
+
         while !self.log_state.remembers_names() && self.len() >= self.log_state.producers_max as usize {
             if !self.expire_one() {
                 return OpenOutcome::Full;
             }
         }
+
         let mut producer = Producer::new(open.name, Epoch(1), Sequence(1), now_ns);
         if self.log_state.remembers_names() {
             producer.is_anonymous = open.is_anonymous;
@@ -463,7 +523,8 @@ impl ProducerTable {
             producer.consumer = consumer.or(open.service.map(ConsumerState::of_service));
             producer.set_filter(open.filter);
         }
-        assert!(self.insert(index_id, producer), "the id is the index of this entry, so it is unique");
+        let is_inserted = self.insert(index_id, producer);
+        assert!(is_inserted, "the id is the index of this entry, so it is unique");
         OpenOutcome::Opened(index_id)
     }
 
@@ -491,40 +552,43 @@ impl ProducerTable {
         let producer = self.producers.get_mut(&id);
         let producer = producer.expect("the caller checked that the producer exists");
         self.checksum ^= producer.hash(id);
-        let place = (producer.last_active_ns, id);
+        let activity = ByActivity { last_active_ns: producer.last_active_ns, id };
         let position = producer.position();
         let attempts = producer.retry_attempts();
         if producer.is_dispensable() {
-            self.dispensable[usize::from(producer.is_expired)].remove(&place);
+            self.dispensable.set_for(producer).remove(&activity);
         }
+
         change(producer);
+
+        // Move the producer to its new places in the indexes. Consumers are ordered by position, others by activity.
         if attempts != producer.retry_attempts() {
             if let Some(attempts) = attempts {
-                self.retrying.remove(&(attempts, id));
+                self.retrying.remove(&ByAttempts { attempts, id });
             }
-            self.retrying.extend(producer.retry_attempts().map(|attempts| (attempts, id)));
+            self.retrying.extend(producer.retry_attempts().map(|attempts| ByAttempts { attempts, id }));
         }
         if let (Some(before), Some(after)) = (position, producer.position()) {
             producer.last_active_ns = now_ns;
             if after != before {
-                self.positions.remove(&(before, id));
-                self.positions.insert((after, id));
+                self.positions.remove(&ByPosition { position: before, id });
+                self.positions.insert(ByPosition { position: after, id });
             }
         } else if producer.is_expired || producer.last_active_ns != now_ns {
-            self.by_activity.remove(&place);
-            self.by_activity.insert((now_ns, id));
+            self.by_activity.remove(&activity);
+            self.by_activity.insert(ByActivity { last_active_ns: now_ns, id });
             producer.last_active_ns = now_ns;
             producer.is_expired = false;
         }
         if producer.is_dispensable() {
-            self.dispensable[0].insert((now_ns, id));
+            self.dispensable.active.insert(ByActivity { last_active_ns: now_ns, id });
         }
         self.checksum ^= producer.hash(id);
     }
 
     /// Expires the producer that is idle for the longest time. Returns false if it is still active.
     fn expire_one(&mut self) -> bool {
-        let Some(&(last_active_ns, id)) = self.by_activity.first() else { return false };
+        let Some(&ByActivity { last_active_ns, id }) = self.by_activity.first() else { return false };
         if self.log_state.is_active(last_active_ns) {
             return false;
         }
@@ -532,15 +596,20 @@ impl ProducerTable {
             self.remove(id);
             return true;
         }
-        self.by_activity.remove(&(last_active_ns, id));
+        self.by_activity.remove(&ByActivity { last_active_ns, id });
         let producer = self.producers.get_mut(&id).expect("an active producer must be in the table");
+        assert!(
+            producer.is_active(),
+            "producer {id} must not expire: it is a consumer, or has already expired"
+        );
         self.checksum ^= producer.hash(id);
+        // The name and the next sequence stay, so that late duplicates are still recognized.
         producer.runs = Runs::default();
         producer.is_expired = true;
         self.checksum ^= producer.hash(id);
-        self.dispensable[0].remove(&(last_active_ns, id));
+        self.dispensable.active.remove(&ByActivity { last_active_ns, id });
         if producer.is_dispensable() {
-            self.dispensable[1].insert((last_active_ns, id));
+            self.dispensable.expired.insert(ByActivity { last_active_ns, id });
         }
         true
     }
@@ -548,15 +617,15 @@ impl ProducerTable {
     pub(super) fn remove(&mut self, id: ProducerId) {
         if let Some(producer) = self.producers.remove(&id) {
             self.checksum ^= producer.hash(id);
-            let place = (producer.last_active_ns, id);
-            self.by_activity.remove(&place);
+            let activity = ByActivity { last_active_ns: producer.last_active_ns, id };
+            self.by_activity.remove(&activity);
             if let Some(position) = producer.position() {
-                self.positions.remove(&(position, id));
+                self.positions.remove(&ByPosition { position, id });
             }
             if let Some(attempts) = producer.retry_attempts() {
-                self.retrying.remove(&(attempts, id));
+                self.retrying.remove(&ByAttempts { attempts, id });
             }
-            self.dispensable[usize::from(producer.is_expired)].remove(&place);
+            self.dispensable.set_for(&producer).remove(&activity);
             self.names.remove(&producer.name);
             self.consumers.remove(&producer.name);
             self.service.take_if(|service| *service == id);
@@ -567,7 +636,7 @@ impl ProducerTable {
 impl ProducerTable {
     /// The consumers that have started their event more than once, those with the most attempts first.
     pub(super) fn retrying(&self) -> impl Iterator<Item = ProducerId> {
-        self.retrying.iter().rev().map(|(_, id)| *id)
+        self.retrying.iter().rev().map(|consumer| consumer.id)
     }
 
     pub(super) fn describe_consumer(&self, id: ProducerId) -> Option<(&str, ConsumerState)> {

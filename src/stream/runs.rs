@@ -1,4 +1,7 @@
 //! Maps the recent sequences of a producer to their offsets.
+//!
+//! A duplicate is acknowledged with the offset of its original. One offset for each event would need too much memory, so
+//! consecutive events share a run, and only the newest runs are kept. An older duplicate is still recognized, but gets no offset.
 
 use std::collections::VecDeque;
 
@@ -48,9 +51,9 @@ impl Runs {
     pub(super) fn push(&mut self, run: Run) {
         if let Some(newest) = self.runs.back_mut() {
             assert!(newest.end_sequence() <= run.first_sequence, "a producer's sequences must ascend");
-            if (newest.end_sequence(), newest.first_offset.plus(newest.count))
-                == (run.first_sequence, run.first_offset)
-            {
+            let end_offset = newest.first_offset.plus(newest.count);
+            let is_adjacent = newest.end_sequence() == run.first_sequence && end_offset == run.first_offset;
+            if is_adjacent {
                 self.hash ^= newest.hash();
                 newest.count += run.count;
                 self.hash ^= newest.hash();

@@ -1,6 +1,11 @@
-//! Encodes the committed producers' table for checkpoints. Equal tables have equal bytes.
+//! Encodes the committed producers' table for checkpoints, and decodes it. Equal tables have equal bytes.
 //!
-//! The limits of names and ids, and the cluster version, are not part of these bytes. They come from the configuration in the same checkpoint.
+//! After retention has deleted entries, a node can't rebuild the table from the log. So a checkpoint stores a header, the
+//! producers, the parts that the cluster version has, and last the ids. The ids can be many, so they can be encoded in steps. The
+//! decoder returns an error for bytes that contradict each other.
+//!
+//! The limits of names and ids, and the cluster version, are not part of these bytes. They come from the configuration in the
+//! same checkpoint.
 
 use thiserror::Error;
 
@@ -141,6 +146,7 @@ impl Producers {
             producer_count,
         };
         out.put(&header.encode());
+
         for (&id, producer) in self.table().iter() {
             let row = ProducerRow {
                 id,
@@ -165,6 +171,7 @@ impl Producers {
                 }
             }
         }
+
         if self.may_have_tables() {
             let tables = self.table().log_state.tables;
             out.put_u8(tables.is_some().into());
@@ -202,6 +209,7 @@ impl Producers {
             producers_max,
             ..log_state
         };
+
         let mut table = ProducerTable::with_log_state(log_state);
         let mut last_id = ProducerId(0);
         for _ in 0..producer_count {
@@ -211,6 +219,7 @@ impl Producers {
             }
             last_id = id;
         }
+
         if table.log_state.may_have_tables {
             table.log_state.tables = match reader.u8()? {
                 0 => None,
@@ -245,9 +254,9 @@ fn decode_ids(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Result<
     let mut last = (ProducerId(0), Offset::ZERO);
     while reader.left() > 0 {
         let row = IdRow::parse(reader)?;
-        let is_valid = std::mem::replace(&mut last, (row.producer, row.offset)) < last
-            && row.offset < table.log_state.next_offset
-            && table.ids.len() < rows_max;
+        let is_ascending = last < (row.producer, row.offset);
+        last = (row.producer, row.offset);
+        let is_valid = is_ascending && row.offset < table.log_state.next_offset && table.ids.len() < rows_max;
         if !is_valid || !table.ids.add(row, IdLimits { rows_max, own_max: rows_max }) {
             return Err(StateError::Malformed("an id is repeated, out of order, or beyond the limit"));
         }
@@ -279,6 +288,7 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
     if !is_valid || (flags != 0 && !table.log_state.remembers_names()) || (is_expired && run_count > 0) {
         return Err(StateError::Malformed("a producer has invalid flags or counts"));
     }
+
     let name = std::str::from_utf8(reader.take(usize::from(name_bytes))?).ok();
     let name = name.filter(|name| validate_name(name).is_ok());
     let name = name.ok_or(StateError::Malformed("a producer has an invalid name"))?;
@@ -302,6 +312,7 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
         let passing = passing.unwrap_or(Passing::NONE);
         producer.consumer = Some(ConsumerState { position, attempts, is_reset, passing, service });
     }
+
     let known = id.0 <= table.log_state.index.0 && last_active_ns <= table.log_state.log_time_ns;
     if !known || !table.insert(id, producer) {
         return Err(StateError::Malformed("a producer has an impossible id, epoch or time"));
@@ -323,21 +334,26 @@ fn decode_runs(
     let mut offset = Offset::ZERO;
     for _ in 0..count {
         let run = Run::parse(reader)?;
+        // Only duplicates of ids leave a gap between sequences. Without such a gap, the offsets must have one.
         let follows = match sequence {
             Some(next) if next < run.first_sequence => log_state.has_ids && run.first_offset >= offset,
             _ => sequence.is_none_or(|next| next == run.first_sequence) && run.first_offset > offset,
         };
-        if !follows || (run.count == 0 && (sequence.is_some() || log_state.ids_max.is_none())) {
+        let may_be_empty = sequence.is_none() && log_state.ids_max.is_some();
+        if !follows || (run.count == 0 && !may_be_empty) {
             return Err(BAD);
         }
-        let end = (run.first_sequence.0 + run.count, run.first_offset.0.saturating_add(run.count));
-        if end.0 > next_sequence.0 || end.1 > log_state.next_offset.0 {
+
+        let end_sequence = Sequence(run.first_sequence.0 + run.count);
+        let end_offset = Offset(run.first_offset.0.saturating_add(run.count));
+        if end_sequence > next_sequence || end_offset > log_state.next_offset {
             return Err(BAD);
         }
-        sequence = Some(Sequence(end.0));
-        offset = Offset(end.1);
+        sequence = Some(end_sequence);
+        offset = end_offset;
         runs.push(run);
     }
+
     let ends_right = match sequence {
         Some(end) => end == next_sequence || log_state.has_ids,
         None => next_sequence == Sequence(1) || log_state.remembers_names() && next_sequence > Sequence::ZERO,

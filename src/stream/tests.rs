@@ -505,11 +505,12 @@ fn names_without_events_make_space() {
     let mut log = TestLog::remembering(3, 10 * SECOND, 3);
     let [old, used, young] = ["old", "used", "young"].map(|name| ProducerId(log.open(name).index().0));
     log.batch(&row(used, 1..=1));
-    let check = |log: &TestLog, expected, counts| {
+    let check = |log: &TestLog, expected, counts: [usize; 2]| {
         let producers = log.applied_up_to(log.last_index());
         let refusal = producers.check_open("new").unwrap_err();
         assert_eq!(producers.find_dispensable(refusal), Some(expected), "{refusal}");
-        assert_eq!(producers.dispensable_counts(), counts);
+        let found = producers.dispensable_counts();
+        assert_eq!([found.active, found.expired], counts);
     };
     check(&log, old, [2, 0]);
     log.open("old");

@@ -1,4 +1,4 @@
-//! Topic filters of subscribers.
+//! Topic filters such as `orders`, `orders.*` and `*`: parsing, matching and printing. Subscriptions and permissions use them.
 
 use std::fmt;
 use std::str::FromStr;

@@ -28,7 +28,7 @@ use crate::entry::{
     parse_event, strip_later, validate_topic,
 };
 use crate::protocol::client::{
-    DuePlace, EMPTY_PAGE, ReadKind, Record, RowDue, RowRef, TableSize, encode_list, encode_page,
+    DuePlace, EMPTY_PAGE, ReadKind, Record, RecordHead, RowDue, RowRef, TableSize, encode_list, encode_page,
 };
 use crate::stream::TopicFilter;
 
@@ -58,7 +58,7 @@ fn size_of_row(key: &[u8], value: &[u8]) -> u64 {
 }
 
 fn find_delayed(row: &EventView<'_>) -> Option<Bytes> {
-    encode_delayed(row.topic, row.attributes, (row.priority, row.timestamp_unix_ns)).map(Bytes::from)
+    encode_delayed(row.topic, row.attributes, row.priority, row.timestamp_unix_ns).map(Bytes::from)
 }
 
 /// A table of timers counts as the topic of its events.
@@ -386,8 +386,10 @@ fn read_record<'a>(state: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result
     let mut head = [0; Record::HEAD_BYTES];
     state.read_exact(&mut head)?;
     let head = Record::read_head(&mut ByteReader::new(&head)).ok();
-    let head = head.filter(|(_, name, data)| *name <= KEY_BYTES_MAX && *data <= EVENT_BODY_BYTES_MAX);
-    let (number, name_bytes, data_bytes) = head.ok_or_else(|| io::Error::other("a row is too large"))?;
+    let head =
+        head.filter(|head| head.name_bytes <= KEY_BYTES_MAX && head.data_bytes <= EVENT_BODY_BYTES_MAX);
+    let RecordHead { number, name_bytes, data_bytes } =
+        head.ok_or_else(|| io::Error::other("a row is too large"))?;
     buffer.resize(name_bytes + data_bytes, 0);
     state.read_exact(buffer)?;
     let (name, data) = buffer.split_at(name_bytes);

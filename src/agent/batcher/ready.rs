@@ -7,7 +7,7 @@ use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::{Entry, EntryKind};
 use crate::protocol::frame::FEATURE_STAGES;
 use crate::protocol::peer::Report;
-use crate::raft::{LogOp, Message, Role};
+use crate::raft::{FinishedRead, HardStateWrite, LogOp, Message, Role};
 
 impl<C: Clock> Batcher<C> {
     pub(super) fn handle_ready(&mut self) {
@@ -28,7 +28,7 @@ impl<C: Clock> Batcher<C> {
             if ready.role_changed.is_some() && self.was_leader && !self.cx.raft.is_leader() {
                 self.stop_leading();
             }
-            if let Some((version, state)) = ready.hard_state {
+            if let Some(HardStateWrite { version, state }) = ready.hard_state {
                 self.members.write_core_state(version, &state, &mut self.cx);
             }
             for op in ready.log_ops {
@@ -52,7 +52,7 @@ impl<C: Clock> Batcher<C> {
                     return;
                 }
             }
-            for (token, outcome) in ready.reads {
+            for FinishedRead { token, outcome } in ready.reads {
                 if let Some((reply_to, query)) =
                     self.publishing.finish_query(token, outcome.is_ok(), &mut self.cx)
                 {

@@ -17,7 +17,7 @@ impl CommittedTerms {
     /// The log is committed up to `commit`.
     pub fn follow(&self, log: &TermRuns, commit: LogIndex) {
         let Some(newest) = log.term_at(commit).filter(|term| *term != self.newest()) else { return };
-        let runs = log.runs().map(|(term, first)| EntryId::new(term, first));
+        let runs = log.runs();
         let mut terms: Vec<_> = runs.take_while(|first| first.index <= commit).collect();
         if terms.is_empty() {
             // The log continues a checkpoint.

@@ -1,4 +1,7 @@
 //! The macro behind the table of settings.
+//!
+//! From one row of the table, it generates the field, its default, and a [`Row`] that reads and writes the field by its key. So
+//! the reader and the writer of settings need no lists of their own.
 
 use super::{RawValue, SECTIONS, Settings, TOP_ROWS};
 

@@ -1,4 +1,7 @@
 //! How settings are written, and which values are valid.
+//!
+//! Each row of the table of settings names a [`Format`]. The format converts a value from a file, a variable or a flag, and
+//! writes it back as TOML.
 
 use std::fmt::Display;
 use std::net::SocketAddr;

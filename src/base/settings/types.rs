@@ -1,4 +1,4 @@
-//! Types of settings.
+//! The types of those settings that are no plain numbers or texts, such as the durability and the threading mode.
 
 use std::fmt;
 

@@ -8,7 +8,7 @@ use super::{Finding, counter, finding};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::counted;
 use crate::client::ArchiveState;
-use crate::entry::{FOREVER_NS, KeepRule, Span};
+use crate::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
 use crate::metrics::names;
 use crate::{Cluster, Error, Members, NodeStatus};
 
@@ -34,7 +34,9 @@ impl ArchiveList {
         let sizes = topics.map(|topics| {
             let measure = |rule: &KeepRule| {
                 let rows = topics.rows.iter().filter(|(topic, _)| rule.matches(topic));
-                rows.fold((0, 0), |sum, (_, (row, bytes))| (sum.0 + row.events, sum.1 + bytes))
+                rows.fold((0, 0), |sum, (_, ArchivedTopic { row, bytes })| {
+                    (sum.0 + row.events, sum.1 + bytes)
+                })
             };
             state.rules.rules.iter().map(measure).collect()
         });

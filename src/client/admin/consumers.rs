@@ -158,21 +158,22 @@ impl Cluster {
         let rows = self.rows_of(&mut admin, name)?;
         let describe = |worker: &WorkerRow<'_>| {
             let is_own = |row: &&ConsumerStatus| {
-                worker.partitions & 1 << split_partition(&row.name).map_or(0, |it| it.1) != 0
+                worker.partitions & 1 << split_partition(&row.name).map_or(0, |parts| parts.partition) != 0
             };
             let last = rows.iter().filter(is_own).max_by_key(|row| row.events_behind);
             WorkerStatus {
                 address: worker.address.to_string(),
                 started: UNIX_EPOCH + Duration::from_nanos(worker.started_unix_ns),
                 partitions: partitions_in(worker.partitions).map(|partition| partition as u8).collect(),
-                last_partition: last.map(|row| split_partition(&row.name).map_or(0, |it| it.1 as u8)),
+                last_partition: last
+                    .map(|row| split_partition(&row.name).map_or(0, |parts| parts.partition as u8)),
                 events_behind: last.map_or(0, |row| row.events_behind),
                 time_behind: last.and_then(|row| row.time_behind),
                 event: (worker.offset > Offset::ZERO)
                     .then(|| (worker.offset.0, Duration::from_nanos(worker.running_ns))),
             }
         };
-        let partition = split_partition(name).map(|(_, partition)| partition);
+        let partition = split_partition(name).map(|parts| parts.partition);
         let is_wanted = |worker: &&WorkerRow<'_>| {
             partition.is_none_or(|partition| worker.partitions & 1 << partition != 0)
         };

@@ -7,7 +7,7 @@ use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::subscriber::filter::Filter;
-use crate::entry::{Span, TopicCounts, TopicRow};
+use crate::entry::{ArchivedTopic, Span, TopicCounts, TopicRow};
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
 
 /// The events of a topic that the log and the archive keep.
@@ -51,14 +51,15 @@ impl Cluster {
         let (counts, log_start) = self.count_topics(filter, Offset::ZERO, end)?;
         let mut topics = self.count_archived(filter, log_start)?;
         counts.into_rows().into_iter().for_each(|(topic, row)| topics.add(&topic, row, 0));
-        let to_status = |(name, (row, archived_bytes)): (Box<str>, (TopicRow, u64))| TopicStatus {
-            archived_bytes,
-            name: name.into(),
-            events: row.events,
-            first_offset: row.first_offset.0,
-            last_offset: row.last_offset.0,
-            last_written: UNIX_EPOCH + Duration::from_nanos(row.last_written_unix_ns),
-        };
+        let to_status =
+            |(name, ArchivedTopic { row, bytes: archived_bytes }): (Box<str>, ArchivedTopic)| TopicStatus {
+                archived_bytes,
+                name: name.into(),
+                events: row.events,
+                first_offset: row.first_offset.0,
+                last_offset: row.last_offset.0,
+                last_written: UNIX_EPOCH + Duration::from_nanos(row.last_written_unix_ns),
+            };
         Ok(topics.rows.into_iter().map(to_status).collect())
     }
 

@@ -8,7 +8,7 @@ use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::subscriber::StartAt;
-use crate::entry::{ArchiveRules, Span};
+use crate::entry::{ArchiveRules, ArchivedTopic, Span};
 use crate::protocol::client::{ClientMessage, Purpose};
 
 /// The topics of a part of the log.
@@ -75,7 +75,7 @@ impl TopicCounter {
     /// The last archived event of each matching topic in this span. A gap in it is an error.
     pub fn count_archived(&mut self, filter: &str, span: Span) -> Result<Vec<(String, u64)>, Error> {
         let rows = self.control.count_archived(filter, span)?.rows.into_iter();
-        Ok(rows.map(|(topic, (row, _))| (topic.into(), row.last_offset.0)).collect())
+        Ok(rows.map(|(topic, ArchivedTopic { row, .. })| (topic.into(), row.last_offset.0)).collect())
     }
 
     /// Counts from a committed event on. Zero: from the oldest one that is kept.

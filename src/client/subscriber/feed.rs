@@ -365,9 +365,8 @@ impl Feed {
                             Some(id) => {
                                 name == current.producer(&event) && current.is_output(*id, &event, rest)
                             }
-                            None => {
-                                split_partition(current.producer(&event)).is_some_and(|(of, _)| of == name)
-                            }
+                            None => split_partition(current.producer(&event))
+                                .is_some_and(|parts| parts.consumer == name),
                         });
                         if self.filter.matches(event.topic) && !is_excluded {
                             // The node may have left out entries before it.

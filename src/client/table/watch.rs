@@ -66,7 +66,7 @@ impl StoredEvent<'_> {
         let mut change =
             Change::from_parts((self.topic, self.producer, self.offset), self.attributes(), self.body)?;
         if let Change::Put(Row { expiry: Some(_), delayed, .. }) = &mut change {
-            *delayed = encode_delayed(self.topic, self.attributes, (self.priority, self.timestamp_unix_ns))
+            *delayed = encode_delayed(self.topic, self.attributes, self.priority, self.timestamp_unix_ns)
                 .unwrap_or_default();
         }
         Some(change)

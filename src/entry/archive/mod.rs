@@ -1,7 +1,13 @@
-//! The rules of the archive: which events the nodes keep after the log has deleted them (decision 0033). They are a part of the
-//! configuration.
+//! The rules of the archive: which events the nodes keep after the log has deleted them (decision 0033).
 //!
-//! From cluster version 9 on, they have a [`History`] and higher limits. Clients of release 0.4 get them without.
+//! Each node writes its own archive, but all must agree on what is kept, erased or given up. Local settings and clocks would
+//! differ. So the rules are a part of the configuration in the log, and they name events by offsets. The index of the entry that
+//! last changed the rules is their version: 'the rules of this index' means that version.
+//!
+//! The current rules alone don't show what an earlier change has deleted. So from cluster version 9 on, they have a [`History`],
+//! and also higher limits. Clients of release 0.4 get the rules without a history.
+//!
+//! This module encodes, changes and queries the rules as a value. It touches no file.
 
 mod rule;
 mod span;
@@ -77,7 +83,7 @@ impl Stop {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct ArchiveRules {
-    /// The index of the entry that has last changed them. Zero: there have never been any.
+    /// The index of the entry that has last changed the rules. Zero: there have never been any.
     pub index: LogIndex,
     /// Ordered by pattern.
     pub rules: Vec<KeepRule>,
@@ -85,9 +91,9 @@ pub struct ArchiveRules {
     pub erasures: Vec<Erasure>,
     /// The parts that no node had, and that an operator has given up. They are in order.
     pub lost: Vec<Span>,
-    /// `None`: they were last changed before cluster version 9.
+    /// `None`: the rules were last changed before cluster version 9.
     pub history: Option<History>,
-    /// The latest ones, as a part of the history. The oldest one is first.
+    /// The latest stopped rules, as a part of the history. The oldest one is first.
     pub stops: Vec<Stop>,
 }
 
@@ -176,13 +182,15 @@ impl ArchiveRules {
         self.lost.retain(|lost| lost.next > first);
     }
 
-    /// The rules of this index remove the one with this pattern, and delete its events.
+    /// Records that the rules of this index remove the rule with this pattern, and delete its events.
     pub fn note_stop(&mut self, pattern: String, index: LogIndex) {
         let Some(history) = &mut self.history else { return };
         self.stops.retain(|stop| stop.pattern != pattern);
         self.stops.push(Stop { pattern, index });
         if self.stops.len() > STOPS_MAX {
-            history.stopped = history.stopped.max(self.stops.remove(0).index);
+            // Without its pattern, the oldest stop counts for the readers of all topics.
+            let oldest = self.stops.remove(0);
+            history.stopped = history.stopped.max(oldest.index);
         }
     }
 
@@ -190,12 +198,14 @@ impl ArchiveRules {
     pub fn give_up(&mut self, spans: &[Span]) {
         self.lost.extend(spans);
         self.lost.sort_unstable();
+
+        // Taking the complement twice joins the spans that overlap or touch.
         let all = Span::new(Offset(1), NEVER);
         let intact = all.without(self.lost.iter().copied());
         self.lost = all.without(intact);
     }
 
-    /// Whether an entry can store them.
+    /// Whether an entry can store these rules.
     pub fn is_within_limits(&self) -> bool {
         let rule_bytes = |rule: &KeepRule| Keeping::BYTES + 1 + rule.pattern.len() + size_of::<LogIndex>();
         let has_space = match self.history {
@@ -215,12 +225,15 @@ impl ArchiveRules {
             excess -= usize::from(is_dropped);
             !is_dropped
         });
+
         for rule in &mut released.rules {
             rule.raised = LogIndex::ZERO;
             if rule.is_remnant() {
                 rule.keeping.age_ns = self.find_age_ns(&rule.pattern).unwrap_or(REMNANT_NS);
             }
         }
+
+        // Join the oldest lost spans, so that the list fits the older limit.
         let excess = released.lost.len().saturating_sub(LOST_SPANS_WITHOUT_HISTORY_MAX);
         if excess > 0 {
             released.lost[excess].first = released.lost[0].first;

@@ -60,7 +60,7 @@ pub(super) fn selects(pattern: &str, topic: &str) -> bool {
     }
 }
 
-/// The same for any topic of another pattern, or part of a filter.
+/// Whether two patterns, or parts of a filter, can select the same topic.
 pub(super) fn have_common_topic(pattern: &str, other: &str) -> bool {
     let Some((other_prefix, _)) = other.split_once('*') else { return selects(pattern, other) };
     let Some((prefix, _)) = pattern.split_once('*') else { return selects(other, pattern) };
@@ -77,14 +77,14 @@ impl KeepRule {
         selects(&self.pattern, topic)
     }
 
-    /// Whether it matches each topic of this pattern, or of this part of a filter.
+    /// Whether this rule matches each topic of this pattern, or of this part of a filter.
     pub fn covers(&self, other: &str) -> bool {
         let Some((other_prefix, other_suffix)) = other.split_once('*') else { return self.matches(other) };
         let Some((prefix, suffix)) = self.pattern.split_once('*') else { return false };
         matches_prefix(other_prefix, prefix) && other_suffix.ends_with(suffix)
     }
 
-    /// Whether it can match a topic of this pattern, or of this part of a filter.
+    /// Whether this rule can match a topic of this pattern, or of this part of a filter.
     pub fn overlaps(&self, other: &str) -> bool {
         have_common_topic(&self.pattern, other)
     }

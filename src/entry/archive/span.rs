@@ -1,4 +1,4 @@
-//! Parts of the log, by the offsets of their events.
+//! Ranges of offsets, with intersection and difference. They describe which events an archive has or lacks.
 
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::layout::layout;
@@ -39,7 +39,7 @@ impl Span {
         Self::new(self.first.max(other.first), self.next.min(other.next))
     }
 
-    /// Its parts that are in none of these, which are ordered by their first events.
+    /// The parts of this span that are in none of `others`, which must be ordered by their first events.
     pub fn without(self, others: impl IntoIterator<Item = Self>) -> Vec<Self> {
         let mut parts = Vec::new();
         let mut first = self.first;

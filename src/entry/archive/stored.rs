@@ -36,7 +36,7 @@ impl Passing {
 /// The stored events of a filter, from some offset on.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stored {
-    /// No earlier one is stored.
+    /// No earlier event is stored.
     pub first: Offset,
     /// A reader that starts there needs this. `NONE`: no later event is missing.
     pub passing: Passing,
@@ -93,6 +93,7 @@ impl ArchiveRules {
         if offset >= passing.before || offset < self.keeps_any_from(filter) || is_later(history.stopped) {
             return nothing;
         }
+
         // A part of the filter that a rule still keeps as a whole has lost nothing, whatever other rules have deleted.
         let is_exposed = |part: &&str| self.first_offset_of(|rule| rule.covers(part)) > offset;
         let affects_reader = |pattern: &str| {
@@ -107,6 +108,8 @@ impl ArchiveRules {
         if is_stopped || self.rules.iter().any(has_overtaken) {
             return nothing;
         }
+
+        // If a span was given up after the reader began, any lost span may be the new one. So stop before the next one.
         let new_loss =
             self.lost.iter().find(|lost| lost.next > offset).filter(|_| is_later(history.given_up));
         let end = new_loss.map_or(passing.before, |lost| lost.first.clamp(offset, passing.before));

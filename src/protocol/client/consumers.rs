@@ -1,4 +1,7 @@
 //! Messages of consumers: programs whose position in the log the cluster stores.
+//!
+//! A consumer opens its name, and gets its position and a new epoch. Each [`Advance`] then carries the new position together with
+//! the outputs. With two requests, a crash between them would lose or repeat outputs.
 
 use std::borrow::Cow;
 
@@ -116,7 +119,7 @@ pub enum Waiting {
     /// Ask again. The search continues where it has stopped.
     Searching,
     Nothing,
-    /// The oldest one was written this long ago.
+    /// The oldest waiting event was written this long ago.
     Since {
         age_ns: u64,
     },

@@ -1,4 +1,7 @@
 //! The handshake between a client and a node.
+//!
+//! The client names its versions and the purpose of the connection. The node refuses, or replies with its limits, the leader and
+//! the members.
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{ClusterId, Incarnation, NodeId, StartId, Term};
@@ -133,7 +136,7 @@ pub struct MemberStart {
     pub node_id: NodeId,
     pub incarnation: Incarnation,
     pub start: StartId,
-    /// It tells a copy that has the same start. Zero: the member is older than release 0.5.
+    /// Distinguishes the process from a copy that has the same start. Zero: the member is older than release 0.5.
     pub tag: u16,
 }
 

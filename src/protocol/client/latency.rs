@@ -1,4 +1,4 @@
-//! Where the time of events went, as a node has measured it while it was the leader.
+//! The reply to a latency query: how long events spent in each stage, as a node has measured it while it was the leader.
 
 use crate::base::ids::{NodeId, Offset};
 

@@ -1,4 +1,7 @@
 //! Lists of items with a fixed encoded size, which need no allocation.
+//!
+//! Acknowledgements are on the data path, where a `Vec` would cost an allocation for each message. So a decoded list checks its
+//! items once, and reads them from the receive buffer.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -47,8 +47,8 @@ pub use subscribe::{
     SubscriptionErrorCode,
 };
 pub use tables::{
-    DuePlace, EMPTY_PAGE, ListPage, Owner, Page, ReadKind, Record, RowDue, RowRef, TableRead, TableSize,
-    encode_list, encode_page,
+    DuePlace, EMPTY_PAGE, ListPage, Owner, Page, ReadKind, Record, RecordHead, RowDue, RowRef, TableRead,
+    TableSize, encode_list, encode_page,
 };
 pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 

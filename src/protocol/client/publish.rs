@@ -1,4 +1,7 @@
 //! Messages for publishing: opened producers, events, acknowledgements and errors.
+//!
+//! A publisher doesn't wait for each reply, and the leader's batches don't follow its frames. So replies name events by producer
+//! and sequence, and not by a request id.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, Epoch, GroupId, Offset, ProducerId, Sequence};
@@ -47,8 +50,8 @@ wire_enum! {
         /// They are not stored, because the events at these offsets have their ids. Zero: the offsets are not known. Only for clients
         /// with the feature `FEATURE_CLUSTER_VERSION_5`.
         DuplicateId = 4,
-        /// They are not stored, and are no duplicates: their conditions don't hold, or duplicates of other ids have used up their sequences. Only for clients with
-        /// the feature `FEATURE_NOT_STORED`.
+        /// They are not stored, and are no duplicates: their conditions don't hold, or duplicates of other ids have used up their
+        /// sequences. Only for clients with the feature `FEATURE_NOT_STORED`.
         NotStored = 5,
     }
 }
@@ -250,19 +253,28 @@ impl<'a> Field<'a> for PublishAck<'a> {
 }
 
 impl PublishErrorCode {
-    /// The code on the wire and its detail; zero if it has none.
-    const fn parts(self) -> (u8, u64) {
+    const fn wire_code(self) -> u8 {
         match self {
-            Self::SequenceGap { expected } => (1, expected.0),
-            Self::Fenced { epoch } => (2, epoch.0 as u64),
-            Self::UnknownProducer => (3, 0),
-            Self::EventTooLarge { limit_bytes } => (4, limit_bytes as u64),
-            Self::Malformed => (5, 0),
-            Self::NotAllowed => (9, 0),
-            Self::NeedsUpgrade => (10, 0),
-            Self::TablesFull => (11, 0),
-            Self::TablesBehind => (12, 0),
-            Self::BadTime => (13, 0),
+            Self::SequenceGap { .. } => 1,
+            Self::Fenced { .. } => 2,
+            Self::UnknownProducer => 3,
+            Self::EventTooLarge { .. } => 4,
+            Self::Malformed => 5,
+            Self::NotAllowed => 9,
+            Self::NeedsUpgrade => 10,
+            Self::TablesFull => 11,
+            Self::TablesBehind => 12,
+            Self::BadTime => 13,
+        }
+    }
+
+    /// The number that follows the code on the wire; zero if the error has none.
+    const fn detail(self) -> u64 {
+        match self {
+            Self::SequenceGap { expected } => expected.0,
+            Self::Fenced { epoch } => epoch.0 as u64,
+            Self::EventTooLarge { limit_bytes } => limit_bytes as u64,
+            _ => 0,
         }
     }
 
@@ -280,18 +292,18 @@ impl PublishErrorCode {
             13 => Self::BadTime,
             _ => return None,
         };
-        (read.parts() == (code, detail)).then_some(read)
+        // An unused detail must be zero, so that the message has only one encoding.
+        (read.detail() == detail).then_some(read)
     }
 }
 
 impl<'a> Field<'a> for PublishError<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
-        let (code, detail) = self.code.parts();
         out.put_u64(self.producer_id.0);
         out.put_u64(self.sequence.0);
         out.put_u16(self.count);
-        out.put_u8(code);
-        out.put_u64(detail);
+        out.put_u8(self.code.wire_code());
+        out.put_u64(self.code.detail());
         put_text_clipped(out, self.text, TEXT_BYTES_MAX);
     }
 

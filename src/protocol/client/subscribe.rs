@@ -1,4 +1,7 @@
 //! Messages for subscriptions. The node sends committed entries as they are in the log, limited by credit.
+//!
+//! *Credit* is the number of bytes that the client is ready to receive. Whole [`Entries`] need no encoding, but can contain other
+//! topics. So a client that may not read all topics, or wants only some keys, gets [`Events`] instead.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
@@ -48,7 +51,8 @@ pub struct Entries<'a> {
     pub bytes: &'a [u8],
 }
 
-/// Committed events of a subscription. Other events of their entries are missing, because the client may not read them or wants other keys.
+/// Committed events of a subscription. Other events of their entries are missing, because the client may not read them
+/// or wants other keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Events<'a> {
     pub subscription: u32,
@@ -175,6 +179,7 @@ impl<'a> EventRun<'a> {
         let producer = reader.take(usize::from(name_bytes))?;
         let events_bytes = reader.u32()?;
         let events = reader.take(events_bytes as usize)?;
+
         let producer =
             std::str::from_utf8(producer).map_err(|_| EntryError::Malformed("a producer's name"))?;
         validate_name(producer)?;
@@ -185,6 +190,7 @@ impl<'a> EventRun<'a> {
         if events.is_empty() || index == 0 || !(1..=COUNTER_MAX).contains(&first_offset) {
             return Err(EntryError::Malformed("events without an offset"));
         }
+
         let index = LogIndex(index);
         let first_offset = Offset(first_offset);
         let run = Self { index, written_unix_ns, first_offset, producer, events };
@@ -253,16 +259,24 @@ pub enum EntriesError {
 }
 
 impl SubscriptionErrorCode {
-    const fn parts(self) -> (u8, u64) {
+    const fn wire_code(self) -> u8 {
         match self {
-            Self::BelowLogStart { first_offset } => (1, first_offset.0),
-            Self::BadFilter => (2, 0),
-            Self::DuplicateSubscription => (3, 0),
-            Self::UnknownSubscription => (4, 0),
-            Self::TooManySubscriptions => (5, 0),
-            Self::ReadFailed => (6, 0),
-            Self::Draining => (7, 0),
-            Self::NotAllowed => (8, 0),
+            Self::BelowLogStart { .. } => 1,
+            Self::BadFilter => 2,
+            Self::DuplicateSubscription => 3,
+            Self::UnknownSubscription => 4,
+            Self::TooManySubscriptions => 5,
+            Self::ReadFailed => 6,
+            Self::Draining => 7,
+            Self::NotAllowed => 8,
+        }
+    }
+
+    /// The number that follows the code on the wire; zero if the error has none.
+    const fn detail(self) -> u64 {
+        match self {
+            Self::BelowLogStart { first_offset } => first_offset.0,
+            _ => 0,
         }
     }
 
@@ -278,16 +292,16 @@ impl SubscriptionErrorCode {
             8 => Self::NotAllowed,
             _ => return None,
         };
-        (read.parts() == (code, detail)).then_some(read)
+        // An unused detail must be zero, so that the message has only one encoding.
+        (read.detail() == detail).then_some(read)
     }
 }
 
 impl<'a> Field<'a> for SubscriptionError<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
-        let (code, detail) = self.code.parts();
         out.put_u32(self.subscription);
-        out.put_u8(code);
-        out.put_u64(detail);
+        out.put_u8(self.code.wire_code());
+        out.put_u64(self.code.detail());
         put_text_clipped(out, self.text, TEXT_BYTES_MAX);
     }
 

@@ -1,4 +1,7 @@
 //! Reads of tables, and the rows in their answers.
+//!
+//! A table can be larger than a frame, so an answer is a *page*: a byte of flags, and as many [`Record`]s as fit. If more follow,
+//! the client repeats the read with `after`. This file only encodes and decodes.
 
 use super::super::frame::{wire_enum, wire_struct};
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
@@ -105,6 +108,14 @@ pub struct Record<'a> {
     pub data: &'a [u8],
 }
 
+/// The fixed part of a [`Record`].
+#[derive(Clone, Copy)]
+pub struct RecordHead {
+    pub number: u64,
+    pub name_bytes: usize,
+    pub data_bytes: usize,
+}
+
 impl<'a> Record<'a> {
     /// Its number and both lengths.
     pub const HEAD_BYTES: usize = 14;
@@ -117,13 +128,16 @@ impl<'a> Record<'a> {
         out.put(self.data);
     }
 
-    /// The number, and the lengths of name and data.
-    pub fn read_head(reader: &mut ByteReader<'_>) -> Result<(u64, usize, usize), ShortInput> {
-        Ok((reader.u64()?, reader.u16()?.into(), reader.u32()? as usize))
+    pub fn read_head(reader: &mut ByteReader<'_>) -> Result<RecordHead, ShortInput> {
+        Ok(RecordHead {
+            number: reader.u64()?,
+            name_bytes: reader.u16()?.into(),
+            data_bytes: reader.u32()? as usize,
+        })
     }
 
     fn read(reader: &mut ByteReader<'a>) -> Result<Self, ShortInput> {
-        let (number, name_bytes, data_bytes) = Self::read_head(reader)?;
+        let RecordHead { number, name_bytes, data_bytes } = Self::read_head(reader)?;
         Ok(Self { number, name: reader.take(name_bytes)?, data: reader.take(data_bytes)? })
     }
 }
@@ -290,10 +304,9 @@ impl<'a> Page<'a> {
         let has_times = flags & HAS_TIMES != 0;
         let log_time_ns = if has_times { reader.u64().ok()? } else { 0 };
         while reader.left() > 0 {
-            rows.push((
-                RowRef::from_record(Record::read(&mut reader).ok()?),
-                if has_times { RowDue::read(&mut reader)? } else { None },
-            ));
+            let row = RowRef::from_record(Record::read(&mut reader).ok()?);
+            let due = if has_times { RowDue::read(&mut reader)? } else { None };
+            rows.push((row, due));
         }
         (!has_more || !rows.is_empty()).then_some(Self { rows, has_more, log_time_ns })
     }

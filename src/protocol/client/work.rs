@@ -1,4 +1,6 @@
 //! Messages of workers: the programs that use a consumer's name at the same time.
+//!
+//! Each worker reports its state again and again in a [`Work`]. The leader replies with an [`Assignment`] of partitions.
 
 use std::borrow::Cow;
 
@@ -29,13 +31,13 @@ pub struct Work<'a> {
     pub started_unix_ns: u64,
     /// The partitions of the last reply that it has used. It ignores replies to earlier requests.
     pub assigned: u64,
-    /// Those, and the ones whose event or position it still has to finish.
+    /// The assigned partitions, and those whose event or position it still has to finish.
     pub held: u64,
     /// The partitions whose event the program has now.
     pub running: u64,
     /// The event that the program has now, or has had last. Zero: it must not count as slow.
     pub offset: Offset,
-    /// It has nothing to do.
+    /// The worker has nothing to do.
     pub is_free: bool,
     /// The reply can wait until there is a change, for up to a second.
     pub can_wait: bool,
@@ -45,7 +47,7 @@ pub struct Work<'a> {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Assignment<'a> {
     pub request_id: u64,
-    /// The partitions that it should work on.
+    /// The partitions that the worker should work on.
     pub partitions: u64,
     /// The last committed event.
     pub last_offset: Offset,
@@ -53,9 +55,9 @@ pub struct Assignment<'a> {
     pub resets: u32,
     /// Another worker has another filter.
     pub filters_differ: bool,
-    /// For a worker without partitions: the address of one that has some. Empty: the leader knows none.
+    /// For a worker without partitions: the address of a worker that has some. Empty: the leader knows none.
     pub other: Cow<'a, str>,
-    /// When that one was started.
+    /// When that other worker was started.
     pub other_started_unix_ns: u64,
 }
 

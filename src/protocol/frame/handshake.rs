@@ -1,4 +1,7 @@
 //! The parts that both handshakes share: protocol versions, feature bits, refusal codes.
+//!
+//! Nodes and clients of different releases must work together, but an unknown message closes the connection. So both ends offer
+//! their feature bits in the handshake, and use only the features that both have.
 
 use super::wire_enum;
 use crate::base::clock::NS_PER_S;
@@ -40,7 +43,7 @@ pub const FEATURE_CLUSTER_VERSION_4: u64 = 2048;
 pub const FEATURE_CLUSTER_VERSION_5: u64 = 4096;
 /// Feature bit: clients may send the node `list_terms`.
 pub const FEATURE_TERMS: u64 = 8192;
-/// Feature bit: a filter can be a list of them.
+/// Feature bit: a request can have a list of filters.
 pub const FEATURE_FILTERS: u64 = 16_384;
 /// Feature bit: clients may send the node `use_producer`.
 pub const FEATURE_USE_PRODUCER: u64 = 32_768;
@@ -158,8 +161,8 @@ pub struct Agreed {
 /// Finds the newest common protocol version and the common features. `None` if there is no common version (rule 16).
 pub fn negotiate(ours: ProtocolOffer, theirs: ProtocolOffer) -> Option<Agreed> {
     let protocol = ours.protocol_max.min(theirs.protocol_max);
-    let meets = protocol >= ours.protocol_min && protocol >= theirs.protocol_min;
-    meets.then_some(Agreed { protocol, features: ours.features & theirs.features })
+    let is_common = protocol >= ours.protocol_min && protocol >= theirs.protocol_min;
+    is_common.then_some(Agreed { protocol, features: ours.features & theirs.features })
 }
 
 wire_enum! {

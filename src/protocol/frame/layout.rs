@@ -1,4 +1,5 @@
-//! The layout of messages: a list of their fields, from which both directions follow.
+//! The layout of messages: a list of their fields, from which macros generate the encoder and the decoder. So the two can't
+//! disagree about the order or the limit of a field.
 //!
 //! A field stands as `name` if its type alone decides its encoding, see [`Field`]. Others have a rule:
 //!

@@ -10,6 +10,8 @@
 //!
 //! All integers are little-endian. `length` is the size of the whole frame. `crc` covers the header (with zero as
 //! `crc`) and the fixed part. The tail holds log entries or a part of a checkpoint, which have their own checksums.
+//!
+//! Because `crc` leaves out the tail, a node sends entries from shared buffers, and computes no checksum over them again.
 
 mod error;
 mod field;

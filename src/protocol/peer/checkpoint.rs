@@ -1,4 +1,6 @@
 //! The transfer of a leader's checkpoint to a follower that needs entries which retention deleted.
+//!
+//! A checkpoint can be larger than a frame, so it is sent in chunks. This file encodes and checks one chunk.
 
 use crate::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Offset, Term};
 use crate::entry::LogBase;

@@ -1,4 +1,8 @@
 //! The handshake between two nodes.
+//!
+//! An address doesn't identify a node: it can be reused by another cluster, or by a node with a reformatted data directory. Such
+//! a node must not vote or acknowledge. So the hello names the cluster, both nodes and the sender's incarnation, and
+//! [`PeerExpectation::check`] compares them. This file stores nothing.
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
@@ -181,6 +185,7 @@ impl PeerHello {
     }
 
     pub(super) fn read(f: &mut Fields<'_>, group: GroupId) -> Result<Self, ProtocolError> {
+        // An older hello begins with the same fields. Read up to the sender's id, so that the error can name the node.
         let magic = f.magic(PEER_MAGIC);
         let is_older = matches!(magic, Err(ProtocolError::BadMagic { found: OLDER_PEER_MAGIC, .. }));
         if !is_older {

@@ -18,7 +18,9 @@ pub use checkpoint::{CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk, encode_checkpo
 pub use hello::{
     KnownPeer, PEER_MAGIC, PeerAddress, PeerAddresses, PeerExpectation, PeerHello, PeerHelloReply,
 };
-pub use raft::{APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, encode_append_header, encode_message};
+pub use raft::{
+    APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, AppendHeader, encode_append_header, encode_message,
+};
 pub use repair::{CopyState, RepairMessage, encode_repair_header};
 pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
 

@@ -1,4 +1,7 @@
 //! Encodes and decodes the Raft messages.
+//!
+//! The Raft core knows only the terms of entries. So an append has its own encoder and decoder: the entries follow unchanged in
+//! the frame's tail. The decoder verifies their checksums, order and chain values, and derives the terms from them.
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Term};
@@ -51,6 +54,17 @@ pub fn encode_message(group: GroupId, message: &Message, out: &mut Vec<u8>) {
     frame.finish();
 }
 
+/// The fields of an append, without its entries. [`Message::Append`] explains them.
+#[derive(Clone, Copy, Debug)]
+pub struct AppendHeader {
+    pub term: Term,
+    pub prev: EntryId,
+    /// The chain value of `prev`.
+    pub prev_chain: u64,
+    pub commit: LogIndex,
+    pub wants_reply: bool,
+}
+
 /// Appends the header and the fixed part of an append. The caller then sends exactly `entry_count` entries of
 /// `entries_bytes` in total, directly from their shared buffers. Without entries the append is a probe.
 ///
@@ -59,11 +73,9 @@ pub fn encode_message(group: GroupId, message: &Message, out: &mut Vec<u8>) {
 /// zero.
 pub fn encode_append_header(
     group: GroupId,
-    term: Term,
-    (prev, prev_chain): (EntryId, u64),
-    commit: LogIndex,
-    wants_reply: bool,
-    (entry_count, entries_bytes): (usize, usize),
+    header: AppendHeader,
+    entry_count: usize,
+    entries_bytes: usize,
     out: &mut Vec<u8>,
 ) {
     assert!(entry_count <= APPEND_ENTRIES_MAX, "too many entries in one append: {entry_count}");
@@ -71,6 +83,8 @@ pub fn encode_append_header(
         (entry_count == 0) == (entries_bytes == 0),
         "{entry_count} entries can't have {entries_bytes} bytes"
     );
+
+    let AppendHeader { term, prev, prev_chain, commit, wants_reply } = header;
     let mut frame = FrameWriter::begin(out, kind::APPEND, group);
     frame.put_u64(term.0);
     prev.put(&mut frame);
@@ -109,6 +123,8 @@ pub(super) fn decode_append<'a>(frame: &Frame<'a>) -> Result<PeerFrame<'a>, Peer
     if prev.term > term {
         return Err(f.bad_field("prev", prev.term.0).into());
     }
+
+    // `finish` consumes the reader, so this error is prepared before it is needed.
     let unchained = f.bad_field("prev_chain", prev_chain);
     f.finish()?;
     let entries = decode_entries(frame.tail(), entry_count, prev, term)?;

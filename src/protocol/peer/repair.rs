@@ -51,7 +51,8 @@ impl RepairMessage {
 pub fn encode_repair_header(
     group: GroupId,
     message: &RepairMessage,
-    (entry_count, entries_bytes): (usize, usize),
+    entry_count: usize,
+    entries_bytes: usize,
     out: &mut Vec<u8>,
 ) {
     let mut frame = FrameWriter::begin(out, message.wire_code(), group);

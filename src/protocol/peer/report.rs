@@ -15,7 +15,7 @@ wire_messages! {
         /// How long its disk took for the oldest entry that the next reply to an append acknowledges: from the receipt of the
         /// entry until it was stable.
         FLUSH_TIME => FlushTime { flush_ns: u64 },
-        /// Its wall clock.
+        /// The sender's wall clock.
         CLOCK_TIME => ClockTime { unix_ns: u64 },
         RETENTION => Retention(settings: RetentionSettings),
         /// Replaces `Retention`, whose released layout has no slack age.
@@ -25,16 +25,16 @@ wire_messages! {
         TABLES => Tables(report: Box<ServiceReport>),
         DISK_SPACE => DiskSpace(space: DiskSpace),
         STANDBY => Standby(report: StandbyReport),
-        /// It has refused this start of a copy of the receiver.
+        /// The sender has refused this start of a copy of the receiver.
         COPY_REFUSED => CopyRefused { start: StartId },
         ARCHIVE_REPORT => Archive(report: Box<ArchiveReport>),
-        /// It lacks these events of its archive.
+        /// The sender lacks these events of its archive.
         FETCH_ARCHIVE => FetchArchive(request: PieceRequest),
-        /// The answer to that.
+        /// The answer to `FetchArchive`.
         ARCHIVE_PIECE => ArchivePiece(piece: Box<Piece>),
-        /// It lacks the topics of the deleted events before this place.
+        /// The sender lacks the topics of the deleted events before this place.
         FETCH_TOPIC_LIST => FetchTopicList(end: Place),
-        /// The answer to that, if the sender has them.
+        /// The answer to `FetchTopicList`, if the sender has the topics.
         TOPIC_LIST => TopicList(list: Box<CopiedList>),
         /// A part of a snapshot for the leader, which appends it.
         SERVICE_STATE => StatePart { part: Box<StatePart>, bytes: Vec<u8> as bytes(STATE_PART_BYTES_MAX) },
@@ -68,7 +68,7 @@ wire_struct!(StandbyReport { next_offset, can_be_restored });
 /// How far the sender's service is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ServiceReport {
-    /// Empty if it has none.
+    /// Empty if the sender has no service.
     pub name: String,
     pub condition: ServiceCondition,
     /// The last event that it has applied.
@@ -105,7 +105,7 @@ impl Field<'_> for StatePart {
 }
 
 impl Report {
-    /// Appends it as one frame.
+    /// Appends the report as one frame.
     pub fn encode(&self, group: GroupId, out: &mut Vec<u8>) {
         let mut frame = FrameWriter::begin(out, self.wire_code(), group);
         self.put_fields(&mut frame);
@@ -125,7 +125,7 @@ pub struct RetentionSettings {
     pub age_ns: Option<u64>,
     /// Keep this many bytes more for members that are behind.
     pub slack_bytes: u64,
-    /// Keep events this much longer for them. `None`: as long again as `age_ns`.
+    /// Keep events this much longer for such members. `None`: as long again as `age_ns`.
     pub slack_age_ns: Option<u64>,
 }
 

@@ -2,9 +2,10 @@ use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 
 use super::{
-    APPEND_ENTRIES_MAX, CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk, CopyState, KnownPeer, PeerError,
-    PeerExpectation, PeerFrame, PeerHello, PeerHelloReply, RepairMessage, Report, RetentionSettings,
-    decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
+    APPEND_ENTRIES_MAX, AppendHeader, CHECKPOINT_CHUNK_BYTES_MAX, CheckpointChunk, CopyState, KnownPeer,
+    PeerError, PeerExpectation, PeerFrame, PeerHello, PeerHelloReply, RepairMessage, Report,
+    RetentionSettings, decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_message,
+    encode_repair_header,
 };
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{
@@ -91,9 +92,10 @@ fn entries(first: u64, terms: &[u64]) -> Vec<Entry> {
 /// An append in term 9, after the entry with index 7 and term 3.
 fn append(entry_count: usize, tail: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    let prev = (EntryId::new(Term(3), LogIndex(7)), PREV_CHAIN);
-    let sizes = (entry_count, tail.len());
-    encode_append_header(GroupId(2), Term(9), prev, LogIndex(6), true, sizes, &mut out);
+    let prev = EntryId::new(Term(3), LogIndex(7));
+    let header =
+        AppendHeader { term: Term(9), prev, prev_chain: PREV_CHAIN, commit: LogIndex(6), wants_reply: true };
+    encode_append_header(GroupId(2), header, entry_count, tail.len(), &mut out);
     out.put(tail);
     out
 }
@@ -127,9 +129,14 @@ fn encode_again(read: &PeerFrame<'_>, out: &mut Vec<u8>) {
             entries,
         } => {
             let tail = tail_of(entries);
-            let prev = (*prev, *prev_chain);
-            let sizes = (entries.len(), tail.len());
-            encode_append_header(*group, *term, prev, *commit, *wants_reply, sizes, out);
+            let header = AppendHeader {
+                term: *term,
+                prev: *prev,
+                prev_chain: *prev_chain,
+                commit: *commit,
+                wants_reply: *wants_reply,
+            };
+            encode_append_header(*group, header, entries.len(), tail.len(), out);
             out.put(&tail);
         }
         PeerFrame::Raft { group, message, .. } => encode_message(*group, message, out),
@@ -140,7 +147,7 @@ fn encode_again(read: &PeerFrame<'_>, out: &mut Vec<u8>) {
         }
         PeerFrame::Repair { group, message, entries } => {
             let tail = tail_of(entries);
-            encode_repair_header(*group, message, (entries.len(), tail.len()), out);
+            encode_repair_header(*group, message, entries.len(), tail.len(), out);
             out.put(&tail);
         }
     }
@@ -154,7 +161,8 @@ fn fetched(state: CopyState, entry_count: usize, tail: &[u8]) -> Vec<u8> {
     encode_repair_header(
         GroupId(2),
         &RepairMessage::Fetched { question: 7, first, last, state },
-        (entry_count, tail.len()),
+        entry_count,
+        tail.len(),
         &mut bytes,
     );
     bytes.put(tail);
@@ -250,12 +258,7 @@ fn repair_messages_round_trip() {
         ));
     }
     let mut question = Vec::new();
-    encode_repair_header(
-        GroupId(2),
-        &RepairMessage::Fetch { question: 7, first, last },
-        (0, 0),
-        &mut question,
-    );
+    encode_repair_header(GroupId(2), &RepairMessage::Fetch { question: 7, first, last }, 0, 0, &mut question);
     all.push((question, RepairMessage::Fetch { question: 7, first, last }, Vec::new()));
     for (bytes, message, entries) in all {
         assert_eq!(decode(&bytes), Ok(PeerFrame::Repair { group: GroupId(2), message, entries }));

@@ -4,7 +4,9 @@ use super::{
     append, drain, elect, i, id, log_of, members, n, node, restored, sets_election, t, terms, truncations,
 };
 use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, NodeId, Term};
-use crate::raft::{HardState, Message, Raft, RaftConfig, Restored, Role, TermRuns, TimerKind, TimerRequest};
+use crate::raft::{
+    HardState, HardStateWrite, Message, Raft, RaftConfig, Restored, Role, TermRuns, TimerKind, TimerRequest,
+};
 
 fn vote(term: u64, last: EntryId) -> Message {
     Message::Vote { term: t(term), last }
@@ -58,7 +60,7 @@ fn pitfall_2_vote_reply_waits_for_disk() {
     let mut raft = node(1, members(3, &[]), &[]);
     raft.step(n(2), vote(5, EntryId::ZERO));
     let ready = raft.ready();
-    let (version, hard) = ready.hard_state.unwrap();
+    let HardStateWrite { version, state: hard } = ready.hard_state.unwrap();
     assert_eq!((hard.term, hard.voted_for), (t(5), Some(n(2))));
     assert_eq!(ready.messages, []);
     assert_eq!(raft.held_count(), 1);
@@ -77,7 +79,7 @@ fn pitfall_2_new_term_is_durable_before_replies() {
     raft.step(n(2), heartbeat(4, 0, 1));
     let ready = raft.ready();
     assert_eq!(ready.messages, []);
-    raft.hard_state_flushed(ready.hard_state.unwrap().0);
+    raft.hard_state_flushed(ready.hard_state.unwrap().version);
     assert_eq!(raft.ready().messages.len(), 2);
 
     let mut raft = node(1, members(3, &[]), &[]);
@@ -85,7 +87,7 @@ fn pitfall_2_new_term_is_durable_before_replies() {
     let reply = Message::HeartbeatReply { term: t(9), round: 0, matched: i(0), stable: i(0) };
     raft.step(n(2), reply);
     assert_eq!((raft.role(), raft.term()), (Role::Follower, t(9)));
-    assert_eq!(raft.ready().hard_state.unwrap().1.term, t(9));
+    assert_eq!(raft.ready().hard_state.unwrap().state.term, t(9));
 }
 
 #[test]
@@ -93,7 +95,7 @@ fn new_term_drops_held_messages() {
     let mut raft = node(1, members(5, &[]), &[]);
     raft.step(n(2), vote(5, EntryId::ZERO));
     raft.step(n(3), vote(6, EntryId::ZERO));
-    let (version, hard) = raft.ready().hard_state.unwrap();
+    let HardStateWrite { version, state: hard } = raft.ready().hard_state.unwrap();
     assert_eq!((hard.term, hard.voted_for), (t(6), Some(n(3))));
     raft.hard_state_flushed(version);
     let to: Vec<_> = raft.ready().messages.into_iter().map(|(to, m)| (to, m.term())).collect();
@@ -125,7 +127,7 @@ fn pitfall_4_own_vote_is_durable_first() {
     drain(&mut raft);
     raft.step(n(2), pre_vote_reply(1));
     let ready = raft.ready();
-    let (version, hard) = ready.hard_state.unwrap();
+    let HardStateWrite { version, state: hard } = ready.hard_state.unwrap();
     assert_eq!(hard.voted_for, Some(n(1)));
     assert_eq!(ready.messages, [], "no request before its own vote is durable");
     raft.step(n(2), vote_reply(1));

@@ -6,8 +6,8 @@ use super::{config, members, n};
 use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 use crate::base::prng::Prng;
 use crate::raft::{
-    AppendOutcome, HardState, LogOp, Membership, Message, Raft, Restored, Role, TermRuns, TimerKind,
-    TimerRequest,
+    AppendOutcome, HardState, HardStateWrite, LogOp, Membership, Message, Raft, Restored, Role, TermRuns,
+    TimerKind, TimerRequest,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -52,7 +52,7 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     log: Vec<Slot>,
     writes: VecDeque<DiskOp>,
-    hard_writes: VecDeque<(u64, HardState)>,
+    hard_writes: VecDeque<HardStateWrite>,
     /// Reports of stable entries that are on their way. They may overtake each other.
     reports: Vec<(u64, u64, LogIndex)>,
     deadlines: [Option<u64>; TimerKind::COUNT],
@@ -223,7 +223,7 @@ impl Cluster {
             node.disk.apply(op);
         }
         for _ in 0..prng.below(node.hard_writes.len() as u64 + 1) {
-            node.disk.hard = node.hard_writes.pop_front().unwrap().1;
+            node.disk.hard = node.hard_writes.pop_front().unwrap().state;
         }
         node.disk.hint = node.disk.hint.min(LogIndex(node.disk.log.len() as u64));
         let above_hint = node.disk.log.len() as u64 - node.disk.hint.get();
@@ -330,7 +330,7 @@ impl Cluster {
         let node = &mut self.nodes[at];
         let raft = node.raft.as_mut().unwrap();
         if !node.hard_writes.is_empty() && self.prng.below(slow) == 0 {
-            let (version, hard) = node.hard_writes.pop_front().unwrap();
+            let HardStateWrite { version, state: hard } = node.hard_writes.pop_front().unwrap();
             node.disk.hard = hard;
             raft.hard_state_flushed(version);
         }

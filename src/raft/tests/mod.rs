@@ -16,8 +16,8 @@ mod replication;
 mod unconfirmed_tail;
 
 use super::{
-    AppendOutcome, HardState, LogOp, Membership, Message, Raft, RaftConfig, Ready, Restored, TermRuns,
-    TimerKind, TimerRequest,
+    AppendOutcome, HardState, HardStateWrite, LogOp, Membership, Message, Raft, RaftConfig, Ready, Restored,
+    TermRuns, TimerKind, TimerRequest,
 };
 use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 
@@ -72,7 +72,7 @@ pub(super) fn drain(raft: &mut Raft) -> Ready {
     let mut all = Ready::default();
     while raft.has_ready() {
         let mut ready = raft.ready();
-        if let Some((version, _)) = ready.hard_state {
+        if let Some(HardStateWrite { version, .. }) = ready.hard_state {
             raft.hard_state_flushed(version);
             all.hard_state = ready.hard_state;
         }

@@ -2,7 +2,7 @@
 
 use super::{accepted, append, drain, elect, i, id, log_of, members, n, node, rejected, restored, t};
 use crate::base::ids::EntryId;
-use crate::raft::{HardState, Message, Raft, ReadAborted, Role, TimerKind};
+use crate::raft::{FinishedRead, HardState, Message, Raft, ReadAborted, Role, TimerKind};
 
 /// Node 1 led term 2 with entries 2 to 4 in flight. A leader of term 3 replaced them. Now node 1 leads again, in term
 /// 4. Its log is stable: entry 1 of term 1, 2 of term 3, 3 of term 4.
@@ -190,7 +190,10 @@ fn pitfall_45_paused_leader_confirms_no_reads() {
     raft.read_index(8);
     let ready = drain(&mut raft);
     let refused = Err(ReadAborted::NotLeader { leader: None });
-    assert_eq!(ready.reads, [(7, refused), (8, refused)]);
+    assert_eq!(
+        ready.reads,
+        [FinishedRead { token: 7, outcome: refused }, FinishedRead { token: 8, outcome: refused }]
+    );
     assert_eq!((raft.role(), raft.commit_index()), (Role::Follower, i(1)));
     assert!(raft.propose().is_err());
 }

@@ -1,7 +1,7 @@
 //! Read barriers (Raft thesis, section 6.4).
 
 use super::{accepted, drain, elect, i, id, members, n, node, t};
-use crate::raft::{Message, READS_PENDING_MAX, Raft, ReadAborted, Role, TimerKind};
+use crate::raft::{FinishedRead, Message, READS_PENDING_MAX, Raft, ReadAborted, Role, TimerKind};
 
 fn answer(round: u64) -> Message {
     Message::HeartbeatReply { term: t(1), round, matched: i(0), stable: i(0) }
@@ -33,7 +33,7 @@ fn pitfall_44_reads_wait_for_the_first_commit() {
     raft.log_stable(0, i(1));
     raft.step(n(2), accepted(1, 1, 1));
     raft.step(n(2), answer(4));
-    assert_eq!(drain(&mut raft).reads, [(7, Ok(i(1)))]);
+    assert_eq!(drain(&mut raft).reads, [FinishedRead { token: 7, outcome: Ok(i(1)) }]);
 }
 
 /// Raft paper 8; Raft thesis 6.4: only a heartbeat that was sent after the read arrived confirms it.
@@ -47,7 +47,7 @@ fn pitfall_45_earlier_round_confirms_no_read() {
     raft.step(n(3), answer(1));
     assert!(drain(&mut raft).reads.is_empty());
     raft.step(n(3), answer(2));
-    assert_eq!(drain(&mut raft).reads, [(7, Ok(i(1)))]);
+    assert_eq!(drain(&mut raft).reads, [FinishedRead { token: 7, outcome: Ok(i(1)) }]);
 }
 
 /// Raft thesis 6.4: one round of heartbeats serves all reads that are pending.
@@ -70,12 +70,15 @@ fn thesis_6_4_only_leaders_answer_reads() {
     let mut raft = node(2, members(3, &[]), &[]);
     raft.step(n(1), Message::Heartbeat { term: t(1), commit: i(0), round: 1 });
     raft.read_index(1);
-    assert_eq!(drain(&mut raft).reads, [(1, Err(ReadAborted::NotLeader { leader: Some(n(1)) }))]);
+    assert_eq!(
+        drain(&mut raft).reads,
+        [FinishedRead { token: 1, outcome: Err(ReadAborted::NotLeader { leader: Some(n(1)) }) }]
+    );
     let mut raft = leader();
     (0..READS_PENDING_MAX as u64 + 2).for_each(|token| raft.read_index(token));
     let refused = drain(&mut raft).reads;
     assert_eq!(refused.len(), 2);
-    assert!(refused.iter().all(|(_, read)| *read == Err(ReadAborted::TooMany)));
+    assert!(refused.iter().all(|read| read.outcome == Err(ReadAborted::TooMany)));
     (0..TimerKind::CHECKS_PER_TIMEOUT).for_each(|_| raft.timer_fired(TimerKind::CheckQuorum));
     assert_eq!(raft.role(), Role::Follower);
     assert_eq!(drain(&mut raft).reads.len(), READS_PENDING_MAX);
@@ -91,5 +94,8 @@ fn thesis_6_4_single_voter_answers_at_once() {
     raft.log_stable(0, i(1));
     raft.read_index(2);
     assert_eq!(raft.last_id(), id(1, 1));
-    assert_eq!(drain(&mut raft).reads, [(1, Ok(i(1))), (2, Ok(i(1)))]);
+    assert_eq!(
+        drain(&mut raft).reads,
+        [FinishedRead { token: 1, outcome: Ok(i(1)) }, FinishedRead { token: 2, outcome: Ok(i(1)) }]
+    );
 }

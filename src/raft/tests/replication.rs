@@ -520,7 +520,7 @@ fn proposal_must_not_overtake_log_operations() {
     let mut raft = node(1, members(1, &[]), &[]);
     raft.step_down();
     raft.timer_fired(TimerKind::Election);
-    let (version, _) = raft.ready().hard_state.unwrap();
+    let version = raft.ready().hard_state.unwrap().version;
     raft.hard_state_flushed(version);
     let _ = raft.propose();
 }

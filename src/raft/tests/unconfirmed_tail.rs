@@ -3,7 +3,7 @@
 use super::{append, drain, i, id, members, n, restored, t};
 use crate::base::ids::EntryId;
 use crate::raft::unknown_tail;
-use crate::raft::{HardState, Message, Raft, Role, TimerKind};
+use crate::raft::{HardState, HardStateWrite, Message, Raft, Role, TimerKind};
 
 /// A node of `voters` in term 2 whose log has entries 1 to 3 (term 1) and whose unconfirmed tail is `tail`.
 fn node_with_tail(voters: u16, tail: EntryId) -> Raft {
@@ -64,9 +64,9 @@ fn tail_stays_in_hard_state() {
     let found =
         crate::raft::Restored { hard_state, memberships: members(3, &[]).into(), log, commit_hint: i(0) };
     let mut raft = Raft::new(super::config(1), found);
-    assert_eq!(raft.ready().hard_state, Some((1, hard_state)));
+    assert_eq!(raft.ready().hard_state, Some(HardStateWrite { version: 1, state: hard_state }));
     raft.step(n(2), Message::Heartbeat { term: t(7), commit: i(0), round: 1 });
-    let (_, hard) = raft.ready().hard_state.unwrap();
+    let hard = raft.ready().hard_state.unwrap().state;
     assert_eq!((hard.term, hard.unconfirmed_tail), (t(7), Some(id(2, 5))));
 }
 
@@ -81,7 +81,7 @@ fn differs_5_4_1_stable_leader_entries_clear_the_tail() {
     assert_eq!(raft.unconfirmed_tail(), Some(id(2, 5)));
     raft.log_stable(0, i(5));
     let ready = raft.ready();
-    let (version, hard) = ready.hard_state.unwrap();
+    let HardStateWrite { version, state: hard } = ready.hard_state.unwrap();
     assert_eq!(hard.unconfirmed_tail, None);
     raft.hard_state_flushed(version);
     raft.timer_fired(TimerKind::Election);
@@ -186,9 +186,9 @@ fn tail_reply_waits_for_the_new_term() {
     raft.timer_fired(TimerKind::LeaderQuiet);
     raft.step(n(1), query);
     let ready = raft.ready();
-    assert_eq!(ready.hard_state.unwrap().1.term, t(3));
+    assert_eq!(ready.hard_state.unwrap().state.term, t(3));
     assert!(ready.messages.is_empty(), "the term must be durable first");
-    raft.hard_state_flushed(ready.hard_state.unwrap().0);
+    raft.hard_state_flushed(ready.hard_state.unwrap().version);
     assert_eq!(raft.ready().messages, [(n(1), reply(3, id(1, 3)))]);
 }
 

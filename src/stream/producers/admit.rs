@@ -1,9 +1,15 @@
 //! How the leader handles a published event.
+//!
+//! The leader compares the event's epoch and sequence with the producer's at the end of the log. The committed table alone is not
+//! enough: the original of a retry may be uncommitted, or still in the open batch. Such a duplicate must not be acknowledged
+//! before its original is committed.
+//!
+//! The `classify` functions change nothing. The `stage` functions change only the overlay.
 
 use super::Producers;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::stream::ids::{IdKey, IdRow, Original};
-use crate::stream::overlay::Pending;
+use crate::stream::overlay::{Pending, PendingSequence};
 
 /// How the leader must handle a published event.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -40,20 +46,15 @@ pub enum Admit {
 impl Producers {
     /// Decides how to handle a published event, based on the log and the staged events.
     pub fn classify(&self, id: ProducerId, epoch: Epoch, sequence: Sequence) -> Admit {
-        self.classify_from(false, (id, epoch), sequence)
+        self.classify_from(false, id, epoch, sequence)
     }
 
     /// Like [`classify`](Self::classify), for an output of a consumer.
     pub fn classify_output(&self, id: ProducerId, epoch: Epoch, sequence: Sequence) -> Admit {
-        self.classify_from(true, (id, epoch), sequence)
+        self.classify_from(true, id, epoch, sequence)
     }
 
-    fn classify_from(
-        &self,
-        is_consumer: bool,
-        (id, epoch): (ProducerId, Epoch),
-        sequence: Sequence,
-    ) -> Admit {
+    fn classify_from(&self, is_consumer: bool, id: ProducerId, epoch: Epoch, sequence: Sequence) -> Admit {
         let tail = self.tail_view(id).filter(|tail| tail.is_consumer == is_consumer && !tail.is_service);
         let Some(tail) = tail else { return Admit::UnknownProducer };
         if epoch < tail.epoch {
@@ -76,7 +77,7 @@ impl Producers {
 
     fn classify_pending(&self, id: ProducerId, pending: &Pending, sequence: Sequence) -> Option<Admit> {
         if sequence < pending.first_staged() {
-            let (offset, index) = pending.find(sequence)?;
+            let PendingSequence { offset, index } = pending.find(sequence)?;
             let skipped = Admit::Skipped { index: Some(index) };
             return Some(offset.map_or(skipped, |offset| Admit::DuplicatePending { offset, index }));
         }

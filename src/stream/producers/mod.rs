@@ -1,4 +1,11 @@
-//! Deduplicates the events of producers (rule 14). This file applies entries.
+//! Deduplicates the events of producers, so that a retry never stores an event twice (rule 14).
+//!
+//! A publisher that gets no reply sends its events again, perhaps to a new leader. A record in the old leader's memory would be
+//! gone by then. So every node derives each producer's next sequence from the committed entries.
+//!
+//! This file applies committed entries to the *table*, and adds the leader's uncommitted entries to the *overlay*. Both together
+//! give the *tail*: the state at the end of the log. By the tail, `admit.rs` decides about events, and `open.rs` about names.
+//! `queries.rs` only reads.
 
 mod admit;
 mod open;
@@ -10,11 +17,11 @@ pub use self::admit::Admit;
 pub use self::open::{OpenError, OpenPlan};
 pub use self::queries::{KnownProducer, StoredService, TABLES_NAME, join_filter};
 use super::clock_steps::ClockSteps;
-use super::groups::{Groups, last_positions};
+use super::groups::{Groups, ProducerRuns, last_positions};
 use super::ids::{IdRow, IdTable, rows_of};
 use super::log_state::LogState;
-use super::overlay::{Overlay, Pending};
-use super::producer_table::{BrokenRule, ConsumerState, OpenOutcome, ProducerTable};
+use super::overlay::{AppendedAt, Overlay, Pending};
+use super::producer_table::{BrokenRule, ConsumerState, InvalidEvent, OpenOutcome, ProducerTable};
 use super::term_starts::TermStarts;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
@@ -132,6 +139,8 @@ impl Producers {
             }
             EntryKind::Configuration => configuration = Some(entry.configuration()?),
         }
+
+        // A configuration can switch features on. The table is converted once, at that entry.
         let remembered_names = self.table.log_state.remembers_names();
         let had_ids_max = self.table.log_state.ids_max.is_some();
         self.table.log_state.advance(&header, configuration.as_ref());
@@ -139,12 +148,13 @@ impl Producers {
             self.table.mark_all_anonymous();
         }
         if !had_ids_max && self.table.log_state.ids_max.is_some() {
-            // Until here, a table that has once been full stays so.
+            // Under the older cluster versions, a full table stays full. So a table with free rows has forgotten no id.
             self.table.ids.is_complete = self.table.ids.len() < self.table.log_state.names_max as usize;
         }
         if self.table.log_state.has_history {
             self.table.term_starts.note_entry(&header);
         }
+
         self.table.ids.forget_surplus(self.table.log_state.id_limits());
         self.table.expire();
         self.overlay.finish_apply(header.index);
@@ -157,19 +167,21 @@ impl Producers {
         events: &EventsView<'_>,
         now_ns: u64,
     ) -> Result<(), ApplyError> {
+        // Finding the positions reads every event, so it is done only if the batch has a consumer.
         let mut positions = None;
-        for (slot, producer, runs) in Groups::new(events).by_producer() {
-            if self.table.log_state.is_timers(producer.id) {
+        for ProducerRuns { slot, producer, runs } in Groups::new(events).by_producer() {
+            if self.table.log_state.is_timers_producer(producer.id) {
                 continue;
             }
             let position = || positions.get_or_insert_with(|| last_positions(events))[usize::from(slot)];
             let advanced = self.table.advance(producer.id, producer.epoch, runs.clone(), position, now_ns);
-            advanced.map_err(|(offset, rule)| {
+            advanced.map_err(|InvalidEvent { offset, rule }| {
                 let offset = offset.unwrap_or(header.base_offset);
                 ApplyError::Rule { offset, producer: producer.id, rule }
             })?;
             self.overlay.remove_applied_runs(producer.id, header.index, runs);
         }
+
         if events.may_have_ids() && self.table.log_state.has_ids {
             self.apply_ids(header.index, events, now_ns);
         }
@@ -220,7 +232,7 @@ impl Producers {
     pub fn note_appended(&mut self, entry: &EntryView<'_>) -> Result<(), EntryError> {
         let header = *entry.header();
         let mut log_state = self.tail().clone();
-        let at = (header.index, log_state.log_time_at(&header));
+        let at = AppendedAt { index: header.index, log_time_ns: log_state.log_time_at(&header) };
         let mut configuration = None;
         match header.kind {
             EntryKind::Noop | EntryKind::Trim | EntryKind::ServiceState | EntryKind::BeginTables => {
@@ -252,16 +264,16 @@ impl Producers {
         Ok(())
     }
 
-    fn note_events(&mut self, events: &EventsView<'_>, at: (LogIndex, u64)) {
+    fn note_events(&mut self, events: &EventsView<'_>, at: AppendedAt) {
         // The ids of staged events are known already.
         if events.may_have_ids() && self.has_ids() && self.overlay.staged_count() == 0 {
             let rows = rows_of(events, &|id| self.is_publisher(id));
-            rows.for_each(|row| self.overlay.ids.add(at.0, row));
+            rows.for_each(|row| self.overlay.ids.add(at.index, row));
         }
         let mut groups = Groups::new(events);
         self.overlay.end_staging(groups.in_log_order());
-        for (_, producer, runs) in groups.by_producer() {
-            if self.tail().is_timers(producer.id) {
+        for ProducerRuns { producer, runs, .. } in groups.by_producer() {
+            if self.tail().is_timers_producer(producer.id) {
                 continue;
             }
             assert!(self.tail_view(producer.id).is_some(), "producer {} is unknown or expired", producer.id);
@@ -270,7 +282,7 @@ impl Producers {
         }
     }
 
-    fn note_open(&mut self, open: OpenProducer<'_>, at: (LogIndex, u64)) {
+    fn note_open(&mut self, open: OpenProducer<'_>, at: AppendedAt) {
         self.overlay.end_staging(std::iter::empty());
         match self.plan_open(open.name) {
             Ok(OpenPlan { existing: Some(id), .. }) => {

@@ -1,4 +1,8 @@
-//! Whether a name can be opened, and what makes space for it.
+//! Decides whether a producer's name can be opened, and which producer the leader deletes to make space for it.
+//!
+//! The numbers of active producers and of names are limited. The leader must decide before it appends the entry, so the counts of
+//! the committed table are not enough. They are corrected by the uncommitted changes, and by the producers that are due to
+//! expire. This file changes nothing.
 
 use thiserror::Error;
 
@@ -51,25 +55,30 @@ impl Producers {
         if existing.is_some_and(|id| self.is_active(id)) {
             return Ok(());
         }
+
         let mut active = self.table.active_count();
         let mut known = self.table.len();
         let active_max = log_state.producers_max as usize;
         let known_max = log_state.names_max as usize;
         let modified = self.overlay.modified();
+        // Far from the limits, it is enough to count each changed producer as a new one.
         if active + modified.len() < active_max && known + modified.len() < known_max {
             return Ok(());
         }
+
         for (id, pending) in modified {
             let before = self.table.get(id);
             let was_active = before.is_some_and(Producer::is_active);
-            let is_there = !pending.is_deleted && log_state.is_known(pending.last_active_ns);
-            active = active + usize::from(is_there && !pending.is_consumer) - usize::from(was_active);
-            known = known + usize::from(is_there) - usize::from(before.is_some());
+            let exists = !pending.is_deleted && log_state.is_known(pending.last_active_ns);
+            active = active + usize::from(exists && !pending.is_consumer) - usize::from(was_active);
+            known = known + usize::from(exists) - usize::from(before.is_some());
         }
+
+        // Idle producers count as active until an entry marks them as expired, but their places are already free.
         let surplus = if is_consumer { 0 } else { (active + 1).saturating_sub(active_max) };
-        let idle =
-            self.table.longest_idle().take_while(|(last_active_ns, _)| !log_state.is_active(*last_active_ns));
-        if idle.filter(|(_, id)| self.overlay.get(*id).is_none()).take(surplus).count() < surplus {
+        let idle = self.table.longest_idle().take_while(|idle| !log_state.is_active(idle.last_active_ns));
+        let expiring = idle.filter(|idle| self.overlay.get(idle.id).is_none());
+        if expiring.take(surplus).count() < surplus {
             return Err(self.too_many_error(log_state));
         }
         if existing.is_none() && known >= known_max {
@@ -90,14 +99,16 @@ impl Producers {
             // Deleting an expired one would not help.
             return self.table.dispensable_since(log_state.oldest_active_ns()).find(is_unchanged);
         }
-        // These are not marked as expired yet. The next entries will do that.
+
+        // These producers are not marked as expired yet. The next entries will do that.
         let expiring = self.table.longest_idle().take(EXPIRED_PER_ENTRY_MAX);
-        let expiring = expiring.take_while(|(last_active_ns, _)| !log_state.is_active(*last_active_ns));
+        let expiring = expiring.take_while(|idle| !log_state.is_active(idle.last_active_ns));
         // If an uncommitted entry enables that expired names are kept, all producers become anonymous when it is applied.
-        let are_all = !self.table.log_state.remembers_names();
-        let is_anonymous =
-            |id: &ProducerId| are_all || self.table.get(*id).is_some_and(|producer| producer.is_anonymous);
-        let expiring = expiring.map(|(_, id)| id).filter(is_anonymous);
+        let are_all_anonymous = !self.table.log_state.remembers_names();
+        let is_anonymous = |id: &ProducerId| {
+            are_all_anonymous || self.table.get(*id).is_some_and(|producer| producer.is_anonymous)
+        };
+        let expiring = expiring.map(|idle| idle.id).filter(is_anonymous);
         let expired = self.table.dispensable_expired().chain(expiring);
         expired.chain(self.table.dispensable_since(0)).find(is_unchanged)
     }
@@ -105,7 +116,9 @@ impl Producers {
     /// The result of applying an `open_producer` entry with this name.
     pub(super) fn plan_open(&self, name: &str) -> Result<OpenPlan, OpenError> {
         let known = self.overlay.created_id(name).or_else(|| self.table.id_of(name));
-        if let Some((id, tail)) = known.and_then(|id| Some((id, self.tail_view(id)?))) {
+        if let Some(id) = known
+            && let Some(tail) = self.tail_view(id)
+        {
             let epoch = Epoch(tail.epoch.0.saturating_add(1));
             return Ok(OpenPlan { existing: Some(id), epoch });
         }
@@ -114,6 +127,7 @@ impl Producers {
         if log_state.remembers_names() {
             return Ok(fresh);
         }
+
         let count = self.table.len() + self.overlay.created().count();
         let surplus = (count + 1).saturating_sub(log_state.producers_max as usize);
         // Expired producers do not count, because applying the entry removes them first.
@@ -123,8 +137,8 @@ impl Producers {
         let expired = self
             .table
             .longest_idle()
-            .take_while(|(last_active_ns, _)| !log_state.is_known(*last_active_ns))
-            .filter(|(_, id)| self.tail_view(*id).is_none())
+            .take_while(|idle| !log_state.is_known(idle.last_active_ns))
+            .filter(|idle| self.tail_view(idle.id).is_none())
             .take(surplus)
             .count();
         if expired == surplus { Ok(fresh) } else { Err(self.too_many_error(log_state)) }

@@ -1,4 +1,7 @@
-//! What the table says about producers, consumers, the service and ids.
+//! Read-only questions about producers, consumers, the service and ids.
+//!
+//! A *committed* answer comes from the table. An answer *as of the end of the log* also includes the leader's uncommitted
+//! entries.
 
 use std::ops::Range;
 
@@ -7,9 +10,9 @@ use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::base::service::ServiceKind;
 use crate::stream::log_state::TablesRow;
-use crate::stream::producer_table::{ConsumerState, SavedState};
+use crate::stream::producer_table::{ConsumerState, DispensableCounts, SavedState};
 
-/// What reports call the state machine of the tables. It is no producer, so a producer can have this name too.
+/// The name of the tables' state machine in reports. It is no producer, so a producer can have this name too.
 pub const TABLES_NAME: &str = "tables";
 
 /// The text that the cluster stores for a consumer: its filter, and in a second line the table with its state. A filter that is too
@@ -29,7 +32,7 @@ pub struct KnownProducer<'a> {
     pub next_sequence: Sequence,
     /// For a consumer: its committed position.
     pub consumer: Option<ConsumerState>,
-    /// It is a service, which has a position too.
+    /// The producer is a service, which has a position too.
     pub is_service: bool,
     /// The name was random and will not be used again.
     pub is_anonymous: bool,
@@ -70,9 +73,9 @@ impl Producers {
 
     /// The active anonymous producers without uncommitted changes, the longest idle first.
     pub fn anonymous_by_idle_time(&self) -> impl Iterator<Item = KnownProducer<'_>> {
-        let unchanged = self.table.longest_idle().filter(|(_, id)| self.overlay.get(*id).is_none());
+        let unchanged = self.table.longest_idle().filter(|idle| self.overlay.get(idle.id).is_none());
         unchanged
-            .filter_map(|(_, id)| self.describe(id))
+            .filter_map(|idle| self.describe(idle.id))
             .filter(|known| known.is_anonymous && known.is_active)
     }
 
@@ -108,14 +111,14 @@ impl Producers {
 
     /// The position of the consumer that is furthest behind. Consumers without a position don't count.
     pub fn oldest_position(&self) -> Option<Offset> {
-        self.table.positions().next().map(|(position, _)| position)
+        self.table.positions().next().map(|consumer| consumer.position)
     }
 
     /// The names of the consumers whose positions are in this range, the one that is furthest behind first.
     pub fn consumers_in(&self, range: Range<Offset>) -> impl Iterator<Item = &str> {
-        let behind = self.table.positions().take_while(move |(position, _)| *position < range.end);
-        let found = behind.filter(move |(position, _)| *position >= range.start);
-        found.filter_map(|(_, id)| self.name_of(id))
+        let behind = self.table.positions().take_while(move |consumer| consumer.position < range.end);
+        let found = behind.filter(move |consumer| consumer.position >= range.start);
+        found.filter_map(|consumer| self.name_of(consumer.id))
     }
 
     /// The service as of the end of the log.
@@ -160,9 +163,14 @@ impl Producers {
         self.tail().may_have_tables && self.tail().tables.is_none()
     }
 
-    /// The number of committed ids, and the log time of the newest one that this process has forgotten.
-    pub fn remembered_ids(&self) -> (usize, Option<u64>) {
-        (self.table.ids.len(), self.table.ids.forgotten_ns())
+    /// The number of committed ids that the table remembers.
+    pub fn id_count(&self) -> usize {
+        self.table.ids.len()
+    }
+
+    /// The log time of the newest id that this process has forgotten.
+    pub fn newest_forgotten_id_ns(&self) -> Option<u64> {
+        self.table.ids.forgotten_ns()
     }
 
     /// Whether an id that isn't known was never stored.
@@ -186,13 +194,18 @@ impl Producers {
 
     /// The numbers of committed producers that the leader can delete when a new name needs the place: active ones, and
     /// expired ones.
-    pub fn dispensable_counts(&self) -> [usize; 2] {
+    pub fn dispensable_counts(&self) -> DispensableCounts {
         self.table.dispensable_counts()
     }
 
-    /// The limits of active producers and of names. Zero: there is no limit of names.
-    pub fn limits(&self) -> (u32, u32) {
-        (self.table.log_state.producers_max, self.table.log_state.names_max)
+    /// The committed limit of active producers.
+    pub fn active_max(&self) -> u32 {
+        self.table.log_state.producers_max
+    }
+
+    /// The committed limit of names. Zero: there is no limit.
+    pub fn names_max(&self) -> u32 {
+        self.table.log_state.names_max
     }
 
     /// The committed consumers that have started their event more than once, those with the most attempts first.
@@ -207,11 +220,12 @@ impl Producers {
 
     /// The table with the state of a consumer.
     pub fn state_of(&self, id: ProducerId) -> Option<&str> {
-        Some(self.table.get(id)?.filter.as_deref()?.split_once('\n')?.1)
+        let (_filter, table) = self.table.get(id)?.filter.as_deref()?.split_once('\n')?;
+        Some(table)
     }
 
     /// The committed consumers that have a position, the one that is furthest behind first.
     pub fn consumers_by_position(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
-        self.table.positions().filter_map(|(_, id)| self.table.describe_consumer(id))
+        self.table.positions().filter_map(|consumer| self.table.describe_consumer(consumer.id))
     }
 }

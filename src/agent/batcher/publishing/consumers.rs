@@ -73,8 +73,8 @@ impl<C: Clock> Publishing<C> {
     fn find_namesake(&self, name: &str) -> Option<&'static str> {
         let exists = |name: &str| self.producers.find(name).is_some_and(|known| known.consumer.is_some());
         match split_partition(name) {
-            Some((consumer, _)) => {
-                exists(consumer).then_some("it is not a shared consumer; choose another name")
+            Some(parts) => {
+                exists(parts.consumer).then_some("it is not a shared consumer; choose another name")
             }
             None => (0..PARTITIONS)
                 .any(|partition| exists(&partition_name(name, partition)))

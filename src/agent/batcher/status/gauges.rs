@@ -198,12 +198,13 @@ impl<C: Clock> Batcher<C> {
         counters.missing_entries.set(missing.unwrap_or(0));
         counters.is_caught_up.set(gauges.is_caught_up.into());
         counters.is_disk_stalled.set(self.disk_watch.is_stalled().into());
-        let (active_max, names_max) = self.publishing.producers().limits();
+        let active_max = self.publishing.producers().active_max();
+        let names_max = self.publishing.producers().names_max();
         counters.producers.set(self.publishing.producers().count() as u64);
         counters.producers_active.set(self.publishing.producers().active_count() as u64);
-        let [unused, unneeded] = self.publishing.producers().dispensable_counts();
-        counters.producers_unused.set(unused as u64);
-        counters.producers_unneeded.set(unneeded as u64);
+        let dispensable = self.publishing.producers().dispensable_counts();
+        counters.producers_unused.set(dispensable.active as u64);
+        counters.producers_unneeded.set(dispensable.expired as u64);
         counters.producers_max.set(active_max.into());
         counters.producers_names_max.set(names_max.into());
         counters.clients.set(self.cx.rings.clients.open() as u64);
@@ -215,7 +216,8 @@ impl<C: Clock> Batcher<C> {
     }
 
     pub(in super::super) fn update_id_gauges(&self) {
-        let (ids, forgotten_ns) = self.publishing.producers().remembered_ids();
+        let ids = self.publishing.producers().id_count();
+        let forgotten_ns = self.publishing.producers().newest_forgotten_id_ns();
         let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
         self.gauges.counters.ids.set(ids as u64);
         self.gauges.counters.ids_max.set(self.publishing.producers().ids_max().into());

@@ -126,7 +126,7 @@ impl<C: Clock> Batcher<C> {
         let mut texts = Vec::new();
         let mut positions = vec![Offset(COUNTER_MAX); count];
         for row in rows {
-            let partition = split_partition(row.name).map_or(0, |(_, partition)| partition);
+            let partition = split_partition(row.name).map_or(0, |parts| parts.partition);
             positions[partition] =
                 Some(row.consumer?.position).filter(|position| *position > Offset::ZERO)?;
             texts.push(producers.filter_of(row.id)?);

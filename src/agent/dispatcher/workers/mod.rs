@@ -130,7 +130,8 @@ impl Workers {
     /// the partition.
     pub fn may_open(&self, connection: ConnectionId, name: &str) -> bool {
         let Some((key, id)) = self.connections.get(&connection) else { return false };
-        let (consumer, partition) = split_partition(name).unwrap_or((name, 0));
+        let consumer = consumer_of(name);
+        let partition = split_partition(name).map_or(0, |parts| parts.partition);
         let is_granted = |group: &Group| {
             group.programs.get(id).is_some_and(|program| program.connection == connection)
                 && group.division.granted(*id) & 1 << partition != 0

@@ -528,7 +528,7 @@ impl Doomed {
             let last = match split_partition(&consumer.name) {
                 // Any event that the command could not read may be one.
                 _ if self.unreadable.is_some() => cluster.last_offset()?,
-                Some((_, partition)) => self.last_offsets.get(&partition).copied(),
+                Some(parts) => self.last_offsets.get(&parts.partition).copied(),
                 None => self.last_offsets.values().copied().max(),
             };
             if consumer.position.is_some_and(|position| Some(position) <= last) {

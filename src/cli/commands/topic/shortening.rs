@@ -126,7 +126,7 @@ impl Deleted {
                 topics.iter().min_by_key(|(_, row)| row.first_offset).expect("each age has a topic");
             let end = find_end_of_aged(cluster, oldest, *age_ns, state)?;
             let older = count_before(cluster, filter, state.log_start, end)?.rows.into_iter();
-            let older = older.map(|(topic, (row, _))| (String::from(topic), row));
+            let older = older.map(|(topic, archived)| (String::from(topic), archived.row));
             deleted.topics.extend(older.filter(|(topic, _)| topics.contains_key(topic)));
             for (topic, stored) in topics {
                 let older_count = deleted.topics.get(topic).map_or(0, |older| older.events);

@@ -3,7 +3,9 @@
 use super::super::{append, config, drain, elect, i, id, members, n, node, sets_election, t, terms};
 use super::{SmallCluster, candidate, grants, heartbeat, leader, pre_vote, pre_vote_reply, vote, vote_reply};
 use crate::base::ids::EntryId;
-use crate::raft::{HardState, LogOp, Message, Raft, Restored, Role, TermRuns, TimerKind, TimerRequest};
+use crate::raft::{
+    HardState, HardStateWrite, LogOp, Message, Raft, Restored, Role, TermRuns, TimerKind, TimerRequest,
+};
 
 /// Raft paper 5.2: a node starts as a follower and waits for a leader, unless it is the only voter.
 #[test]
@@ -57,7 +59,7 @@ fn paper_5_2_candidate_votes_for_itself_first() {
     raft.step(n(2), pre_vote_reply(3));
     raft.step(n(3), pre_vote_reply(3));
     let ready = raft.ready();
-    let (version, hard) = ready.hard_state.unwrap();
+    let HardStateWrite { version, state: hard } = ready.hard_state.unwrap();
     assert_eq!((hard.term, hard.voted_for), (t(3), Some(n(1))));
     assert!(ready.messages.is_empty() && sets_election(&ready));
     raft.hard_state_flushed(version);
@@ -188,7 +190,7 @@ fn paper_5_2_single_voter_waits_for_its_disk() {
         Raft::new(config(1), Restored { hard_state, memberships: membership.into(), log, commit_hint: i(1) });
     raft.start();
     let ready = raft.ready();
-    let (version, hard) = ready.hard_state.unwrap();
+    let HardStateWrite { version, state: hard } = ready.hard_state.unwrap();
     assert_eq!((hard.term, hard.voted_for), (t(5), Some(n(1))));
     assert_eq!(raft.role(), Role::Candidate, "not before its vote is durable");
     raft.hard_state_flushed(version);

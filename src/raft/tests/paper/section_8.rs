@@ -2,7 +2,7 @@
 
 use super::super::{accepted, drain, i, id, log_of, members, n, node, t};
 use super::{SmallCluster, heartbeat, leader};
-use crate::raft::{NotLeader, ReadAborted, Role, TimerKind};
+use crate::raft::{FinishedRead, NotLeader, ReadAborted, Role, TimerKind};
 
 /// Raft paper 8; figure 2, leaders 2: an entry is reported as committed only when a majority has it.
 #[test]
@@ -29,7 +29,10 @@ fn paper_8_follower_names_the_leader() {
     drain(&mut raft);
     assert_eq!(raft.propose(), Err(NotLeader { leader: Some(n(3)) }));
     raft.read_index(4);
-    assert_eq!(drain(&mut raft).reads, [(4, Err(ReadAborted::NotLeader { leader: Some(n(3)) }))]);
+    assert_eq!(
+        drain(&mut raft).reads,
+        [FinishedRead { token: 4, outcome: Err(ReadAborted::NotLeader { leader: Some(n(3)) }) }]
+    );
     raft.timer_fired(TimerKind::Election);
     drain(&mut raft);
     assert_eq!(raft.propose(), Err(NotLeader { leader: None }), "the old leader is no longer heard");

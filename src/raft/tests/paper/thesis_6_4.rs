@@ -2,7 +2,7 @@
 
 use super::super::{drain, i, members, n, node};
 use super::{SmallCluster, leader};
-use crate::raft::{Message, ReadAborted, TimerKind};
+use crate::raft::{FinishedRead, Message, ReadAborted, TimerKind};
 
 /// Raft thesis 6.4: a read returns the commit index at the time of the request. That covers everything that was
 /// acknowledged before, and the read does not wait for later entries.
@@ -17,7 +17,7 @@ fn thesis_6_4_read_returns_earlier_commit_index() {
     assert_eq!(raft.commit_index(), i(3));
     let answer = Message::HeartbeatReply { term: super::super::t(2), round: 2, matched: i(3), stable: i(3) };
     raft.step(n(2), answer);
-    assert_eq!(drain(&mut raft).reads, [(1, Ok(i(2)))]);
+    assert_eq!(drain(&mut raft).reads, [FinishedRead { token: 1, outcome: Ok(i(2)) }]);
 }
 
 /// Raft thesis 6.4: a leader that was replaced without noticing answers no reads.
@@ -39,7 +39,7 @@ fn thesis_6_4_replaced_leader_answers_no_reads() {
     cluster.at(1).timer_fired(TimerKind::CheckQuorum);
     cluster.at(1).timer_fired(TimerKind::CheckQuorum);
     let aborted = Err(ReadAborted::NotLeader { leader: None });
-    assert_eq!(drain(cluster.at(1)).reads, [(7, aborted)]);
+    assert_eq!(drain(cluster.at(1)).reads, [FinishedRead { token: 7, outcome: aborted }]);
 }
 
 /// Raft thesis 6.4: replies from learners do not confirm a heartbeat round.

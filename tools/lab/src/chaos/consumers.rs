@@ -209,7 +209,7 @@ impl Results {
     /// Takes the next event of the log. True: it is an event of a consumer.
     pub fn see(&mut self, event: &StoredEvent<'_>) -> bool {
         let written = UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns);
-        let partition = split_partition(event.producer).map(|(_, partition)| partition);
+        let partition = split_partition(event.producer).map(|parts| parts.partition);
         let number = event.producer.strip_prefix(PREFIX).and_then(|number| number.parse().ok());
         let Some(place) = number.or(partition.map(|partition| CONSUMERS as usize + partition)) else {
             let own = CONSUMERS as usize + partition_of(Offset(event.offset), AttributesView::default());

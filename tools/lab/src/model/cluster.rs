@@ -7,7 +7,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tercet::base::ids::LogIndex;
-use tercet::raft::{Membership, MembershipLog, Message, Role, TimerKind};
+use tercet::raft::{FinishedRead, HardStateWrite, Membership, MembershipLog, Message, Role, TimerKind};
 
 pub use super::bounds::Bounds;
 use super::hashed::Hashed;
@@ -351,7 +351,7 @@ impl State {
         let count = self.nodes.len();
         while node.raft.has_ready() {
             let ready = node.raft.ready();
-            if let Some((version, hard)) = ready.hard_state {
+            if let Some(HardStateWrite { version, state: hard }) = ready.hard_state {
                 node.pending = Some(Pending { version, hard });
             }
             learn_configurations(&mut node, &history);
@@ -364,7 +364,7 @@ impl State {
                 }
                 self.send(bounds, place, usize::from(to.0) - 1, Payload::Raft(message));
             }
-            for (token, answer) in ready.reads {
+            for FinishedRead { token, outcome: answer } in ready.reads {
                 history.note_read_answer(place, token, answer.ok());
             }
         }

@@ -13,8 +13,8 @@ use tercet::protocol::frame::{
     split_frame,
 };
 use tercet::protocol::peer::{
-    PeerFrame, decode_peer_frame, encode_append_header, encode_checkpoint_header, encode_message,
-    encode_repair_header,
+    AppendHeader, PeerFrame, decode_peer_frame, encode_append_header, encode_checkpoint_header,
+    encode_message, encode_repair_header,
 };
 use tercet::raft::Message;
 
@@ -176,11 +176,16 @@ fn encode_peer(read: &PeerFrame<'_>, frame: &Frame<'_>) -> Vec<u8> {
         PeerFrame::Addresses(addresses) => addresses.encode(frame.header.group, &mut out),
         PeerFrame::Raft { group, message, prev_chain, entries } => {
             let bytes = tail(entries);
-            let sizes = (entries.len(), bytes.len());
             if let Message::Append { term, prev, commit, wants_reply, entries: terms } = message {
                 assert!(terms.iter().eq(entries.iter().map(|entry| entry.term()).collect::<Vec<_>>().iter()));
-                let prev = (*prev, *prev_chain);
-                encode_append_header(*group, *term, prev, *commit, *wants_reply, sizes, &mut out);
+                let header = AppendHeader {
+                    term: *term,
+                    prev: *prev,
+                    prev_chain: *prev_chain,
+                    commit: *commit,
+                    wants_reply: *wants_reply,
+                };
+                encode_append_header(*group, header, entries.len(), bytes.len(), &mut out);
             } else {
                 encode_message(*group, message, &mut out);
             }
@@ -193,7 +198,7 @@ fn encode_peer(read: &PeerFrame<'_>, frame: &Frame<'_>) -> Vec<u8> {
         }
         PeerFrame::Repair { group, message, entries } => {
             let bytes = tail(entries);
-            encode_repair_header(*group, message, (entries.len(), bytes.len()), &mut out);
+            encode_repair_header(*group, message, entries.len(), bytes.len(), &mut out);
             out.extend(bytes);
         }
     }

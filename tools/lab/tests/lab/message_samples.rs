@@ -27,9 +27,9 @@ use tercet::protocol::client::{
 use tercet::protocol::client::{ReadKind, TableRead};
 use tercet::protocol::frame::{ProtocolOffer, RefuseCode, kind};
 use tercet::protocol::peer::{
-    CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame, PeerHello, PeerHelloReply,
-    RepairMessage, Report, RetentionSettings, ServiceReport, StandbyReport, encode_append_header,
-    encode_checkpoint_header, encode_message, encode_repair_header,
+    AppendHeader, CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
+    PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, StandbyReport,
+    encode_append_header, encode_checkpoint_header, encode_message, encode_repair_header,
 };
 use tercet::raft::{AppendOutcome, Message};
 
@@ -740,9 +740,14 @@ pub fn encode_peer(read: &PeerFrame<'_>) -> Vec<u8> {
             ..
         } => {
             let bytes: Vec<u8> = entries.iter().flat_map(|entry| entry.bytes().to_vec()).collect();
-            let sizes = (entries.len(), bytes.len());
-            let prev = (*prev, *prev_chain);
-            encode_append_header(GROUP, *term, prev, *commit, *wants_reply, sizes, &mut out);
+            let header = AppendHeader {
+                term: *term,
+                prev: *prev,
+                prev_chain: *prev_chain,
+                commit: *commit,
+                wants_reply: *wants_reply,
+            };
+            encode_append_header(GROUP, header, entries.len(), bytes.len(), &mut out);
             out.extend_from_slice(&bytes);
         }
         PeerFrame::Raft { message, .. } => encode_message(GROUP, message, &mut out),
@@ -753,7 +758,7 @@ pub fn encode_peer(read: &PeerFrame<'_>) -> Vec<u8> {
         }
         PeerFrame::Repair { message, entries, .. } => {
             let bytes: Vec<u8> = entries.iter().flat_map(|entry| entry.bytes().to_vec()).collect();
-            encode_repair_header(GROUP, message, (entries.len(), bytes.len()), &mut out);
+            encode_repair_header(GROUP, message, entries.len(), bytes.len(), &mut out);
             out.extend_from_slice(&bytes);
         }
     }

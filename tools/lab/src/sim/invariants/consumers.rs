@@ -87,7 +87,7 @@ impl<'a> Log<'a> {
                 let open = entry.open_producer().map_err(|error| error.to_string())?;
                 // The consumer with a state and the one with `next` have checks of their own.
                 if open.consumer.is_some() && is_consumer(open.name) {
-                    let partition = split_partition(open.name).map(|(_, partition)| partition);
+                    let partition = split_partition(open.name).map(|parts| parts.partition);
                     let id = ProducerId(entry.index().0);
                     let filter = filter_of(open.name);
                     let first = Known { id, partition, filter, ..Known::default() };
@@ -159,7 +159,7 @@ pub fn check_reader(log: &[Entry], done: &BTreeSet<Offset>) -> Result<(), String
     let mut positions = BTreeMap::new();
     for entry in log {
         if let Some(open) = entry.open_producer().ok().filter(|open| open.name.starts_with(READER)) {
-            let partition = split_partition(open.name).map(|(_, partition)| partition);
+            let partition = split_partition(open.name).map(|parts| parts.partition);
             partitions.entry(partition).or_insert(ProducerId(entry.index().0));
         }
         for to in entry.view().positions().iter().flat_map(|all| all.iter()) {

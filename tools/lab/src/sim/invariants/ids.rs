@@ -35,8 +35,10 @@ pub(super) fn find_skipped(end: &End) -> BTreeSet<Source> {
             }
         }
         let Ok(events) = entry.events() else { continue };
-        for (slot, sequence) in events.identities() {
-            next.extend(events.producers().get(slot).map(|producer| (producer.id, sequence.0 + 1)));
+        for event in events.identities() {
+            next.extend(
+                events.producers().get(event.slot).map(|producer| (producer.id, event.sequence.0 + 1)),
+            );
         }
     }
     skipped

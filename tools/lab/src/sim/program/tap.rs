@@ -108,7 +108,7 @@ impl Tap {
             _ if record.kind == Kind::Gateway => {}
             ClientMessage::OpenConsumer { request_id, name, .. }
             | ClientMessage::OpenWithFilter { request_id, name, .. } => {
-                let partition = split_partition(name).map_or(0, |(_, partition)| partition);
+                let partition = split_partition(name).map_or(0, |parts| parts.partition);
                 self.sent.insert(request_id, Sent::Open { partition });
                 if let Some(delay_ns) = record.open_delay_ns.take() {
                     self.machine.delay_requests(self.node.0, delay_ns);

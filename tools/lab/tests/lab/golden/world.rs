@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tercet::base::ids::{EntryId, LogIndex, NodeId, Term};
 use tercet::raft::{
-    HardState, LogOp, Membership, MembershipLog, Message, Raft, RaftConfig, Ready, Restored, Role, TimerKind,
-    TimerRequest,
+    FinishedRead, HardState, HardStateWrite, LogOp, Membership, MembershipLog, Message, Raft, RaftConfig,
+    Ready, Restored, Role, TimerKind, TimerRequest,
 };
 
 use super::log::{Contents, Log, Slot};
@@ -227,7 +227,7 @@ impl World {
     }
 
     fn handle_ready(&mut self, id: u16, ready: Ready, arrived: &[Slot]) {
-        if let Some((version, hard)) = ready.hard_state {
+        if let Some(HardStateWrite { version, state: hard }) = ready.hard_state {
             let slow = self.nodes[&id].slow;
             let when = if slow { "wants on its disk" } else { "writes and flushes" };
             self.print(format!("n{id} {when}: {}", words::hard(&hard)));
@@ -250,7 +250,7 @@ impl World {
         if let Some(commit) = ready.commit_index {
             self.print(format!("n{id} knows as committed: up to {commit}"));
         }
-        for (token, answer) in ready.reads {
+        for FinishedRead { token, outcome: answer } in ready.reads {
             self.print(match answer {
                 Ok(index) => format!("n{id} answers read {token}: by its state as of index {index}"),
                 Err(error) => format!("n{id} refuses read {token}: {error}"),
