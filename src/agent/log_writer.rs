@@ -330,7 +330,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             self.counters.refusal.set(self.store.refusal().map_or(0, |kind| kind as u64));
             self.counters.is_size_limit.set(u64::from(self.store.is_size_limit()));
             self.counters.log_bytes.set(self.store.size_bytes());
-            let (spares, segment_bytes) = self.store.count_spares();
+            let spares = self.store.count_spares();
+            let segment_bytes = self.store.segment_bytes();
             self.counters.spare_segments.set(spares);
             self.counters.segment_bytes.set(segment_bytes);
             if self.retry_at_ns.take().is_some() {

@@ -7,18 +7,20 @@ use std::cmp::Reverse;
 
 use super::ArchiveLimits;
 use super::file::{FileHeader, FileName};
-use super::sieve::{find_forgotten, find_removals};
+use super::sieve::{find_removals, forgotten_index};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 
 /// A merged file spans at most this part of the shortest age, so that its events can be deleted together.
 pub(super) const MERGED_AGE_PARTS: u64 = 8;
 
+/// Whether a file's events belong to this cluster's log. After an accepted loss, other events get the same offsets. So a file names an
+/// entry and its chain value (`proof_index`, `proof_chain`), which the archive compares with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Proof {
-    /// It is not known yet whether the log has its events. If not, only those before this offset count.
+pub(super) enum LogCheck {
+    /// The file is not compared yet. Until then, only its events before this offset count.
     Pending(Offset),
-    Holds,
+    Passed,
     /// The cluster has given up its events from this offset on, and their offsets may have other events now.
     Failed(Offset),
 }
@@ -26,29 +28,29 @@ pub(super) enum Proof {
 #[derive(Debug)]
 pub(super) struct File {
     pub header: FileHeader,
-    pub proof: Proof,
+    pub log_check: LogCheck,
     /// The parts that can't be read, in order.
     pub holes: Vec<Span>,
-    /// It has no event that the rules of this index remove.
+    /// The file has no event that the rules of this index remove.
     pub clean_index: LogIndex,
     /// The clean index in its name. Only this one survives a restart.
     pub named_index: LogIndex,
     /// As in its name.
     pub clock_lag_ns: Option<u64>,
-    /// It is to be written again.
+    /// The file is to be written again.
     pub is_outdated: bool,
     /// Together with the next file, it has too many topics for a merge.
     pub is_full: bool,
-    /// It has no mark, so it can be from another cluster.
+    /// The file has no mark, so it can be from another cluster.
     pub has_unknown_origin: bool,
 }
 
 impl File {
     /// Without a clean index in the name, nothing is known: release 0.4 has left the rows of timers in the files that it wrote.
-    pub const fn new(name: FileName, proof: Proof) -> Self {
+    pub const fn new(name: FileName, log_check: LogCheck) -> Self {
         Self {
             header: name.header,
-            proof,
+            log_check,
             holes: Vec::new(),
             clean_index: name.clean_index,
             named_index: name.clean_index,
@@ -68,18 +70,20 @@ impl File {
         if self.clean_index > rules.index { LogIndex::ZERO } else { self.clean_index }
     }
 
-    /// It can have erased events that the rules no longer name. So its span counts as a gap.
+    /// Whether the file can have erased events that the rules no longer name. Then its span counts as a gap.
     ///
     /// A restart knows only the name. That can lag too far if the leader has dropped records while this node was no member.
     pub fn is_refused(&self, rules: &ArchiveRules) -> bool {
-        self.header.has_events() && self.clean_index.min(self.named_index) < find_forgotten(rules)
+        self.header.has_events() && self.clean_index.min(self.named_index) < forgotten_index(rules)
     }
 
     /// The events that belong to this cluster's log.
     fn valid_span(&self) -> Span {
-        match self.proof {
-            Proof::Holds => self.header.span(),
-            Proof::Pending(next) | Proof::Failed(next) => self.header.span().clip(Span::new(Offset(1), next)),
+        match self.log_check {
+            LogCheck::Passed => self.header.span(),
+            LogCheck::Pending(next) | LogCheck::Failed(next) => {
+                self.header.span().clip(Span::new(Offset(1), next))
+            }
         }
     }
 }
@@ -89,6 +93,17 @@ impl File {
 pub(super) struct Part {
     pub span: Span,
     pub file: usize,
+}
+
+/// Of overlapping files, the catalog uses the one with the highest rank. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    usable_until: Offset,
+    is_intact: bool,
+    first_offset: Offset,
+    next_offset: Reverse<Offset>,
+    is_up_to_date: bool,
+    oldest_rules: LogIndex,
 }
 
 #[derive(Default)]
@@ -113,7 +128,7 @@ impl Catalog {
     /// Files in which nothing has changed stay clean.
     pub fn change_rules(&mut self, old: &ArchiveRules, new: &ArchiveRules) {
         let removals = find_removals(old, new);
-        let knows_all_removals = find_forgotten(new) <= old.index;
+        let knows_all_removals = forgotten_index(new) <= old.index;
         for file in self.files.iter_mut().filter(|file| knows_all_removals && file.clean_index == old.index) {
             if removals.iter().all(|span| span.clip(file.header.span()).is_empty()) {
                 file.clean_index = new.index;
@@ -127,26 +142,27 @@ impl Catalog {
         for file in &mut self.files {
             if file.name().newest_rules().max(file.clean_index) > rules.index {
                 file.is_outdated = true;
-                file.clean_index = file.clean_index.min(find_forgotten(rules));
+                file.clean_index = file.clean_index.min(forgotten_index(rules));
             }
         }
     }
 
-    /// Call this after each change of the files.
+    /// Chooses one file for each offset, and computes the gaps. Call this after each change of the files.
     pub fn choose(&mut self, rules: &ArchiveRules) {
         let offers = self.list_offers(rules);
         // A file that replaces others reaches at least as far, and wastes less.
         let rank = |Part { span, file }: &&Part| {
             let File { header, is_outdated, holes, .. } = &self.files[*file];
-            (
-                span.next,
-                holes.is_empty(),
-                header.first_offset,
-                Reverse(header.next_offset),
-                !is_outdated,
-                header.oldest_rules,
-            )
+            Rank {
+                usable_until: span.next,
+                is_intact: holes.is_empty(),
+                first_offset: header.first_offset,
+                next_offset: Reverse(header.next_offset),
+                is_up_to_date: !is_outdated,
+                oldest_rules: header.oldest_rules,
+            }
         };
+
         let mut parts = Vec::new();
         let mut next = Offset::ZERO;
         let mut rest = &offers[..];
@@ -159,6 +175,7 @@ impl Catalog {
             }
             rest = later;
         }
+
         let lacking = Span::new(rules.first_offset(), NEVER).without(parts.iter().map(|part| part.span));
         self.gaps = lacking.into_iter().flat_map(|gap| gap.without(rules.lost.iter().copied())).collect();
         self.parts = parts;
@@ -200,14 +217,15 @@ impl Catalog {
         own
     }
 
-    /// The files whose events are all removed or in other files. A damaged or refused one stays until then, because it may be the last copy.
+    /// The files whose events are all removed or in other files. A damaged or refused one stays until then, because it may be the
+    /// last copy.
     pub fn find_obsolete(&self, count_max: usize) -> Vec<usize> {
         let mut is_used = vec![false; self.files.len()];
         self.parts.iter().for_each(|part| is_used[part.file] = true);
         let is_replaced = |file: &File| self.gaps.iter().all(|gap| gap.clip(file.valid_span()).is_empty());
         let unused = self.files.iter().enumerate().filter(|(at, _)| !is_used[*at]);
         let obsolete =
-            unused.filter(|(_, file)| !matches!(file.proof, Proof::Pending(_)) && is_replaced(file));
+            unused.filter(|(_, file)| !matches!(file.log_check, LogCheck::Pending(_)) && is_replaced(file));
         obsolete.map(|(at, _)| at).take(count_max).collect()
     }
 
@@ -227,7 +245,8 @@ impl Catalog {
     pub fn find_outdated(&self) -> Option<Span> {
         let is_outdated = |part: &&Part| {
             let file = &self.files[part.file];
-            (file.is_outdated || file.header.span() != part.span) && !matches!(file.proof, Proof::Pending(_))
+            (file.is_outdated || file.header.span() != part.span)
+                && !matches!(file.log_check, LogCheck::Pending(_))
         };
         self.parts
             .iter()
@@ -275,7 +294,7 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use super::{
-        ArchiveLimits, ArchiveRules, Catalog, File, FileHeader, FileName, LogIndex, NEVER, Offset, Proof,
+        ArchiveLimits, ArchiveRules, Catalog, File, FileHeader, FileName, LogCheck, LogIndex, NEVER, Offset,
         Span,
     };
     use crate::entry::{KeepRule, Keeping};
@@ -302,7 +321,7 @@ mod tests {
             let oldest_rules = LogIndex(index);
             let header = FileHeader { first_offset, next_offset, oldest_rules, ..FileHeader::default() };
             let header = FileHeader { first_time_ns: first, last_time_ns: next, ..header };
-            File::new(FileName { header, clean_index: oldest_rules, clock_lag_ns: None }, Proof::Holds)
+            File::new(FileName { header, clean_index: oldest_rules, clock_lag_ns: None }, LogCheck::Passed)
         };
         let mut catalog = Catalog { files: files.iter().map(file).collect(), ..Catalog::default() };
         catalog.choose(rules);

@@ -40,13 +40,13 @@ pub(super) struct Scan {
     name: FileName,
     /// The events that are still to be read.
     rest: Span,
-    /// The rules when it began. Later erasures can match the events that it has read already.
+    /// The rules when the scan began. Later erasures can match the events that it has read already.
     rules_index: LogIndex,
 }
 
 impl<D: Disk> Archive<D> {
     /// No file has an event that the rules of this index remove.
-    pub(super) fn find_clean_index(&self) -> LogIndex {
+    pub(super) fn clean_index(&self) -> LogIndex {
         let rules = self.rules();
         let of_files = self.catalog.files.iter().map(|file| file.clean_index_under(rules));
         of_files.chain(self.work.clean_index()).chain(self.find_lag_limit()).fold(rules.index, LogIndex::min)
@@ -85,7 +85,8 @@ impl<D: Disk> Archive<D> {
         if lagging.is_empty() {
             return Ok(None);
         }
-        let durable_index = self.find_clean_index();
+
+        let durable_index = self.clean_index();
         for at in lagging {
             let name = to_new_name(&self.catalog.files[at]);
             assert!(name.clean_index > self.catalog.files[at].named_index, "a rename raises the clean index");
@@ -111,7 +112,7 @@ impl<D: Disk> Archive<D> {
         let mut removal = Removal::None;
         if file.header.has_events() && clean_index != self.rules().index {
             self.open(at)?.visit_topics(|topic, row, _| {
-                removal = removal.join(self.sieve.find_removal(topic, &row, clean_index));
+                removal = removal.join(self.keep_filter.find_removal(topic, &row, clean_index));
             });
         }
         Ok(removal)

@@ -1,4 +1,7 @@
 //! Encodes the blocks of the archive as LZ4, and doesn't search for repeats in events that have few.
+//!
+//! Such a search costs CPU time and saves nothing, for example if the events are encrypted. These blocks are stored as plain LZ4 literals,
+//! so readers need no second format.
 
 use std::io::IoSlice;
 

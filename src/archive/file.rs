@@ -1,5 +1,8 @@
 //! One file of the archive: a header, compressed blocks of runs, and a directory of the blocks and topics. Its bytes never change.
 //! Its name contains its whole header, so a start opens no file.
+//!
+//! Each block has its own compression and checksum. So a read needs only one block, and damage in a block costs only its events. This
+//! module has the format, its checks, and [`FileWriter`], which writes only the file `draft`.
 
 use std::fmt;
 use std::io::IoSlice;
@@ -83,7 +86,7 @@ impl FileHeader {
     }
 }
 
-/// The fields as hexadecimal numbers.
+/// The name of a file: these fields as hexadecimal numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileName {
     pub header: FileHeader,
@@ -327,7 +330,7 @@ impl<F: DiskFile> FileWriter<F> {
         self.topics.encoded_bytes()
     }
 
-    /// [`check`](Self::check) returns its errors.
+    /// Adds an event. If a write fails, [`check`](Self::check) returns the error.
     pub fn push(&mut self, archived: Archived<'_>) {
         assert!(archived.offset >= self.open.next_offset, "a file has its events in order");
         let bytes = archived.event.encoded.len();

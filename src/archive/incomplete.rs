@@ -9,22 +9,23 @@
 use super::Erased;
 use crate::base::ids::Offset;
 use crate::entry::{ArchiveRules, ERASURES_MAX, Erasure};
+use crate::protocol::archive::ErasureHash;
 
 const TOPIC: &str = "tercet.incomplete-erasure";
 
 /// The hash of the note for the erasure with this selector.
-pub fn hash_note(selector: [u8; 16]) -> (u32, [u8; 16]) {
+pub fn hash_note(selector: [u8; 16]) -> ErasureHash {
     Erased::Key(&selector).hash(TOPIC)
 }
 
 /// The hash of the note for all erasures that end at this offset.
-fn hash_restore_note(before: Offset) -> (u32, [u8; 16]) {
+fn hash_restore_note(before: Offset) -> ErasureHash {
     Erased::Offset(before).hash(TOPIC)
 }
 
 /// For a restored cluster that has erasures from after its point, and the tables of that point. The log continues at `next_offset`.
 pub fn add_restore_note(rules: &mut ArchiveRules, next_offset: Offset) {
-    let (topic_crc, selector) = hash_restore_note(next_offset);
+    let ErasureHash { topic_crc, selector } = hash_restore_note(next_offset);
     rules.erasures.retain(|erasure| erasure.selector != selector);
     // At the limit, only the warning of the restore says so.
     if rules.erasures.len() < ERASURES_MAX {
@@ -36,5 +37,6 @@ pub fn add_restore_note(rules: &mut ArchiveRules, next_offset: Offset) {
 pub fn is_incomplete(rules: &ArchiveRules, erasure: &Erasure) -> bool {
     let notes = [hash_note(erasure.selector), hash_restore_note(erasure.before)];
     let mut later = rules.erasures.iter().skip_while(|record| *record != erasure);
-    later.any(|record| notes.contains(&(record.topic_crc, record.selector)))
+    later
+        .any(|record| notes.contains(&ErasureHash { topic_crc: record.topic_crc, selector: record.selector }))
 }

@@ -91,7 +91,7 @@ fn clamp_to_file(log_ns: u64, header: &FileHeader) -> u64 {
 }
 
 impl<D: Disk> Archive<D> {
-    /// Tells it the present time on both clocks.
+    /// Sets the present time on both clocks.
     pub const fn set_time(&mut self, log_ns: u64, unix_ns: u64) {
         self.now = Some(Moment { log_ns, unix_ns });
     }
@@ -139,7 +139,7 @@ impl<D: Disk> Archive<D> {
         }
     }
 
-    /// The log time of the event at this offset, which a leader wrote at this Unix time. In doubt, it is too early.
+    /// The log time of the event at this offset, which a leader wrote at this Unix time. An inexact result is too early.
     pub fn find_log_time_ns(&mut self, offset: Offset, written_unix_ns: u64) -> Option<u64> {
         let at = self.find_part(Span::new(offset, NEVER)).ok()?.file;
         let header = self.catalog.files[at].header;

@@ -30,7 +30,7 @@ pub struct Marks<'a, D> {
     disk: &'a D,
     archive_dir: PathBuf,
     dir: PathBuf,
-    /// Each mark names it, so that the marks of another data directory don't count.
+    /// Each mark names this incarnation, so that the marks of another data directory don't count.
     owner: Incarnation,
     is_backup: bool,
 }
@@ -50,13 +50,13 @@ impl<'a, D: Disk> Marks<'a, D> {
         }
     }
 
-    /// It has the part of a file's name that no rename changes.
+    /// The name of a mark has the part of a file's name that no rename changes.
     fn mark_of(&self, header: FileHeader) -> String {
         let name = FileName { header, clean_index: LogIndex::ZERO, clock_lag_ns: None };
         format!("{name}.{:x}", self.owner.0)
     }
 
-    /// Creates their directory, unless it exists. `is_own` says which of the present files then get marks.
+    /// Creates the directory of the marks, unless it exists. `is_own` says which of the present files then get marks.
     ///
     /// # Errors
     /// The disk is full, or fails. The call can be repeated.
@@ -89,7 +89,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         let _ = self.disk.remove(&self.dir.join(self.mark_of(header)));
     }
 
-    /// The file ends with its checksum.
+    /// The path of the mark for a backup's rules. It contains the checksum with which the file of the rules ends.
     fn find_mark_of_rules(&self) -> Result<PathBuf, DiskError> {
         let bytes = self.disk.read_file(&self.archive_dir.join(RULES_NAME), ENTRY_BYTES_MAX as u64)?;
         let crc = bytes.last_chunk().map_or(0, |crc| u32::from_le_bytes(*crc));

@@ -1,12 +1,16 @@
 //! The archive: files with the events of kept topics, which outlive the log (decision 0033).
 //!
+//! The log has one retention for all topics, so a busy topic would push out a precious one. Removing single events from segments would
+//! break the chain of checksums. So each node copies the kept events into files of its own before the log is trimmed. The committed
+//! *rules* say which topics are kept, and which events are erased.
+//!
 //! ```text
 //!                     ┌─ the log, for a segment that has ended
-//! rules ─▶ catalog ───┼─ a peer, for a gap before the log        ─▶ sieve ─▶ draft ─▶ sync ─▶ rename ─▶ sync
+//! rules ─▶ catalog ───┼─ a peer, for a gap before the log        ─▶ filter ─▶ draft ─▶ sync ─▶ rename ─▶ sync
 //!                     └─ own files, to remove events or to merge
 //! ```
 //!
-//! The reader of a node uses it, and so do backups and restores. It has no thread, clock or socket.
+//! The reader of a node uses [`Archive`], and so do backups and restores. It has no thread, clock or socket, and changes no segment.
 
 mod catalog;
 mod clean;
@@ -30,13 +34,13 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use self::catalog::{Catalog, File, Proof};
+use self::catalog::{Catalog, File, LogCheck};
 pub use self::clean::ErasureLimits;
 pub use self::file::{Block, FileHeader, FileName};
 use self::log_times::Moment;
 pub use self::marks::{Marks, describe_unrecorded_origin};
-pub use self::read::ArchiveError;
 use self::read::Opened;
+pub use self::read::{ArchiveError, FoundTime};
 pub use self::runs::{Archived, RunWriter, visit_entry, visit_runs};
 pub use self::sieve::{Erased, Sieve, list_selectors};
 pub use self::step::{LogSource, Step};
@@ -85,7 +89,7 @@ pub struct Archive<D: Disk> {
     disk: D,
     dir: PathBuf,
     limits: ArchiveLimits,
-    sieve: Sieve,
+    keep_filter: Sieve,
     catalog: Catalog,
     is_loaded: bool,
     has_marks: bool,
@@ -96,7 +100,7 @@ pub struct Archive<D: Disk> {
     damage_count: u64,
     /// Damage that was found outside of a step or a read. The next step returns it.
     unreported_damage: Option<String>,
-    /// The latest one that a node has told it.
+    /// The time of the last call of `set_time`.
     now: Option<Moment>,
     /// The notes that hide parts of files.
     replaced_logs: Vec<ReplacedLog>,
@@ -109,7 +113,7 @@ impl<D: Disk> Archive<D> {
             disk,
             dir: group_dir.join(ARCHIVE_NAME),
             limits,
-            sieve: Sieve::default(),
+            keep_filter: Sieve::default(),
             catalog: Catalog::default(),
             is_loaded: false,
             has_marks: false,
@@ -123,7 +127,7 @@ impl<D: Disk> Archive<D> {
     }
 
     pub const fn rules(&self) -> &Arc<ArchiveRules> {
-        self.sieve.rules()
+        self.keep_filter.rules()
     }
 
     pub const fn limits(&self) -> &ArchiveLimits {
@@ -137,24 +141,26 @@ impl<D: Disk> Archive<D> {
     /// Only committed rules may be set, because the archive deletes what they don't keep.
     pub fn set_rules(&mut self, rules: Arc<ArchiveRules>) {
         if rules != *self.rules() {
-            self.catalog.change_rules(self.sieve.rules(), &rules);
-            self.sieve = Sieve::new(rules);
+            self.catalog.change_rules(self.keep_filter.rules(), &rules);
+            self.keep_filter = Sieve::new(rules);
             self.work.may_be_untidy = true;
             self.adapt_draft();
         }
     }
 
-    /// Reads the names of the files, unless that was done. The files of the log begin at `first`.
+    /// Reads the names of the files, unless that was done. The files of the log begin at this entry and event.
     ///
     /// # Errors
     /// The directory can't be read.
-    pub fn load(&mut self, first: (LogIndex, Offset)) -> Result<(), DiskError> {
+    pub fn load(&mut self, first_index: LogIndex, first_offset: Offset) -> Result<(), DiskError> {
         if !self.is_loaded {
             let names = list_if_present(&self.disk, &self.dir)?;
-            let (first_index, first_offset) = first;
             let open = |name: FileName| {
                 let is_before_log = name.header.proof_index < first_index;
-                File::new(name, if is_before_log { Proof::Holds } else { Proof::Pending(first_offset) })
+                File::new(
+                    name,
+                    if is_before_log { LogCheck::Passed } else { LogCheck::Pending(first_offset) },
+                )
             };
             self.catalog.files = names.iter().filter_map(|name| FileName::parse(name)).map(open).collect();
             let group_names = list_if_present(&self.disk, self.group_dir())?;
@@ -175,7 +181,7 @@ impl<D: Disk> Archive<D> {
     }
 
     fn note_files(&mut self) {
-        self.catalog.choose(self.sieve.rules());
+        self.catalog.choose(self.keep_filter.rules());
         self.work.may_be_untidy = true;
         self.work.has_pending_proofs = true;
     }
@@ -190,8 +196,8 @@ impl<D: Disk> Archive<D> {
         let mut lost =
             self.catalog.files.iter_mut().filter(|file| file.header.proof_index >= first_removed).peekable();
         if lost.peek().is_some() {
-            lost.filter(|file| file.proof == Proof::Holds)
-                .for_each(|file| file.proof = Proof::Pending(log.first_offset()));
+            lost.filter(|file| file.log_check == LogCheck::Passed)
+                .for_each(|file| file.log_check = LogCheck::Pending(log.first_offset()));
             self.note_files();
         }
     }
@@ -212,7 +218,7 @@ impl<D: Disk> Archive<D> {
         }
         let mut has_changed = false;
         for file in &mut self.catalog.files {
-            let Proof::Pending(next) = file.proof else {
+            let LogCheck::Pending(next) = file.log_check else {
                 continue;
             };
             let FileHeader { proof_index, proof_chain, .. } = file.header;
@@ -221,18 +227,20 @@ impl<D: Disk> Archive<D> {
                 entries => entries?.first().map(crate::entry::Entry::chain),
             };
             let is_decided = is_final || proof_index <= committed;
-            file.proof = match () {
-                () if chain == Some(proof_chain) => Proof::Holds,
-                () if is_decided => Proof::Failed(next),
-                () => continue,
-            };
+            if chain == Some(proof_chain) {
+                file.log_check = LogCheck::Passed;
+            } else if is_decided {
+                file.log_check = LogCheck::Failed(next);
+            } else {
+                continue;
+            }
             has_changed = true;
         }
         if has_changed {
             self.note_files();
         }
         self.work.has_pending_proofs =
-            self.catalog.files.iter().any(|file| matches!(file.proof, Proof::Pending(_)));
+            self.catalog.files.iter().any(|file| matches!(file.log_check, LogCheck::Pending(_)));
         Ok(())
     }
 
@@ -241,10 +249,13 @@ impl<D: Disk> Archive<D> {
         self.catalog.gaps()
     }
 
-    /// The number of its files, and their bytes.
-    pub fn measure(&self) -> (u64, u64) {
-        let bytes = self.catalog.files.iter().map(|file| file.header.file_bytes).fold(0, u64::saturating_add);
-        (self.catalog.files.len() as u64, bytes)
+    pub fn file_count(&self) -> u64 {
+        self.catalog.files.len() as u64
+    }
+
+    /// The size of all files.
+    pub fn size_bytes(&self) -> u64 {
+        self.catalog.files.iter().map(|file| file.header.file_bytes).fold(0, u64::saturating_add)
     }
 
     /// What is on the disk. `None`: the files that the start has found are not synced yet.
@@ -253,10 +264,11 @@ impl<D: Disk> Archive<D> {
         if let Some(last) = gaps.get_mut(GAPS_MAX - 1) {
             last.next = NEVER;
         }
-        let (files, bytes) = self.measure();
+        let files = self.file_count();
+        let bytes = self.size_bytes();
         (self.is_loaded && self.work.is_synced).then(|| ArchiveReport {
             rules_index: self.rules().index,
-            clean_index: self.find_clean_index(),
+            clean_index: self.clean_index(),
             log_start,
             first_stored,
             files,

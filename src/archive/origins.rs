@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog::Proof;
-use super::sieve::find_forgotten;
+use super::catalog::LogCheck;
+use super::sieve::forgotten_index;
 use super::{Archive, ArchiveError, FileName, Marks, list_if_present};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;
@@ -31,9 +31,9 @@ impl<D: Disk> Archive<D> {
         for file in self.catalog.files.iter_mut().filter(|file| unmarked.contains(&file.name())) {
             file.has_unknown_origin = true;
             // The index in its name can be from another log, with other erasures.
-            file.clean_index = file.clean_index.min(find_forgotten(self.sieve.rules()));
-            if file.proof == Proof::Holds && first_stored > Offset::ZERO {
-                file.proof = Proof::Failed(first_stored);
+            file.clean_index = file.clean_index.min(forgotten_index(self.keep_filter.rules()));
+            if file.log_check == LogCheck::Passed && first_stored > Offset::ZERO {
+                file.log_check = LogCheck::Failed(first_stored);
             }
         }
         self.note_files();

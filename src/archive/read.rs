@@ -1,4 +1,7 @@
 //! Reads events, topics and times from the archive. Each call reads at most one block.
+//!
+//! A read changes no file. But it records damage in the catalog, so the damaged span becomes a gap, which later steps fill again. The
+//! directories of the last files stay in memory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,11 +32,27 @@ pub enum ArchiveError {
     Refused(DiskError),
 }
 
+/// The result of [`Archive::find_time`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FoundTime {
+    pub offset: Offset,
+    /// Whether an earlier event of the span is archived.
+    pub has_earlier: bool,
+}
+
+/// Where a file has events that match a filter.
+struct Matches {
+    filter: TopicFilter,
+    /// From the first matching event to the last one.
+    span: Span,
+}
+
+/// A file whose directory is in memory.
 pub(super) struct Opened {
     header: FileHeader,
     directory: Arc<Directory>,
-    /// The last filter, and the span from its first event to its last one.
-    matches: Option<(TopicFilter, Span)>,
+    /// For the filter of the last read.
+    matches: Option<Matches>,
     /// When a leader wrote its first event, once that is known.
     pub first_unix_ns: Option<u64>,
 }
@@ -121,12 +140,12 @@ impl<D: Disk> Archive<D> {
         let clean_index = file.clean_index_under(self.rules());
         let span = directory.span_of(place, &file.header);
         let read = visit_block(&self.disk, &self.path_of(at), &directory.blocks[place], span, |archived| {
-            take(archived, self.sieve.keeps(archived.offset, &archived.event, clean_index));
+            take(archived, self.keep_filter.keeps(archived.offset, &archived.event, clean_index));
         });
         read.map_err(|error| self.note_failure(at, span, error))
     }
 
-    /// The same for the events that match a filter. It skips the files without any.
+    /// As [`visit`](Self::visit), for the events that match a filter. It skips the files without any.
     ///
     /// # Errors
     /// As for [`visit`](Self::visit).
@@ -142,8 +161,8 @@ impl<D: Disk> Archive<D> {
         }
         self.open(part.file)?;
         let Opened { directory, matches, .. } = &mut self.opened[0];
-        matches.take_if(|(known, _)| known != filter);
-        let (_, matching) = matches.get_or_insert_with(|| {
+        matches.take_if(|known| known.filter != *filter);
+        let matching = matches.get_or_insert_with(|| {
             let mut found = Span::new(NEVER, Offset::ZERO);
             directory.visit_topics(|topic, row, _| {
                 if filter.matches(topic) {
@@ -151,9 +170,10 @@ impl<D: Disk> Archive<D> {
                         Span::new(found.first.min(row.first_offset), found.next.max(row.last_offset.next()));
                 }
             });
-            (filter.clone(), found)
+            Matches { filter: filter.clone(), span: found }
         });
-        let wanted = part.span.clip(*matching);
+
+        let wanted = part.span.clip(matching.span);
         if wanted.is_empty() {
             return Ok(part.span.next);
         }
@@ -204,11 +224,13 @@ impl<D: Disk> Archive<D> {
     ///
     /// # Errors
     /// This archive lacks events that may be from that time, or they are damaged.
-    pub fn find_time(&mut self, span: Span, unix_ns: u64) -> Result<(Offset, bool), ArchiveError> {
+    pub fn find_time(&mut self, span: Span, unix_ns: u64) -> Result<FoundTime, ArchiveError> {
         let latest_ns = self.now.map_or(u64::MAX, |now| now.unix_ns.saturating_add(CLOCK_ERROR_NS_MAX));
         let mut first = span.first;
         let mut has_earlier = false;
         let mut first_from_future = None;
+
+        // The search skips whole files by their headers, then blocks by the directory, and only then reads events.
         let header = |archive: &Self, part: &Part| archive.catalog.files[part.file].header;
         let parts = self.catalog.parts_from(span.first).iter().take_while(|part| part.span.first < span.next);
         let own = parts.filter(|part| self.catalog.is_own(part));
@@ -219,6 +241,7 @@ impl<D: Disk> Archive<D> {
             first = last.span.next;
             has_earlier = true;
         }
+
         while first < span.next {
             let part = self.find_part(Span::new(first, span.next))?;
             // Another cluster's times are like those of a wrong clock: the own events that follow decide.
@@ -237,6 +260,7 @@ impl<D: Disk> Archive<D> {
                     continue;
                 }
             }
+
             let mut found = None;
             first = self.visit(part.span, |archived| {
                 if found.is_some() {
@@ -252,10 +276,10 @@ impl<D: Disk> Archive<D> {
                 }
             })?;
             if let Some(found) = found {
-                return Ok((found, has_earlier));
+                return Ok(FoundTime { offset: found, has_earlier });
             }
         }
-        Ok((first_from_future.unwrap_or(span.next), has_earlier))
+        Ok(FoundTime { offset: first_from_future.unwrap_or(span.next), has_earlier })
     }
 
     /// The start of the first file with an event that was written at this time or later, or [`NEVER`].
@@ -265,7 +289,7 @@ impl<D: Disk> Archive<D> {
         found.map_or(NEVER, |part| part.span.first)
     }
 
-    /// The first event from this offset on that it has, or [`NEVER`].
+    /// The first event from this offset on that the archive has, or [`NEVER`].
     pub fn find_next(&self, offset: Offset) -> Offset {
         self.catalog.parts_from(offset).first().map_or(NEVER, |part| part.span.first.max(offset))
     }
@@ -282,6 +306,7 @@ impl<D: Disk> Archive<D> {
             let boundary = self.find_next(first);
             return Ok(Piece { rules_index, span: Span::new(first, first), boundary, ..Piece::default() });
         };
+
         let FileHeader { first_time_ns, last_time_ns, .. } = self.catalog.files[part.file].header;
         let mut runs = RunWriter::default();
         let mut first_unix_ns = None;
@@ -313,8 +338,9 @@ impl<D: Disk> Archive<D> {
             self.open(part.file)?;
             let path = self.path_of(part.file);
             if let Err(FileError::Damaged(reason)) = check_header(&self.disk, &path, &header)
-                && !std::mem::replace(&mut self.catalog.files[part.file].is_outdated, true)
+                && !self.catalog.files[part.file].is_outdated
             {
+                self.catalog.files[part.file].is_outdated = true;
                 self.damage_count += 1;
                 self.note_files();
                 return Err(ArchiveError::Damaged(format!(

@@ -1,4 +1,6 @@
-//! Events outside their entries: runs as in the message `events`.
+//! Encodes and decodes events outside their entries, because the archive keeps only some events of an entry.
+//!
+//! A *run* has consecutive events of one entry and one producer, which share a header. The message `events` has the same format.
 
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{EntryError, EntryView, EventView, TopicRow, checked_events};
@@ -57,11 +59,19 @@ pub fn visit_runs<'a>(mut runs: &'a [u8], mut take: impl FnMut(Archived<'a>)) ->
     Ok(())
 }
 
+/// The run that the next event may continue.
+#[derive(Clone, Copy)]
+struct OpenRun {
+    index: LogIndex,
+    next_offset: Offset,
+    /// Where its events begin in the bytes.
+    events_at: usize,
+}
+
 #[derive(Default)]
 pub struct RunWriter {
     bytes: Vec<u8>,
-    /// The entry of the last run, the offset after it, and where its events begin.
-    last: Option<(LogIndex, Offset, usize)>,
+    last: Option<OpenRun>,
     producer: String,
 }
 
@@ -71,19 +81,22 @@ impl RunWriter {
     }
 
     pub fn push(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
-        let continued =
-            self.last.filter(|last| (last.0, last.1) == (index, offset) && self.producer == producer);
-        let at = continued.map(|(.., at)| at).unwrap_or_else(|| {
-            EventRun { index, written_unix_ns, first_offset: offset, producer, events: &[] }
-                .encode(&mut self.bytes);
-            producer.clone_into(&mut self.producer);
-            self.bytes.len()
-        });
+        let at = match self.last {
+            Some(last) if last.index == index && last.next_offset == offset && self.producer == producer => {
+                last.events_at
+            }
+            _ => {
+                let run = EventRun { index, written_unix_ns, first_offset: offset, producer, events: &[] };
+                run.encode(&mut self.bytes);
+                producer.clone_into(&mut self.producer);
+                self.bytes.len()
+            }
+        };
         self.bytes.extend_from_slice(event.encoded);
         // The length of the events is the last field before them.
         let length = (self.bytes.len() - at) as u32;
         self.bytes[at - 4..at].copy_from_slice(&length.to_le_bytes());
-        self.last = Some((index, offset.next(), at));
+        self.last = Some(OpenRun { index, next_offset: offset.next(), events_at: at });
     }
 
     pub(super) fn bytes(&self) -> &[u8] {

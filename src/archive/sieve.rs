@@ -1,7 +1,7 @@
 //! Applies the rules to single events: which ones are kept, and which ones are erased.
 //!
-//! An erasure has only a hash, so it costs up to five hashes to check an event. The sieve avoids them for the topics without an
-//! erasure, and for files that were checked before.
+//! An erasure has only a hash, so it costs up to five hashes to check an event. The filter avoids them for the topics without an
+//! erasure, and for files that were checked before. It changes only its own cache of topics.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,8 +13,9 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{
     ArchiveRules, EventView, KEY_ATTRIBUTE, KeepRule, NEVER, Span, TopicRow, find_key_of_timer, find_target,
 };
+use crate::protocol::archive::ErasureHash;
 
-/// The sieve remembers this many topics.
+/// The filter remembers this many topics.
 const TOPICS_MAX: usize = 4096;
 
 /// The events of a topic that an erasure removes.
@@ -26,9 +27,9 @@ pub enum Erased<'a> {
 }
 
 impl Erased<'_> {
-    /// The fields `topic_crc` and `selector` of an erasure.
-    pub fn hash(self, topic: &str) -> (u32, [u8; 16]) {
-        (crc32(topic.as_bytes()), self.to_selector(topic))
+    /// The form in which the rules store this erasure.
+    pub fn hash(self, topic: &str) -> ErasureHash {
+        ErasureHash { topic_crc: crc32(topic.as_bytes()), selector: self.to_selector(topic) }
     }
 
     fn to_selector(self, topic: &str) -> [u8; 16] {
@@ -50,12 +51,12 @@ pub fn list_selectors(topic: &str, offset: Offset, key: Option<&[u8]>) -> Vec<[u
 
 /// The highest values among the erasures of a topic.
 #[derive(Clone, Copy, Default)]
-struct Reach {
+struct ErasureBounds {
     since: LogIndex,
     before: Offset,
 }
 
-impl Reach {
+impl ErasureBounds {
     fn join(self, other: Self) -> Self {
         Self { since: self.since.max(other.since), before: self.before.max(other.before) }
     }
@@ -68,9 +69,9 @@ impl Reach {
 
 /// What the rules say of one topic.
 #[derive(Clone, Copy, Default)]
-struct Fate {
+struct TopicPolicy {
     kept_from: Offset,
-    erased: Reach,
+    erased: ErasureBounds,
 }
 
 /// What the directory of a file says of the events that the rules remove.
@@ -99,24 +100,24 @@ impl Removal {
 pub struct Sieve {
     rules: Arc<ArchiveRules>,
     /// By the CRC32 of the topic.
-    erased_topics: HashMap<u32, Reach>,
+    erased_topics: HashMap<u32, ErasureBounds>,
     /// For each selector: the offset before which it erases.
     selectors: HashMap<[u8; 16], Offset>,
-    fates: HashMap<Box<str>, Fate>,
+    policies: HashMap<Box<str>, TopicPolicy>,
     /// Neighbours often have the same topic.
     last_topic: String,
-    last_fate: Fate,
+    last_policy: TopicPolicy,
 }
 
 impl Sieve {
     pub fn new(rules: Arc<ArchiveRules>) -> Self {
-        let mut sieve = Self::default();
+        let mut keep_filter = Self::default();
         for erasure in &rules.erasures {
-            let reach = sieve.erased_topics.entry(erasure.topic_crc).or_default();
-            *reach = reach.join(Reach { since: erasure.since, before: erasure.before });
-            sieve.selectors.insert(erasure.selector, erasure.before);
+            let bounds = keep_filter.erased_topics.entry(erasure.topic_crc).or_default();
+            *bounds = bounds.join(ErasureBounds { since: erasure.since, before: erasure.before });
+            keep_filter.selectors.insert(erasure.selector, erasure.before);
         }
-        Self { rules, ..sieve }
+        Self { rules, ..keep_filter }
     }
 
     pub const fn rules(&self) -> &Arc<ArchiveRules> {
@@ -124,30 +125,30 @@ impl Sieve {
     }
 
     #[inline]
-    fn find_fate(&mut self, topic: &str) -> Fate {
+    fn policy_of(&mut self, topic: &str) -> TopicPolicy {
         if self.last_topic != topic {
-            self.last_fate = self.fates.get(topic).copied().unwrap_or_else(|| self.add_fate(topic));
+            self.last_policy = self.policies.get(topic).copied().unwrap_or_else(|| self.cache_policy(topic));
             topic.clone_into(&mut self.last_topic);
         }
-        self.last_fate
+        self.last_policy
     }
 
-    fn add_fate(&mut self, topic: &str) -> Fate {
-        if self.fates.len() == TOPICS_MAX {
-            self.fates.clear();
+    fn cache_policy(&mut self, topic: &str) -> TopicPolicy {
+        if self.policies.len() == TOPICS_MAX {
+            self.policies.clear();
         }
-        let reach_of = |topic: &str| self.erased_topics.get(&crc32(topic.as_bytes())).copied();
-        let of_delayed_events = find_target(topic).and_then(reach_of).unwrap_or_default();
-        let erased = reach_of(topic).unwrap_or_default().join(of_delayed_events);
-        let fate = Fate { kept_from: self.rules.keeps_topic_from(topic), erased };
-        self.fates.insert(topic.into(), fate);
-        fate
+        let bounds_of = |topic: &str| self.erased_topics.get(&crc32(topic.as_bytes())).copied();
+        let of_delayed_events = find_target(topic).and_then(bounds_of).unwrap_or_default();
+        let erased = bounds_of(topic).unwrap_or_default().join(of_delayed_events);
+        let policy = TopicPolicy { kept_from: self.rules.keeps_topic_from(topic), erased };
+        self.policies.insert(topic.into(), policy);
+        policy
     }
 
     /// Whether the archive is to have this event. The erasures up to `clean_index` have not matched it.
     #[inline]
     pub fn keeps(&mut self, offset: Offset, event: &EventView<'_>, clean_index: LogIndex) -> bool {
-        let Fate { kept_from, erased } = self.find_fate(event.topic);
+        let TopicPolicy { kept_from, erased } = self.policy_of(event.topic);
         offset >= kept_from && !(erased.includes(offset, clean_index) && self.is_erased(offset, event))
     }
 
@@ -169,7 +170,7 @@ impl Sieve {
 
     /// For the events of one topic, in a file that is clean up to `clean_index`.
     pub(super) fn find_removal(&mut self, topic: &str, row: &TopicRow, clean_index: LogIndex) -> Removal {
-        let Fate { kept_from, erased } = self.find_fate(topic);
+        let TopicPolicy { kept_from, erased } = self.policy_of(topic);
         if row.first_offset < kept_from {
             Removal::Certain
         } else if erased.includes(row.first_offset, clean_index) {
@@ -193,6 +194,6 @@ pub(super) fn find_removals(old: &ArchiveRules, new: &ArchiveRules) -> Vec<Span>
 }
 
 /// Files that are not clean up to this index can have erased events whose records are gone.
-pub(super) fn find_forgotten(rules: &ArchiveRules) -> LogIndex {
+pub(super) fn forgotten_index(rules: &ArchiveRules) -> LogIndex {
     rules.history_or_worst_case().forgotten
 }

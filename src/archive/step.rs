@@ -1,4 +1,6 @@
-//! What a step of the archive's work gets, and how it ends.
+//! The input and the results of one step of the archive's work (`work.rs`).
+//!
+//! The archive has no thread or socket. So a [`Step`] tells the caller what to do for it, such as to run a sync or to ask a peer.
 
 use std::sync::Arc;
 
@@ -24,21 +26,21 @@ pub struct LogSource<'a, F> {
 #[derive(Debug)]
 pub enum Step {
     Worked,
-    /// It has worked, and further segments wait. So the next step should follow soon.
+    /// The archive has worked, and further segments wait. So the next step should follow soon.
     Behind,
     /// A new file, or the deletion of some, is durable.
     Stored,
     /// Somebody must run this sync.
     Sync(Arc<SyncTask>),
-    /// It waits for that sync.
+    /// The archive waits for that sync.
     Syncing,
-    /// It needs this piece from a peer.
+    /// The archive needs this piece from a peer.
     Wants(PieceRequest),
     /// A segment has ended, but is not committed yet.
     Waiting,
     /// Nothing is to do until the files, the rules or the log change.
     Idle,
-    /// It has found damage, which it repairs in later steps.
+    /// The archive has found damage, which it repairs in later steps.
     Damaged(String),
     /// The step can be repeated later.
     Failed(DiskError),

@@ -17,7 +17,7 @@ use crate::entry::{
     parse_event,
 };
 use crate::log::RealDisk;
-use crate::protocol::archive::{Piece, PieceRequest};
+use crate::protocol::archive::{ErasureHash, Piece, PieceRequest};
 
 /// The Unix time at log time zero.
 const EPOCH_NS: u64 = 1_000_000 * NS_PER_S;
@@ -94,7 +94,7 @@ impl Node {
     fn restart_with(&mut self, rules: ArchiveRules) {
         self.archive = Archive::new(RealDisk, self.dir.path(), self.archive.limits);
         self.archive.set_rules(Arc::new(rules));
-        self.archive.load((LogIndex(COUNTER_MAX), Offset::ZERO)).unwrap();
+        self.archive.load(LogIndex(COUNTER_MAX), Offset::ZERO).unwrap();
     }
 
     fn change_rules(&mut self, change: impl FnOnce(&mut ArchiveRules)) {
@@ -105,7 +105,7 @@ impl Node {
     }
 
     fn erase(&mut self, erased: Erased<'_>) {
-        let (topic_crc, selector) = erased.hash("orders");
+        let ErasureHash { topic_crc, selector } = erased.hash("orders");
         let before = self.end;
         self.change_rules(|rules| {
             rules.erasures.push(Erasure { topic_crc, selector, before, since: rules.index })
@@ -193,7 +193,7 @@ impl Node {
     fn stored(&self) -> Vec<u64> {
         let mut archive = Archive::new(RealDisk, self.dir.path(), LIMITS);
         archive.set_rules(Arc::new(ArchiveRules { index: self.rules().index, ..keep_all(None) }));
-        archive.load((LogIndex(COUNTER_MAX), Offset::ZERO)).unwrap();
+        archive.load(LogIndex(COUNTER_MAX), Offset::ZERO).unwrap();
         let mut offsets = Vec::new();
         let mut next = archive.find_next(Offset(1));
         while next < NEVER {

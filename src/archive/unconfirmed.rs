@@ -15,7 +15,7 @@ use crate::log::{Disk, DiskError, ReplacedLog};
 /// The part of a file that may come from the end of the replaced log.
 fn find_unconfirmed(header: &FileHeader, replaced: &ReplacedLog) -> Option<Span> {
     let is_from_peer = header.proof_index == LogIndex::ZERO;
-    // The new log can check such a file.
+    // A file that lies wholly in the new log can be compared with that log's entries.
     let is_in_new_log =
         header.first_offset >= replaced.new_start.offset && header.proof_index >= replaced.new_start.index;
     let span = header.span().clip(Span::new(replaced.old_start, NEVER));
@@ -23,7 +23,7 @@ fn find_unconfirmed(header: &FileHeader, replaced: &ReplacedLog) -> Option<Span>
 }
 
 impl<D: Disk> Archive<D> {
-    /// Forgets what it knows of its files. The next [`load`](Self::load) reads them as after a start.
+    /// Empties the catalog, and drops the work in progress. The next [`load`](Self::load) reads them as after a start.
     pub fn unload(&mut self) {
         self.catalog = Catalog::default();
         self.opened.clear();
@@ -37,7 +37,7 @@ impl<D: Disk> Archive<D> {
         self.replaced_logs = names.iter().filter_map(|name| ReplacedLog::from_name(name)).collect();
         for file in &mut self.catalog.files {
             let spans = self.replaced_logs.iter().filter_map(|it| find_unconfirmed(&file.header, it));
-            // All of them end with the file, so the first one contains the others.
+            // All spans end with the file, so the first one contains the others.
             file.holes.extend(spans.min());
         }
     }

@@ -2,24 +2,34 @@
 //!
 //! Deleting comes first, since it frees space. Then the log takes turns with all other work, so that neither starves. Of the other
 //! work, gaps come first: an event with too few copies can be lost, while an erased event is hidden already.
+//!
+//! The rest is *maintenance:* checking files for removed events, writing them again, renaming and merging them. There is at most one
+//! *draft*, the file that is being written. It joins the catalog only when its bytes and its name are durable. So a crash can't lose
+//! the events of the files that it replaces.
 
 use std::sync::Arc;
 
-use super::catalog::{File, Part, Proof};
+use super::catalog::{File, LogCheck, Part};
 use super::clean::Scan;
 use super::file::{DRAFT_NAME, FileName};
 use super::step::{FILES_MAX, LogSource, Step, Stop, Syncing};
 use super::write::{Draft, Source};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchivedTopics, Entry, NEVER, Span};
+use crate::entry::{ArchivedTopics, Entry, LogStart, NEVER, Span};
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, SyncTask};
 use crate::protocol::archive::PieceRequest;
+
+/// A sync that the caller was asked to run.
+struct PendingSync {
+    task: Arc<SyncTask>,
+    of: Syncing,
+}
 
 pub(super) struct Work<F> {
     pub draft: Option<Draft<F>>,
     pub scan: Option<Scan>,
-    syncing: Option<(Arc<SyncTask>, Syncing)>,
+    syncing: Option<PendingSync>,
     /// The names of failed drafts that could not be deleted yet.
     leftovers: Vec<String>,
     /// The number of files that somebody has copied in since the start.
@@ -43,7 +53,7 @@ pub(super) struct Work<F> {
     has_served_log: bool,
     /// The last draft was for a gap.
     is_copying_gap: bool,
-    /// That draft has failed. So tidying comes before the next gap, and gaps that stay don't hold up erasures.
+    /// That draft has failed. So maintenance comes before the next gap, and gaps that stay don't hold up erasures.
     has_gap_failed: bool,
 }
 
@@ -73,7 +83,7 @@ impl<F> Default for Work<F> {
 impl<F> Work<F> {
     /// For the files that are not in the catalog, but can be on the disk.
     pub fn clean_index(&self) -> Option<LogIndex> {
-        let of_sync = self.syncing.as_ref().map(|(_, syncing)| match syncing {
+        let of_sync = self.syncing.as_ref().map(|pending| match &pending.of {
             Syncing::Draft(name) | Syncing::Name(name) => name.header.oldest_rules,
             Syncing::Directory(clean_index) => *clean_index,
         });
@@ -83,9 +93,9 @@ impl<F> Work<F> {
         [of_sync, of_draft, of_leftovers, of_added].into_iter().flatten().min()
     }
 
-    /// Whether it has given a file its name, and the catalog lacks that file.
+    /// Whether the archive has given a file its name, and the catalog lacks that file.
     pub const fn has_unlisted_file(&self) -> bool {
-        matches!(self.syncing, Some((_, Syncing::Name(_)))) || !self.leftovers.is_empty()
+        matches!(self.syncing, Some(PendingSync { of: Syncing::Name(_), .. })) || !self.leftovers.is_empty()
     }
 }
 
@@ -119,10 +129,11 @@ impl<D: Disk> Archive<D> {
         if let Some(what) = self.unreported_damage.take() {
             return Ok(Step::Damaged(what));
         }
-        self.try_step(log, first_stored).or_else(|stop| self.explain(stop))
+        self.try_step(log, first_stored).or_else(|stop| self.handle_stop(stop))
     }
 
-    pub(super) fn explain(&mut self, stop: Stop) -> Result<Step, ReadError> {
+    /// Drops the draft of a step that has ended early, and converts the reason for the caller.
+    pub(super) fn handle_stop(&mut self, stop: Stop) -> Result<Step, ReadError> {
         self.drop_draft();
         self.work.has_gap_failed |= self.work.is_copying_gap;
         Ok(match stop {
@@ -155,16 +166,17 @@ impl<D: Disk> Archive<D> {
         mut log: Option<LogSource<'_, D::File>>,
         first_stored: Offset,
     ) -> Result<Step, Stop> {
-        if let Some((task, _)) = &self.work.syncing {
+        if let Some(PendingSync { task, .. }) = &self.work.syncing {
             let Some(result) = task.result().cloned() else { return Ok(Step::Syncing) };
-            let (_, syncing) = self.work.syncing.take().expect("it was just seen");
-            return self.continue_after(syncing, result);
+            let pending = self.work.syncing.take().expect("it was just seen");
+            return self.continue_after(pending.of, result);
         }
         if !self.work.is_synced {
             // A killed process may have left a draft, or a name that is not durable.
             self.drop_draft();
             return self.sync_directory(Syncing::Directory(LogIndex::ZERO));
         }
+
         if self.work.draft.is_none() {
             match self.plan(log.as_mut(), first_stored)? {
                 Plan::Draft => {}
@@ -175,6 +187,7 @@ impl<D: Disk> Archive<D> {
                 Plan::Nothing => return Ok(Step::Idle),
             }
         }
+
         let draft = self.work.draft.as_ref().expect("it has begun");
         let rest = draft.rest();
         match (draft.source, log) {
@@ -203,11 +216,12 @@ impl<D: Disk> Archive<D> {
         self.work.may_be_untidy |= self.work.merged_before != first_stored;
         self.work.merged_before = first_stored;
         if self.work.may_be_untidy {
-            self.catalog.distrust_later_rules(self.sieve.rules());
+            self.catalog.distrust_later_rules(self.keep_filter.rules());
             if let Some(step) = self.delete_obsolete()? {
                 return Ok(Plan::Done(step));
             }
         }
+
         let unarchived = log.as_ref().and_then(|log| self.find_unarchived(log));
         if unarchived.is_none() || std::mem::take(&mut self.work.has_served_log) {
             match self.plan_without_log(first_stored)? {
@@ -215,8 +229,9 @@ impl<D: Disk> Archive<D> {
                 plan => return Ok(plan),
             }
         }
+
         let Some((unarchived, log)) = unarchived.zip(log) else { return Ok(Plan::Nothing) };
-        // The entry of the rules is a part of the proof, because the file is complete only under them.
+        // The file's chain value must also cover the entry of the rules, because the file is complete only under them.
         let index = unarchived.last_index.max(self.rules().index);
         let Some(chain) = log.reader.read_from_index(index, index, 1)?.first().map(Entry::chain) else {
             return Ok(Plan::Nothing);
@@ -231,7 +246,7 @@ impl<D: Disk> Archive<D> {
         let gap = self.gaps().iter().map(|gap| gap.clip(wanted)).find(|gap| !gap.is_empty());
         let has_gap_failed = std::mem::take(&mut self.work.has_gap_failed);
         if self.work.may_be_untidy && (gap.is_none() || has_gap_failed) {
-            match self.tidy(first_stored)? {
+            match self.plan_maintenance(first_stored)? {
                 Plan::Nothing => self.work.may_be_untidy = false,
                 plan => return Ok(plan),
             }
@@ -243,7 +258,7 @@ impl<D: Disk> Archive<D> {
     }
 
     /// Checks come last, because frequent erasures never let them end.
-    fn tidy(&mut self, first_stored: Offset) -> Result<Plan, Stop> {
+    fn plan_maintenance(&mut self, first_stored: Offset) -> Result<Plan, Stop> {
         if self.continue_scan()? {
             return Ok(Plan::Done(Step::Worked));
         }
@@ -286,7 +301,7 @@ impl<D: Disk> Archive<D> {
     /// The number of segments that have ended, and that follow the last archived event.
     fn count_unarchived(&self, log: &LogReader<D::File>) -> usize {
         let first = self.gaps().last().map_or(NEVER, |gap| gap.first.max(log.first_offset()));
-        log.segment_starts().filter(|(_, offset)| *offset > first).count()
+        log.segment_starts().filter(|start| start.offset > first).count()
     }
 
     /// The first events that are not archived, in a segment that has ended and is committed, or before the log's start.
@@ -294,15 +309,17 @@ impl<D: Disk> Archive<D> {
         let stored = Span::new(log.reader.first_offset(), NEVER);
         let gap = self.gaps().iter().map(|gap| gap.clip(stored)).find(|gap| !gap.is_empty())?;
         // The leader's segments end elsewhere.
-        let trimmed = (log.start > gap.first).then_some((log.committed.next(), log.start));
-        let (index, offset) =
-            log.reader.segment_starts().find(|(_, offset)| *offset > gap.first).or(trimmed)?;
+        let after_trim = LogStart { index: log.committed.next(), offset: log.start };
+        let trimmed = (log.start > gap.first).then_some(after_trim);
+        let next_segment = log.reader.segment_starts().find(|start| start.offset > gap.first);
+        let LogStart { index, offset } = next_segment.or(trimmed)?;
         let last_index = index.prev();
         let is_ready = last_index.max(self.rules().index) <= log.committed && !self.work.has_pending_proofs;
         is_ready.then_some(Unarchived { span: Span::new(gap.first, gap.next.min(offset)), last_index })
     }
 
-    /// No peer has the wanted piece. The draft ends with what it has, and gaps before this offset wait for [`retry_gaps`](Self::retry_gaps).
+    /// No peer has the wanted piece. The draft ends with what it has, and gaps before this offset wait for
+    /// [`retry_gaps`](Self::retry_gaps).
     pub fn want_from(&mut self, offset: Offset) {
         self.work.wanted_from = offset;
         self.work.has_gap_failed = true;
@@ -321,8 +338,9 @@ impl<D: Disk> Archive<D> {
         sync: impl Fn() -> Result<(), DiskError> + Send + Sync + 'static,
         of: Syncing,
     ) -> Step {
+        assert!(self.work.syncing.is_none(), "the result of the last sync must be taken first");
         let task = SyncTask::new(Box::new(sync));
-        self.work.syncing = Some((Arc::clone(&task), of));
+        self.work.syncing = Some(PendingSync { task: Arc::clone(&task), of });
         Step::Sync(task)
     }
 
@@ -354,10 +372,10 @@ impl<D: Disk> Archive<D> {
                 let file = File {
                     clean_index: name.header.oldest_rules,
                     has_unknown_origin,
-                    ..File::new(name, Proof::Holds)
+                    ..File::new(name, LogCheck::Passed)
                 };
                 self.catalog.files.push(file);
-                self.catalog.choose(self.sieve.rules());
+                self.catalog.choose(self.keep_filter.rules());
                 self.work.may_be_untidy = true;
             }
             Syncing::Directory(_) => {
@@ -399,9 +417,14 @@ impl<D: Disk> Archive<D> {
         if obsolete.is_empty() {
             return Ok(None);
         }
-        let durable_index = self.find_clean_index();
+        let is_in_use =
+            self.catalog.parts_from(Offset::ZERO).iter().any(|part| obsolete.contains(&part.file));
+        assert!(!is_in_use, "a file that readers need must not be deleted");
+
+        let durable_index = self.clean_index();
         let file_count = self.catalog.files.len();
         let mut failure = None;
+        // The last file comes first, because each removal shifts the later places in the catalog.
         for at in obsolete.into_iter().rev() {
             match self.disk.remove(&self.path_of(at)) {
                 Err(error) if error.kind() != DiskErrorKind::NotFound => failure = Some(error),
@@ -411,7 +434,7 @@ impl<D: Disk> Archive<D> {
         if let Some(error) = failure.filter(|_| self.catalog.files.len() == file_count) {
             return Err(error.into());
         }
-        self.catalog.choose(self.sieve.rules());
+        self.catalog.choose(self.keep_filter.rules());
         self.sync_directory(Syncing::Directory(durable_index)).map(Some)
     }
 }

@@ -1,11 +1,14 @@
 //! The one operation that writes all files of the archive: read a span, leave out what the rules don't keep, write, sync and rename.
 //! The files that a new one replaces are deleted after that.
+//!
+//! The source is the log, a peer, or the archive's own files. So new events, repairs, erasures and merges all survive a crash in the same
+//! way. This file fills the *draft*, in steps; `work.rs` chooses the span, and renames the finished file.
 
-use super::catalog::Proof;
+use super::catalog::LogCheck;
 use super::file::{FileHeader, FileName, FileWriter};
 use super::log_times::{DraftTimes, Moment, Timeline};
 use super::runs::{visit_entry, visit_runs};
-use super::sieve::find_forgotten;
+use super::sieve::forgotten_index;
 use super::step::{LogSource, Step, Stop, Syncing};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
@@ -28,9 +31,9 @@ pub(super) struct Draft<F> {
     header: FileHeader,
     times: DraftTimes,
     until: Offset,
-    /// It has events of a file without a mark.
+    /// The draft has events of a file without a mark.
     has_unknown_origin: bool,
-    /// It is made with the first piece.
+    /// The file is created with the first piece.
     writer: Option<FileWriter<F>>,
 }
 
@@ -59,13 +62,13 @@ impl<F> Draft<F> {
 struct Added {
     /// The next event to read.
     next: Offset,
-    /// Those of the draft, with the added events.
+    /// The times of the draft, with the added events.
     times: DraftTimes,
     /// No added event has a later log time.
     last_time_ns: u64,
 }
 
-/// Whether its events are valid, in its span, and in order.
+/// Whether a piece's events are valid, in its span, and in order.
 fn is_valid(piece: &Piece) -> bool {
     let mut rest = piece.span;
     let mut is_ordered = true;
@@ -98,12 +101,12 @@ impl<D: Disk> Archive<D> {
 
     /// The rules have changed. A draft survives erasures, because its file is checked like any other.
     pub(super) fn adapt_draft(&mut self) {
-        let rules = self.sieve.rules();
+        let rules = self.keep_filter.rules();
         let Some(Draft { header, until, .. }) = &mut self.work.draft else { return };
         header.newest_rules = rules.index;
         let lacks_new_rule = rules.find_incomplete(header.oldest_rules) < *until;
         let is_all_removed = rules.first_offset() > header.next_offset;
-        if lacks_new_rule || is_all_removed || header.oldest_rules < find_forgotten(rules) {
+        if lacks_new_rule || is_all_removed || header.oldest_rules < forgotten_index(rules) {
             self.drop_draft();
         }
     }
@@ -147,6 +150,7 @@ impl<D: Disk> Archive<D> {
             None if !log.reader.approach(rest.first)? => return Ok(Step::Behind),
             None => log.reader.find_index_of_offset(rest.first)?.ok_or(ArchiveError::Missing(rest.first))?,
         };
+
         let last_index = self.draft_mut().header.proof_index;
         let mut writer = self.take_writer()?;
         let mut next_index = first_index;
@@ -157,7 +161,9 @@ impl<D: Disk> Archive<D> {
                 Timeline::exact(Moment { log_ns: header.log_time_ns, unix_ns: header.timestamp_unix_ns });
             visit_entry(
                 entry,
-                |offset, event| rest.contains(offset) && self.sieve.keeps(offset, event, LogIndex::ZERO),
+                |offset, event| {
+                    rest.contains(offset) && self.keep_filter.keeps(offset, event, LogIndex::ZERO)
+                },
                 |archived| {
                     added.times.add_event(archived.written_unix_ns, &timeline);
                     writer.push(archived);
@@ -171,13 +177,14 @@ impl<D: Disk> Archive<D> {
         if next_index == first_index {
             return Err(ArchiveError::Missing(rest.first).into());
         }
+
         let is_full = writer.rows_bytes() >= self.limits.rows_bytes;
         self.extend_draft(writer, &added)?;
         self.draft_mut().source = Source::Log(Some(next_index));
         if is_full {
             self.draft_mut().end_here();
         }
-        let is_behind = log.reader.segment_starts().any(|(_, offset)| offset > rest.next);
+        let is_behind = log.reader.segment_starts().any(|start| start.offset > rest.next);
         Ok(if is_behind { Step::Behind } else { Step::Worked })
     }
 
@@ -191,20 +198,20 @@ impl<D: Disk> Archive<D> {
             times.add_event(archived.written_unix_ns, &timeline);
             writer.push(archived);
         })?;
-        let has_proof = self.catalog.files[at].proof == Proof::Holds;
+        let is_confirmed = self.catalog.files[at].log_check == LogCheck::Passed;
         self.draft_mut().has_unknown_origin |= self.catalog.files[at].has_unknown_origin;
         let draft = self.draft_mut();
-        if has_proof && source.proof_index > draft.header.proof_index {
+        if is_confirmed && source.proof_index > draft.header.proof_index {
             draft.set_proof(source.proof_index, source.proof_chain);
         }
         self.extend_draft(writer, &Added { next, times, last_time_ns: source.last_time_ns })?;
         Ok(Step::Worked)
     }
 
-    /// A piece from these rules, or later ones up to its own, has all kept events, and no erased ones that the sieve would miss.
+    /// A piece from these rules, or later ones up to its own, has all kept events, and no erased ones that the filter would miss.
     pub(super) fn find_oldest_usable_rules(&self) -> LogIndex {
         let rules = self.rules();
-        rules.rules.iter().map(|rule| rule.keeping.since).fold(find_forgotten(rules), LogIndex::max)
+        rules.rules.iter().map(|rule| rule.keeping.since).fold(forgotten_index(rules), LogIndex::max)
     }
 
     /// Takes the answer to [`Step::Wants`]. `Idle`: it has no events that the archive can use.
@@ -220,7 +227,7 @@ impl<D: Disk> Archive<D> {
         }
         match self.copy_piece(piece) {
             Ok(()) => Step::Worked,
-            Err(error) => self.explain(error.into()).expect("it has not read the log"),
+            Err(error) => self.handle_stop(error.into()).expect("it has not read the log"),
         }
     }
 
@@ -238,7 +245,7 @@ impl<D: Disk> Archive<D> {
                 last_ns: piece.last_time_ns,
             });
             // The sender may not know the latest erasures, and release 0.4 sends the rows of erased timers.
-            if self.sieve.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
+            if self.keep_filter.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
                 added.times.add_event(unix_ns, timeline);
                 writer.push(archived);
             }

@@ -1,6 +1,9 @@
 //! Checkpoints: the state up to an entry. A restart reads the newest checkpoint and the log after it. A follower that
 //! needs trimmed entries continues from its leader's checkpoint.
 //!
+//! Retention deletes old entries, so replaying the log can't rebuild the producers' table and the membership. This file only encodes and
+//! decodes checkpoints; `retention.rs` writes them.
+//!
 //! The *image* is the same on disk and on the wire. A *file* also records where this node's own log starts.
 //!
 //! A checkpoint is *ahead* if it was received from a leader and the log does not reach its index yet. Then the log
@@ -296,12 +299,13 @@ pub(super) fn encode_prefix(
         "a checkpoint can be ahead only of an empty log"
     );
     assert!(base.index.next() <= request.log_start.index, "the terms must cover the whole log");
-    let floor_before = request.log_start.index.prev();
-    let base_term = if floor_before == base.index {
+    let before_start = request.log_start.index.prev();
+    let base_term = if before_start == base.index {
         base.term
     } else {
-        request.runs.term_at(floor_before).expect("the log's start must lie within the log")
+        request.runs.term_at(before_start).expect("the log's start must lie within the log")
     };
+
     let mut runs: Vec<TermRun> = Vec::new();
     for EntryId { term, index: first } in request.runs.runs() {
         let first_index = first.max(request.log_start.index);
@@ -312,6 +316,7 @@ pub(super) fn encode_prefix(
         runs.pop_if(|run| run.first_index == first_index);
         runs.push(TermRun { term, first_index });
     }
+
     let bytes: Vec<u8> = runs.iter().flat_map(TermRun::encode).collect();
     let header = CheckpointFileHeader {
         run_count: runs.len() as u32,
@@ -354,6 +359,7 @@ impl StoredCheckpoint {
         if crc32(runs) != header.runs_crc || image.len() as u64 != header.image_bytes {
             return Err(Damaged("wrong checksum of the terms, or wrong length of the image"));
         }
+
         let checkpoint = Checkpoint::decode(image)?;
         let log_start = LogStart { index: header.first_index, offset: header.first_offset };
         let CheckpointFileHeader { number, is_ahead, base_term, .. } = header;
@@ -363,6 +369,7 @@ impl StoredCheckpoint {
             false => restore_runs(runs, base, checkpoint.id),
         };
         let runs = restored.ok_or(Damaged("invalid terms"))?;
+
         let begins = Tail::before(&first_segment);
         let fits = log_start.index <= checkpoint.id.index.next()
             && log_start.offset <= checkpoint.next_offset

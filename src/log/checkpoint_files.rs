@@ -1,4 +1,6 @@
-//! Reads the two checkpoint files.
+//! Reads the two checkpoint files, and chooses the newest intact one. Changes nothing.
+//!
+//! A damaged file is no error here, because recovery may not need it: the other checkpoint, or an untrimmed log, gives the same state.
 
 use std::path::{Path, PathBuf};
 
@@ -15,15 +17,28 @@ pub(super) fn checkpoint_name(number: u64) -> &'static str {
     if number.is_multiple_of(2) { "checkpoint-0" } else { "checkpoint-1" }
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IntactFile {
+    pub number: u64,
+    /// The first segment that the checkpoint needs.
+    pub first_seq: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct DamagedFile {
+    pub path: PathBuf,
+    pub reason: String,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct CheckpointFiles {
     /// The intact one with the higher number.
     pub newest: Option<StoredCheckpoint>,
     /// The other one, if it is intact.
     pub older: Option<StoredCheckpoint>,
-    /// Number and first segment of each intact file, by parity.
-    pub intact: [Option<(u64, u64)>; 2],
-    pub damaged: Vec<(PathBuf, String)>,
+    /// The index is the parity of a checkpoint's number.
+    pub intact: [Option<IntactFile>; 2],
+    pub damaged: Vec<DamagedFile>,
 }
 
 impl CheckpointFiles {
@@ -43,18 +58,20 @@ impl CheckpointFiles {
                 Err(error) if error.kind() == DiskErrorKind::NotFound => continue,
                 Err(error) if error.kind().is_refusal() => return Err(error.into()),
                 Err(error) => {
-                    files.damaged.push((path, error.to_string()));
+                    files.damaged.push(DamagedFile { path, reason: error.to_string() });
                     continue;
                 }
             };
+
             let stored = match StoredCheckpoint::decode(&bytes) {
                 Ok(stored) if stored.number % 2 == parity => stored,
                 Ok(_) => {
-                    files.damaged.push((path, "its number does not match its name".to_owned()));
+                    let reason = "its number does not match its name".to_owned();
+                    files.damaged.push(DamagedFile { path, reason });
                     continue;
                 }
                 Err(CheckpointError::Damaged(what)) => {
-                    files.damaged.push((path, what.to_owned()));
+                    files.damaged.push(DamagedFile { path, reason: what.to_owned() });
                     continue;
                 }
                 Err(CheckpointError::UnknownVersion(version)) => {
@@ -68,7 +85,9 @@ impl CheckpointFiles {
             if stored.checkpoint.group != group {
                 return Err(LogError::Foreign { file: path, what: "group" });
             }
-            files.intact[parity as usize] = Some((stored.number, stored.first_segment.seq));
+
+            files.intact[parity as usize] =
+                Some(IntactFile { number: stored.number, first_seq: stored.first_segment.seq });
             if files.newest.as_ref().is_none_or(|newest| newest.number < stored.number) {
                 files.older = files.newest.replace(stored);
             } else {
@@ -80,7 +99,7 @@ impl CheckpointFiles {
 
     /// Whether one file is missing or damaged, or keeps segments that the other one doesn't need.
     pub fn lacks_copy(&self) -> bool {
-        let [one, other] = self.intact.map(|file| file.map(|(_, first_seq)| first_seq));
+        let [one, other] = self.intact.map(|file| file.map(|file| file.first_seq));
         one != other || !self.damaged.is_empty()
     }
 
@@ -92,7 +111,7 @@ impl CheckpointFiles {
     /// The error for a log that starts after index 1 and has no intact checkpoint.
     pub fn missing(&self, group_dir: &Path, first: LogIndex) -> LogError {
         let (file, what) = match self.damaged.first() {
-            Some((file, what)) => (file.clone(), what.clone()),
+            Some(damaged) => (damaged.path.clone(), damaged.reason.clone()),
             None => (group_dir.join(checkpoint_name(0)), "missing".to_owned()),
         };
         let what = format!("the log starts at index {first}, but its checkpoint cannot be used: {what}");

@@ -1,4 +1,4 @@
-//! Finds all damaged entries below the watermark of a directory.
+//! Finds all damaged entries below the watermark of a directory, so that `repair.rs` can replace them. Changes nothing.
 //!
 //! Recovery stops at the first damaged entry. This scan continues after it. If the entry's header is intact, its length
 //! leads to the next entry. Otherwise the scan tries every multiple of 8 bytes. The entries in between are a *lost
@@ -41,18 +41,20 @@ pub struct LostRun {
     pub what: String,
     /// The end of the log before the run. Its term and offset are valid only if no other run directly precedes it.
     pub(super) before: Tail,
-    goal: Goal,
+    goal: ExpectedEnd,
 }
 
 impl LostRun {
     /// Extends the run up to the end of the next run in the same segment, or up to the segment's end. Needed when no
     /// peer has matching entries: then the apparent entry after this run may be a part of an event.
     pub fn widened(&self, next: Option<&Self>) -> Self {
-        let wide = match next.filter(|next| next.file == self.file) {
-            Some(next) => (next.last, next.chain_last, next.end_position),
-            None => (self.goal.last, self.goal.chain, self.goal.end_position),
+        let ExpectedEnd { last, chain, end_position } = match next.filter(|next| next.file == self.file) {
+            Some(next) => {
+                ExpectedEnd { last: next.last, chain: next.chain_last, end_position: next.end_position }
+            }
+            None => self.goal,
         };
-        Self { last: wide.0, chain_last: wide.1, end_position: wide.2, ..self.clone() }
+        Self { last, chain_last: chain, end_position, ..self.clone() }
     }
 }
 
@@ -64,15 +66,15 @@ impl std::fmt::Display for LostRun {
     }
 }
 
-/// The expected end of a segment's durable part.
+/// The expected end of a segment's durable part, or of a lost run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Goal {
+struct ExpectedEnd {
     last: LogIndex,
     chain: u64,
     end_position: Option<u64>,
 }
 
-impl Goal {
+impl ExpectedEnd {
     fn of<F: DiskFile>(live: &Live<F>, next: Option<&Live<F>>) -> Self {
         let slot = &live.slot;
         match next.map(|next| *next.segment.header()) {
@@ -109,20 +111,20 @@ pub(super) fn open_segments<D: Disk>(
 pub(super) fn runs_in<F: DiskFile>(live: &[Live<F>]) -> Result<Vec<LostRun>, LogError> {
     let mut runs = Vec::new();
     for (at, current) in live.iter().enumerate() {
-        let goal = Goal::of(current, live.get(at + 1));
+        let goal = ExpectedEnd::of(current, live.get(at + 1));
         runs.extend(runs_of(current, &goal)?);
     }
     Ok(runs)
 }
 
-fn runs_of<F: DiskFile>(live: &Live<F>, goal: &Goal) -> Result<Vec<LostRun>, LogError> {
+fn runs_of<F: DiskFile>(live: &Live<F>, goal: &ExpectedEnd) -> Result<Vec<LostRun>, LogError> {
     let segment = &*live.segment;
     let mut scanner = Scanner::new(segment.file(), segment.header().segment_bytes);
     let mut tail = Tail::before(segment.header());
     let mut runs: Vec<LostRun> = Vec::new();
     while tail.id.index < goal.last {
         let position = tail.end_position;
-        let (what, behind) = match scanner.read(position) {
+        let (what, damaged_end) = match scanner.read(position) {
             Ok(Contents::Entry(view))
                 if tail.is_continued_by(view.header()) && view.header().index <= goal.last =>
             {
@@ -145,23 +147,26 @@ fn runs_of<F: DiskFile>(live: &Live<F>, goal: &Goal) -> Result<Vec<LostRun>, Log
             }
             Err(error) => (error.to_string(), None),
         };
-        let next = Search { tail: &tail, goal }.next_intact(&mut scanner, position, behind);
+
+        let next = Search { tail: &tail, goal }.next_intact(&mut scanner, position, damaged_end);
         let run = LostRun {
             file: segment.path().to_owned(),
             position,
-            end_position: next.as_ref().map_or(goal.end_position, |next| Some(next.0)),
+            end_position: next.as_ref().map_or(goal.end_position, |next| Some(next.position)),
             first: tail.id.index.next(),
-            last: next.as_ref().map_or(goal.last, |next| next.1.index.prev()),
+            last: next.as_ref().map_or(goal.last, |next| next.header.index.prev()),
             chain_before: tail.chain,
-            chain_last: next.as_ref().map_or(goal.chain, |next| next.1.prev_chain),
+            chain_last: next.as_ref().map_or(goal.chain, |next| next.header.prev_chain),
             what,
             before: tail,
             goal: *goal,
         };
+
+        // The scan continues as if it had read the lost entries.
         tail.id.index = run.last;
         tail.chain = run.chain_last;
         tail.end_position = run.end_position.unwrap_or(position);
-        if let Some((_, header)) = next {
+        if let Some(IntactEntry { header, .. }) = next {
             tail.next_offset = header.base_offset;
         }
         runs.push(run);
@@ -174,7 +179,7 @@ fn runs_of<F: DiskFile>(live: &Live<F>, goal: &Goal) -> Result<Vec<LostRun>, Log
 
 /// The scan did not reach the expected end, so an apparent entry after a damaged one is not part of this log. Treats
 /// everything from the first damaged entry on as lost.
-fn lose_rest(mut runs: Vec<LostRun>, file: &Path, goal: &Goal) -> Result<Vec<LostRun>, LogError> {
+fn lose_rest(mut runs: Vec<LostRun>, file: &Path, goal: &ExpectedEnd) -> Result<Vec<LostRun>, LogError> {
     runs.truncate(1);
     let Some(run) = runs.first_mut() else {
         // All entries are intact, so the header of this file or of the next one is wrong.
@@ -188,52 +193,62 @@ fn lose_rest(mut runs: Vec<LostRun>, file: &Path, goal: &Goal) -> Result<Vec<Los
     Ok(runs)
 }
 
+/// The first intact entry after a damaged one.
+struct IntactEntry {
+    position: u64,
+    header: EntryHeader,
+}
+
+/// What the search has found at one position.
+enum Probed {
+    Intact(EntryHeader),
+    /// No entry of this log begins here. The next try is this many bytes further.
+    Skip(u64),
+}
+
 struct Search<'a> {
     tail: &'a Tail,
-    goal: &'a Goal,
+    goal: &'a ExpectedEnd,
 }
 
 impl Search<'_> {
-    /// Returns its position and header. `behind` is where the damaged entry ends, if its header is intact.
+    /// Searches after the damaged entry at `from`. `damaged_end` is where the damaged entry ends, if its header is intact.
     fn next_intact<F: DiskFile>(
         &self,
         scanner: &mut Scanner<'_, F>,
         from: u64,
-        behind: Option<u64>,
-    ) -> Option<(u64, EntryHeader)> {
-        if let Some(position) = behind
-            && let Some(header) = self.intact_at(scanner, position).0
+        damaged_end: Option<u64>,
+    ) -> Option<IntactEntry> {
+        if let Some(position) = damaged_end
+            && let Probed::Intact(header) = self.probe(scanner, position)
         {
-            return Some((position, header));
+            return Some(IntactEntry { position, header });
         }
         let end = self.goal.end_position.unwrap_or_else(|| scanner.end());
         // An apparent entry inside the damaged one would be a part of an event.
-        let mut position = behind.unwrap_or(from + 8);
+        let mut position = damaged_end.unwrap_or(from + 8);
         while position < end {
-            let (found, step) = self.intact_at(scanner, position);
-            if let Some(header) = found {
-                return Some((position, header));
+            match self.probe(scanner, position) {
+                Probed::Intact(header) => return Some(IntactEntry { position, header }),
+                Probed::Skip(bytes) => position += bytes,
             }
-            position += step;
         }
         None
     }
 
     /// Returns an intact entry that may follow in this log, or the distance to the next position to try.
-    fn intact_at<F: DiskFile>(
-        &self,
-        scanner: &mut Scanner<'_, F>,
-        position: u64,
-    ) -> (Option<EntryHeader>, u64) {
+    fn probe<F: DiskFile>(&self, scanner: &mut Scanner<'_, F>, position: u64) -> Probed {
         match scanner.read(position) {
             Ok(Contents::Entry(view)) => {
                 let header = *view.header();
-                let index = header.index > self.tail.id.index.next() && header.index <= self.goal.last;
-                let order = header.term >= self.tail.id.term && header.base_offset >= self.tail.next_offset;
-                ((index && order).then_some(header), 8)
+                let has_later_index =
+                    header.index > self.tail.id.index.next() && header.index <= self.goal.last;
+                let is_in_order =
+                    header.term >= self.tail.id.term && header.base_offset >= self.tail.next_offset;
+                if has_later_index && is_in_order { Probed::Intact(header) } else { Probed::Skip(8) }
             }
-            Ok(_) => (None, 8),
-            Err(_) => (None, SECTOR_BYTES - position % SECTOR_BYTES),
+            Ok(_) => Probed::Skip(8),
+            Err(_) => Probed::Skip(SECTOR_BYTES - position % SECTOR_BYTES),
         }
     }
 }

@@ -114,7 +114,7 @@ impl DiskError {
             return DiskErrorKind::Full;
         }
         match self.source.kind() {
-            // The system never returns this one.
+            // Errors of the system have a number. `RealDisk::open` makes this error itself.
             io::ErrorKind::InvalidInput if self.source.raw_os_error().is_none() => DiskErrorKind::SpecialFile,
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskErrorKind::Full,
             io::ErrorKind::PermissionDenied => DiskErrorKind::PermissionDenied,

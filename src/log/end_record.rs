@@ -4,7 +4,7 @@
 //! are on the disk, or an error has lost them. This record outlives both the process and the mount, so the next start can
 //! compare the log with it.
 //!
-//! It has three u64: the number of the hard state, and term and index of the last stable entry.
+//! The record is a file in `/dev/shm` with three u64: the number of the hard state, and term and index of the last stable entry.
 
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +15,15 @@ use super::disk::{Disk, DiskFile};
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, Incarnation, LogIndex, Term};
 
+const RECORD_BYTES: usize = 3 * size_of::<u64>();
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Contents {
+    /// The number of the hard state.
+    hard_state: u64,
+    last: EntryId,
+}
+
 #[derive(Debug)]
 pub(super) struct EndRecord<F> {
     name: String,
@@ -22,12 +31,13 @@ pub(super) struct EndRecord<F> {
     file: Option<F>,
     /// Saves a system call for each entry.
     mapping: Option<MmapRaw>,
-    written: [u64; 3],
+    written: Contents,
 }
 
 impl<F: DiskFile> EndRecord<F> {
     pub fn new(incarnation: Incarnation) -> Self {
-        Self { name: format!("tercet-{:032x}", incarnation.0), file: None, mapping: None, written: [0; 3] }
+        let written = Contents { hard_state: 0, last: EntryId::ZERO };
+        Self { name: format!("tercet-{:032x}", incarnation.0), file: None, mapping: None, written }
     }
 
     /// Whether a log that ends at `end` has all stable entries of the last process. `None` if that process has left no record.
@@ -45,7 +55,7 @@ impl<F: DiskFile> EndRecord<F> {
         self.file = disk.open_in_memory(&self.name, true);
         self.write(disk, last, hard_state);
         let mapping = self.file.as_ref().and_then(DiskFile::map_for_writing);
-        self.mapping = mapping.filter(|mapping| mapping.len() >= size_of_val(&self.written));
+        self.mapping = mapping.filter(|mapping| mapping.len() >= RECORD_BYTES);
         if self.file.is_none() {
             tracing::warn!(
                 "cannot write to /dev/shm, so an unmount after a killed process will count as a lost cache; see {}",
@@ -56,9 +66,10 @@ impl<F: DiskFile> EndRecord<F> {
 
     /// Call this before an entry counts as stable, and before a hard state with this number is written.
     pub fn write(&mut self, disk: &impl Disk, last: EntryId, hard_state: u64) {
-        let record = [hard_state, last.term.0, last.index.0];
+        let record = Contents { hard_state, last };
+        let changes_only_index = |old: Contents| old.hard_state == hard_state && old.last.term == last.term;
         // A kill could come between two stores, so only a single number is changed that way.
-        if let Some(mapping) = self.mapping.as_ref().filter(|_| self.written[..2] == record[..2]) {
+        if let Some(mapping) = self.mapping.as_ref().filter(|_| changes_only_index(self.written)) {
             // SAFETY: the mapping starts at a page and contains the record. No other thread uses it.
             let index = unsafe { AtomicU64::from_ptr(mapping.as_mut_ptr().cast::<u64>().add(2)) };
             index.store(last.index.0.to_le(), Ordering::Release);
@@ -66,7 +77,8 @@ impl<F: DiskFile> EndRecord<F> {
         } else if let Some(file) = &self.file
             && self.written != record
         {
-            let written = file.write_at(&[IoSlice::new(record.map(u64::to_le_bytes).as_flattened())], 0);
+            let bytes = [hard_state, last.term.0, last.index.0].map(u64::to_le_bytes);
+            let written = file.write_at(&[IoSlice::new(bytes.as_flattened())], 0);
             self.written = record;
             if written.is_err() {
                 self.remove(disk);

@@ -3,6 +3,9 @@
 //! ```text
 //! appended >= written >= flushed        (last index of each)
 //! ```
+//!
+//! A system call for each entry would be slow. So an append only *stages* the entry, and one vectored write passes many entries to the
+//! active segment. Only then can readers see them. [`Ends`] also knows when that segment is full or too old. It never syncs.
 
 use std::io::IoSlice;
 
@@ -20,6 +23,19 @@ const WRITEBACK_BYTES: u64 = 1 << 20;
 /// Maximum number of entries in one vectored write.
 const PARTS_MAX: usize = 256;
 
+/// The first entry with events in a segment. The segment's age counts from this entry.
+#[derive(Clone, Copy)]
+pub(super) struct FirstEvent {
+    pub index: LogIndex,
+    pub log_time_ns: u64,
+}
+
+/// Written bytes of the active segment that the system should pass to the device.
+pub(super) struct Writeback {
+    pub position: u64,
+    pub len: u64,
+}
+
 pub(super) struct Ends {
     staged: Vec<Entry>,
     appended: Tail,
@@ -28,8 +44,8 @@ pub(super) struct Ends {
     generation: u64,
     /// Log time of the last event, or slightly later.
     last_event_ns: u64,
-    /// Index and log time of the first entry with events in the active segment.
-    first_event: Option<(LogIndex, u64)>,
+    /// `None` while the active segment has no events.
+    first_event: Option<FirstEvent>,
     segment_age_ns: Option<u64>,
     /// The active segment is to end before the next entry, whatever its age.
     is_ending: bool,
@@ -39,7 +55,7 @@ pub(super) struct Ends {
 
 impl Ends {
     /// The ends of a log that is durable up to its `end`.
-    pub const fn new(end: Tail, last_event_ns: u64, first_event: Option<(LogIndex, u64)>) -> Self {
+    pub const fn new(end: Tail, last_event_ns: u64, first_event: Option<FirstEvent>) -> Self {
         Self {
             staged: Vec::new(),
             appended: end,
@@ -94,7 +110,8 @@ impl Ends {
         self.appended = self.appended.after(header);
         if header.event_count > 0 {
             self.last_event_ns = header.log_time_ns;
-            self.first_event.get_or_insert((header.index, header.log_time_ns));
+            self.first_event
+                .get_or_insert(FirstEvent { index: header.index, log_time_ns: header.log_time_ns });
         }
         self.staged.push(entry);
     }
@@ -113,7 +130,8 @@ impl Ends {
 
     /// Whether the active segment should end before this entry, even if it has space.
     pub fn is_too_old_for(&self, next: &Entry) -> bool {
-        let age_ns = self.first_event.map(|(_, at_ns)| next.header().log_time_ns.saturating_sub(at_ns));
+        let age_ns =
+            self.first_event.map(|first| next.header().log_time_ns.saturating_sub(first.log_time_ns));
         self.is_ending || self.segment_age_ns.zip(age_ns).is_some_and(|(limit_ns, age_ns)| age_ns > limit_ns)
     }
 
@@ -142,6 +160,7 @@ impl Ends {
             active.file().write_at(&parts[..chunk.len() + usize::from(has_zeros)], position)?;
             position = end;
         }
+
         for entry in self.staged.drain(..) {
             active.note(entry.header(), self.written.end_position);
             self.written = self.written.after(entry.header());
@@ -153,14 +172,19 @@ impl Ends {
     }
 
     /// Position and length of the written bytes whose writeback should start now.
-    pub fn take_writeback(&mut self) -> Option<(u64, u64)> {
+    pub fn take_writeback(&mut self) -> Option<Writeback> {
         let end = self.written.end_position;
         if end < self.writeback_begun {
             // The log has continued in a new file.
             self.writeback_begun = ENTRIES_POSITION;
         }
         let len = end.saturating_sub(self.writeback_begun);
-        (len >= WRITEBACK_BYTES).then(|| (std::mem::replace(&mut self.writeback_begun, end), len))
+        if len < WRITEBACK_BYTES {
+            return None;
+        }
+        let position = self.writeback_begun;
+        self.writeback_begun = end;
+        Some(Writeback { position, len })
     }
 
     /// Removes the staged entries from this index on.
@@ -168,7 +192,7 @@ impl Ends {
         let kept = first_removed.since(self.written.id.index.next());
         self.staged.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
         self.appended = self.staged.iter().fold(self.written, |tail, entry| tail.after(entry.header()));
-        self.first_event.take_if(|(index, _)| *index >= first_removed);
+        self.first_event.take_if(|first| first.index >= first_removed);
     }
 
     pub fn drop_staged(&mut self) {
@@ -176,7 +200,7 @@ impl Ends {
         self.appended = self.written;
     }
 
-    /// A leader's checkpoint has replaced all events. It has this log time.
+    /// A leader's checkpoint has replaced all events. `log_time_ns` is the time at the start of the new log.
     pub const fn forget_events(&mut self, log_time_ns: u64) {
         self.last_event_ns = log_time_ns;
     }

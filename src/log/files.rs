@@ -1,4 +1,8 @@
 //! The data directory while the log writer has it: its paths, its hard state, and whether an error has ended the work.
+//!
+//! After a failed sync, nobody knows which bytes have reached the device, and a second sync can succeed without writing them. So the
+//! store passes its disk errors through [`Files`], which *poisons* the log: all later writes fail. Only a refused file or write, for
+//! example on a full disk, may be retried.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,9 +31,11 @@ pub(super) struct Files<D: Disk> {
 impl<D: Disk> Files<D> {
     pub fn new(
         disk: D,
-        (group_dir, directory): (PathBuf, Directory),
+        group_dir: PathBuf,
+        directory: Directory,
         options: LogOptions,
-        (hard_state, stored): (HardStateFile<D::File>, StoredHardState),
+        hard_state: HardStateFile<D::File>,
+        stored: StoredHardState,
         lock: Lock,
     ) -> Self {
         let directory = Arc::new(directory);

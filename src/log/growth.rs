@@ -1,4 +1,7 @@
-//! Tells whether the log grows fast.
+//! Measures whether the log grows fast. While it does, `spares.rs` writes no zeros, which would compete with the entries for the disk.
+//!
+//! A rate over a short time would take one large entry for a burst. So a leaky bucket compares the log with a writer that runs at the
+//! limit. The log is fast while it is more than [`BURST_NS`] ahead of that writer.
 
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 

@@ -2,6 +2,8 @@
 //! unconfirmed tail (rule 11), the pinned incarnations of the peers (rule 13), and the boot id and flags that reveal an
 //! unclean stop (rule 6).
 //!
+//! A crash can tear a write. With a single copy, the node would then forget its vote, and could vote twice in one term.
+//!
 //! The file has two blocks of 4 KiB with one slot each. The intact slot with the higher number is used. A write first
 //! goes to the block that may not be durable yet, and is synced before the call returns. Then it is copied into the
 //! other block; that copy is synced later. So a vote waits for one sync, and a torn write loses only state that was
@@ -223,6 +225,13 @@ impl StoredHardState {
     }
 }
 
+/// The newest intact slot.
+#[derive(PartialEq, Eq, Debug)]
+pub struct ChosenSlot {
+    pub number: u64,
+    pub state: StoredHardState,
+}
+
 /// Chooses the slot to use:
 ///
 /// | even | odd | verdict |
@@ -233,16 +242,17 @@ impl StoredHardState {
 /// | damaged | damaged | refuse to start: the node could vote twice |
 /// | unknown version | any | refuse to start, change nothing |
 /// | any | unknown version | refuse to start, change nothing |
-pub fn choose_slot(even: SlotFound, odd: SlotFound) -> Result<(u64, StoredHardState), String> {
+pub fn choose_slot(even: SlotFound, odd: SlotFound) -> Result<ChosenSlot, String> {
     match (even, odd) {
         (SlotFound::UnknownVersion(version), _) | (_, SlotFound::UnknownVersion(version)) => {
             Err(format!("a newer build wrote this hard state (version {version}); use that build"))
         }
         (SlotFound::Good(even_number, even), SlotFound::Good(odd_number, odd)) => {
-            Ok(if even_number > odd_number { (even_number, even) } else { (odd_number, odd) })
+            let state = if even_number > odd_number { even } else { odd };
+            Ok(ChosenSlot { number: even_number.max(odd_number), state })
         }
         (SlotFound::Good(number, state), SlotFound::Damaged)
-        | (SlotFound::Damaged, SlotFound::Good(number, state)) => Ok((number, state)),
+        | (SlotFound::Damaged, SlotFound::Good(number, state)) => Ok(ChosenSlot { number, state }),
         (SlotFound::Damaged, SlotFound::Damaged) => {
             Err(format!("both copies are damaged, so the node could vote twice; {REPLACE_NODE}"))
         }
@@ -288,6 +298,7 @@ impl<F: DiskFile> HardStateFile<F> {
             }
             opened => opened?,
         };
+
         let mut slots = [[0; SLOT_BYTES]; 2];
         for (block, bytes) in slots.iter_mut().enumerate() {
             file.read_at(bytes, block as u64 * BLOCK_BYTES)?;
@@ -303,8 +314,10 @@ impl<F: DiskFile> HardStateFile<F> {
                 path.display()
             );
         }
+
         let chosen = choose_slot(even, odd);
-        let (number, state) = chosen.map_err(|what| LogError::HardState { file: path.to_owned(), what })?;
+        let ChosenSlot { number, state } =
+            chosen.map_err(|what| LogError::HardState { file: path.to_owned(), what })?;
         let newest = usize::from(number_in_odd == Some(number));
         // A state is copied only after it is durable in the other block.
         let durable = if is_copied { 1 - newest } else { newest };
@@ -465,7 +478,7 @@ mod tests {
     #[test]
     fn intact_slot_with_higher_number_wins() {
         let good = |number| SlotFound::Good(number, StoredHardState { term: Term(number), ..sample() });
-        let chosen = |even, odd| choose_slot(even, odd).map(|(number, state)| (number, state.term.0));
+        let chosen = |even, odd| choose_slot(even, odd).map(|slot| (slot.number, slot.state.term.0));
         assert_eq!(chosen(good(4), good(3)), Ok((4, 4)));
         assert_eq!(chosen(good(4), good(5)), Ok((5, 5)));
         assert_eq!(chosen(good(4), SlotFound::Damaged), Ok((4, 4)));

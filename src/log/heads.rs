@@ -1,6 +1,8 @@
 //! Rebuilds damaged headers and missing segment files from the neighbouring segments. This runs before any entry is
 //! fetched from a peer.
 //!
+//! A peer can't supply a header, because each node ends its segments elsewhere. A *head* is the header and the watermark slots of a file.
+//!
 //! | damaged or missing | rebuilt from |
 //! |---|---|
 //! | header | the previous segment, which is sealed with this one's number: its last entry |
@@ -66,7 +68,8 @@ impl<D: Disk> Heads<'_, D> {
                 written.push(self.rebuild_one(&mut heads, at)?);
             }
         }
-        while let Some((at, seq)) = find_missing(&heads) {
+
+        while let Some(MissingSegment { after: at, seq }) = find_missing(&heads) {
             let head = self.recreate(&heads, at, seq)?;
             written.push(head.path.clone());
             heads.insert(at + 1, head);
@@ -135,13 +138,15 @@ impl<D: Disk> Heads<'_, D> {
                 }
             }
         };
-        let goes_on = heads[at + 1..].iter().any(|next| next.header.is_some());
-        if heads[at].slot.is_none() && !goes_on {
+
+        let has_successor = heads[at + 1..].iter().any(|next| next.header.is_some());
+        if heads[at].slot.is_none() && !has_successor {
             return Err(corrupt(
                 BLOCK_BYTES,
                 "both watermark slots are damaged, and no later segment shows where the log ends",
             ));
         }
+
         // Intact slots are not overwritten.
         let fresh = Slot::fresh(&header, LogIndex::ZERO);
         let slot = heads[at].slot.unwrap_or(fresh);
@@ -202,6 +207,7 @@ impl<D: Disk> Heads<'_, D> {
         if !next.into_iter().any(|next| next.base_index > header.base_index) {
             return Err(lost("its end is unknown, because no later segment is readable"));
         }
+
         let slot = Slot::fresh(&header, LogIndex::ZERO);
         let temporary = group_dir.join(REPAIR_NAME);
         let file = self.disk.recreate(&temporary, header.segment_bytes)?;
@@ -213,10 +219,16 @@ impl<D: Disk> Heads<'_, D> {
     }
 }
 
-/// Finds the first sealed segment whose successor is missing. Returns its position and the successor's number.
-fn find_missing(heads: &[Head]) -> Option<(usize, u64)> {
+struct MissingSegment {
+    /// The place in `heads` of the segment whose seal names the missing one.
+    after: usize,
+    seq: u64,
+}
+
+/// Finds the first sealed segment whose successor is missing.
+fn find_missing(heads: &[Head]) -> Option<MissingSegment> {
     heads.iter().enumerate().find_map(|(at, head)| {
         let next = head.slot.and_then(|slot| slot.next_seq)?;
-        heads.iter().all(|other| other.seq != next).then_some((at, next))
+        heads.iter().all(|other| other.seq != next).then_some(MissingSegment { after: at, seq: next })
     })
 }

@@ -1,5 +1,8 @@
 //! Identity of a data directory (rule 13), and `format`.
 //!
+//! A node with a reformatted data directory has forgotten its votes and entries, but has the same node id. So each `format` stores a new
+//! random *incarnation*, by which the peers notice the change.
+//!
 //! `format` writes `identity.tmp` first and renames it to `identity` last. So a directory with only `identity.tmp` contains an
 //! unfinished `format`.
 
@@ -141,6 +144,7 @@ pub fn format<D: Disk>(
     if begun.is_some_and(|begun| begun.cluster_id != identity.cluster_id) {
         return Err(FormatError::OtherUnfinished { dir: data_dir.to_owned() });
     }
+
     write_identity(disk, &temporary, &identity)?;
     disk.sync_dir(data_dir)?;
     for path in unfinished {
@@ -148,7 +152,7 @@ pub fn format<D: Disk>(
     }
     disk.create_dir_all(&group_dir)?;
     let chain = first_entry.map_or(0, Entry::chain);
-    write_first_segment(disk, &group_dir, identity, (entry, chain), options)?;
+    write_first_segment(disk, &group_dir, identity, entry, chain, options)?;
     HardStateFile::create(disk, &data_dir.join(HARD_STATE_NAME), &unused_hard_state())?;
     // All other files must be durable before the identity gets its name.
     disk.sync_dir(data_dir)?;
@@ -260,7 +264,8 @@ fn write_first_segment<D: Disk>(
     disk: &D,
     group_dir: &Path,
     identity: Identity,
-    (entry, chain): (&[u8], u64),
+    entry: &[u8],
+    chain: u64,
     options: &LogOptions,
 ) -> Result<(), DiskError> {
     let header = Tail::START.next_segment(1, identity.cluster_id, options);

@@ -86,14 +86,14 @@ pub use reserve::{Borrower, ReservePlan};
 pub use segment::{CatalogChange, Segment, SegmentStart};
 pub use spares::FREE_FILES_MAX;
 pub use store::{Flushed, IdleWork, LogStore, Recovered, Written};
-pub use syncs::SyncTask;
+pub use syncs::{SyncOutcome, SyncTask};
 pub use topics::{
     ListError, ListHeader, ListLimits, ListStep, TOPICS_NAME, TopicLists, copy_deleted_lists,
     write_deleted_lists,
 };
 pub use verify::{
-    SegmentReport, VerifyReport, find_last_row, read_checkpoints, read_configuration, read_entries,
-    read_first_offset, read_last_entry, verify,
+    ChainedId, SegmentReport, VerifyReport, find_last_row, read_checkpoints, read_configuration,
+    read_entries, read_first_offset, read_last_entry, verify,
 };
 pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;

@@ -5,6 +5,7 @@
 //! Segments with erased events are deleted when they are trimmed. So are those up to the last dead letter of an event from before
 //! an erasure, which a consumer can write at any later time, and up to the last retried letter. All other files are recycled as before.
 //!
+//! [`Purge`] only tracks the remaining work; `store/purge.rs` changes the files.
 //! Nothing of this is stored. After each start, the batcher asks for the newest erasure again.
 
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use crate::entry::{Entry, Erasure};
 /// All erasures so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PurgeRequest {
-    /// The index of the newest one.
+    /// The index of the newest erasure.
     pub since: LogIndex,
     /// They concern only events before this offset.
     pub before: Offset,
@@ -155,7 +156,9 @@ impl Purge {
     /// The state for the reader, if it has changed. The first segment on the disk begins at `first_offset`.
     pub fn take_report(&mut self, first_offset: Offset) -> Option<Purged> {
         let purged = Purged { since: self.finished, first_offset };
-        (std::mem::replace(&mut self.reported, purged) != purged).then_some(purged)
+        let has_changed = self.reported != purged;
+        self.reported = purged;
+        has_changed.then_some(purged)
     }
 }
 

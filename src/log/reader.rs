@@ -4,7 +4,11 @@
 //! error. Older segments, and ranges that cannot be populated, are read with `pread`. Every entry is verified: its
 //! checksums, and index, chain and offset against the entry before. Published tails and the caller's commit index limit
 //! each read.
+//!
+//! Entries differ in length, so an index doesn't give a position. To avoid a scan of the whole segment, a read starts at a point of the
+//! sparse index, or at a *cursor*: the end of a recent read. A reader changes only its own cursors, buffers and list of segments.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::disk::DiskFile;
@@ -14,7 +18,7 @@ use super::published::{Point, SparseIndex};
 use super::scanner::Tail;
 use super::segment::{CatalogChange, Segment, point_at};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryHeader, EntryKind, EntryView};
+use crate::entry::{Entry, EntryHeader, EntryKind, EntryView, LogStart};
 
 /// Minimum size of a read, so that the next entries are in memory.
 const WINDOW_BYTES: u64 = 64 << 10;
@@ -69,16 +73,34 @@ impl<F: DiskFile> View<F> {
     }
 }
 
+/// Where a recent read has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Cursor {
+    /// The number of the segment.
+    seq: u64,
+    tail: Tail,
+}
+
+/// How a walk towards an offset has ended.
+#[derive(PartialEq, Eq)]
+enum WalkEnd {
+    /// This entry has the event.
+    Found(LogIndex),
+    NotPublished,
+    /// The walk has used up its bytes. A cursor lets the next walk continue.
+    Paused,
+}
+
 /// Reads the log. Each reader runs on its own thread.
 pub struct LogReader<F> {
     views: Vec<View<F>>,
-    cursors: [Option<(u64, Tail)>; CURSORS],
+    cursors: [Option<Cursor>; CURSORS],
     next_cursor: usize,
     /// The range in `buf`. It stays valid because published bytes never change.
-    loaded: Span,
+    loaded: FileRange,
     buf: Vec<u8>,
     /// The range of the map that this call has populated.
-    populated: Span,
+    populated: FileRange,
     preads: u64,
     mapped_reads: u64,
 }
@@ -96,9 +118,9 @@ impl<F: DiskFile> LogReader<F> {
             views: Vec::new(),
             cursors: [None; CURSORS],
             next_cursor: 0,
-            loaded: Span::default(),
+            loaded: FileRange::default(),
             buf: Vec::new(),
-            populated: Span::default(),
+            populated: FileRange::default(),
             preads: 0,
             mapped_reads: 0,
         }
@@ -140,8 +162,8 @@ impl<F: DiskFile> LogReader<F> {
     }
 
     /// The first entry and the first event of each segment.
-    pub fn segment_starts(&self) -> impl Iterator<Item = (LogIndex, Offset)> {
-        self.segments().map(|segment| (segment.base_index, segment.base_offset))
+    pub fn segment_starts(&self) -> impl Iterator<Item = LogStart> {
+        self.segments().map(|segment| LogStart { index: segment.base_index, offset: segment.base_offset })
     }
 
     pub(super) fn segments(&self) -> impl Iterator<Item = &SegmentHeader> {
@@ -149,16 +171,21 @@ impl<F: DiskFile> LogReader<F> {
     }
 
     /// First and last index of the entries that the start did not verify; `None` if all were verified.
-    pub fn unread(&self) -> Option<(LogIndex, LogIndex)> {
+    pub fn unread(&self) -> Option<RangeInclusive<LogIndex>> {
         let mut unread = self.views.iter().filter(|view| view.own_points.is_some());
         let first = unread.next()?;
         let last = unread.next_back().unwrap_or(first);
-        Some((first.segment.base_index(), last.last()))
+        Some(first.segment.base_index()..=last.last())
     }
 
-    /// Number of `pread` calls, and of ranges read through the map.
-    pub const fn read_counts(&self) -> (u64, u64) {
-        (self.preads, self.mapped_reads)
+    /// Number of `pread` calls.
+    pub const fn pread_count(&self) -> u64 {
+        self.preads
+    }
+
+    /// Number of ranges read through the map.
+    pub const fn mapped_read_count(&self) -> u64 {
+        self.mapped_reads
     }
 
     /// Reads entries from `first` to `upto` (inclusive): about `bytes_max` bytes, but at least one entry. Returns none
@@ -201,7 +228,7 @@ impl<F: DiskFile> LogReader<F> {
         bytes_max: u64,
         mut take: impl FnMut(&EntryView<'_>) -> bool,
     ) -> Result<LogIndex, ReadError> {
-        self.populated = Span::default();
+        self.populated = FileRange::default();
         let mut next = first;
         let mut left = bytes_max.max(1);
         let mut is_skipped = false;
@@ -243,7 +270,7 @@ impl<F: DiskFile> LogReader<F> {
     /// # Errors
     /// An entry on the way is damaged or unreadable.
     pub fn read_from_time(&mut self, unix_ns: u64, upto: LogIndex) -> Result<Option<Entry>, ReadError> {
-        self.populated = Span::default();
+        self.populated = FileRange::default();
         let mut older = 0;
         let mut others = self.views.len();
         while older < others {
@@ -253,6 +280,7 @@ impl<F: DiskFile> LogReader<F> {
                 _ => others = middle,
             }
         }
+
         for at in older.saturating_sub(1)..self.views.len() {
             if let Some(header) = self.find_time_in(at, unix_ns, upto)? {
                 return Ok(self.read_from_index(header.index, upto, 1)?.pop());
@@ -261,7 +289,7 @@ impl<F: DiskFile> LogReader<F> {
         Ok(None)
     }
 
-    /// The header of the first such entry in a segment.
+    /// The header of a segment's first entry with events that was written at this Unix time or later.
     fn find_time_in(
         &mut self,
         at: usize,
@@ -285,24 +313,26 @@ impl<F: DiskFile> LogReader<F> {
     /// # Errors
     /// The offset was trimmed, or an entry on the way is damaged or unreadable.
     pub fn find_index_of_offset(&mut self, offset: Offset) -> Result<Option<LogIndex>, ReadError> {
-        self.walk_to(offset, u64::MAX).map(Option::flatten)
+        match self.walk_to(offset, u64::MAX)? {
+            WalkEnd::Found(index) => Ok(Some(index)),
+            WalkEnd::NotPublished | WalkEnd::Paused => Ok(None),
+        }
     }
 
     /// A segment that the start did not read has no points, so the way to an offset can be long. This goes a part of it. True:
     /// [`LogReader::find_index_of_offset`] is fast now.
     pub fn approach(&mut self, offset: Offset) -> Result<bool, ReadError> {
-        self.walk_to(offset, WINDOW_BYTES_MAX).map(|found| found.is_some())
+        self.walk_to(offset, WINDOW_BYTES_MAX).map(|end| end != WalkEnd::Paused)
     }
 
-    /// `None`: it has stopped after `bytes_max`.
-    #[expect(clippy::option_option, reason = "only the two functions above see it")]
-    fn walk_to(&mut self, offset: Offset, bytes_max: u64) -> Result<Option<Option<LogIndex>>, ReadError> {
-        self.populated = Span::default();
+    /// Follows the headers towards the entry with this offset, for about `bytes_max` at most.
+    fn walk_to(&mut self, offset: Offset, bytes_max: u64) -> Result<WalkEnd, ReadError> {
+        self.populated = FileRange::default();
         let offset = offset.max(Offset(1));
         let Some(at) = self.view_of(|segment| segment.header().base_offset <= offset) else {
             return match self.first_index() {
                 Some(first) => Err(ReadError::Trimmed { index: LogIndex::ZERO, first }),
-                None => Ok(Some(None)),
+                None => Ok(WalkEnd::NotPublished),
             };
         };
         let last = self.views[at].last();
@@ -313,11 +343,11 @@ impl<F: DiskFile> LogReader<F> {
             let is_found = (header.base_offset..header.next_offset()).contains(&offset);
             if is_found || tail.end_position - start > bytes_max {
                 self.remember(at, tail);
-                return Ok(is_found.then_some(Some(header.index)));
+                return Ok(if is_found { WalkEnd::Found(header.index) } else { WalkEnd::Paused });
             }
             tail = tail.after(&header);
         }
-        Ok(Some(None))
+        Ok(WalkEnd::NotPublished)
     }
 
     /// The last view for which `starts_before` holds. It must hold for a prefix of the views.
@@ -326,7 +356,7 @@ impl<F: DiskFile> LogReader<F> {
     }
 
     fn remember(&mut self, at: usize, tail: Tail) {
-        let cursor = Some((self.views[at].segment.seq(), tail));
+        let cursor = Some(Cursor { seq: self.views[at].segment.seq(), tail });
         if !self.cursors.contains(&cursor) {
             self.cursors[self.next_cursor] = cursor;
             self.next_cursor = (self.next_cursor + 1) % CURSORS;
@@ -338,9 +368,9 @@ impl<F: DiskFile> LogReader<F> {
         let view = &self.views[at];
         let point = view.last_point(|point| not_after(&Tail::before_point(*point))).map(Tail::before_point);
         let cursors = self.cursors.iter().flatten();
-        let cursors = cursors.filter(|(seq, tail)| *seq == view.segment.seq() && not_after(tail));
+        let cursors = cursors.filter(|cursor| cursor.seq == view.segment.seq() && not_after(&cursor.tail));
         // Of two equal positions the last counts: a remembered one also knows the term.
-        let known = point.into_iter().chain(cursors.map(|(_, tail)| *tail));
+        let known = point.into_iter().chain(cursors.map(|cursor| cursor.tail));
         known.max_by_key(|tail| tail.end_position).unwrap_or_else(|| Tail::before(view.segment.header()))
     }
 
@@ -404,17 +434,19 @@ impl<F: DiskFile> LogReader<F> {
         let left = segment.published().end_position.saturating_sub(position);
         let need = need.min(left);
         let want = want.max(need).min(left);
+
         let is_mapped = at + WARM_SEGMENTS >= self.views.len();
         if is_mapped && !self.populated.covers(seq, position, need) {
             let mapping = segment.mapping().ok().flatten();
             let populated = mapping.map(|mapping| mapping.populate(position as usize, want as usize));
             self.populated = match populated {
-                Some(Ok(())) => Span { seq, start: position, end: position + want },
+                Some(Ok(())) => FileRange { seq, start: position, end: position + want },
                 // No map, an old kernel, or an unreadable page: `pread` returns the exact error.
-                Some(Err(_)) | None => Span::default(),
+                Some(Err(_)) | None => FileRange::default(),
             };
             self.mapped_reads += u64::from(self.populated.end > 0);
         }
+
         let in_map = is_mapped && self.populated.covers(seq, position, need);
         if !in_map && !self.loaded.covers(seq, position, need) {
             self.fill(at, tail, need, want)?;
@@ -445,11 +477,11 @@ impl<F: DiskFile> LogReader<F> {
         match outcome {
             Ok(read) => {
                 self.buf.truncate(read);
-                self.loaded = Span { seq: segment.seq(), start: position, end: position + read as u64 };
+                self.loaded = FileRange { seq: segment.seq(), start: position, end: position + read as u64 };
                 Ok(())
             }
             Err(error) => {
-                self.loaded = Span::default();
+                self.loaded = FileRange::default();
                 Err(self.damage(at, tail, &error.to_string()))
             }
         }
@@ -457,13 +489,13 @@ impl<F: DiskFile> LogReader<F> {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Span {
+struct FileRange {
     seq: u64,
     start: u64,
     end: u64,
 }
 
-impl Span {
+impl FileRange {
     const fn covers(&self, seq: u64, position: u64, len: u64) -> bool {
         self.seq == seq && self.start <= position && position + len <= self.end
     }

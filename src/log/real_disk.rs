@@ -1,4 +1,4 @@
-//! The operating system's disk.
+//! Implements [`Disk`] and [`DiskFile`] with the system calls of Linux. The simulator has its own implementation.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -254,7 +254,7 @@ impl Disk for RealDisk {
         let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(dir);
         made.map_err(|e| DiskError::new("create directory", dir, e))?;
         for dir in new.into_iter().rev() {
-            // The owner of the parent may have replaced it by a link to a directory of root.
+            // The owner of the parent may have replaced the new directory by a link to a directory of root.
             let flags = (OFlags::DIRECTORY | OFlags::NOFOLLOW).bits() as i32;
             if let Ok(handle) = OpenOptions::new().read(true).custom_flags(flags).open(dir) {
                 give_to_owner(&handle, dir);

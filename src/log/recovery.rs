@@ -1,6 +1,10 @@
 //! Examines a directory: which files belong to the log, where the log ends, and which unconfirmed tail it has. `open.rs`
 //! repairs, `verify.rs` reports.
 //!
+//! A crash can tear the last write, and a disk can damage old entries. Both look alike, but cutting the log at old damage would lose
+//! acknowledged events. So the *watermark* decides: damage up to it is corruption, and damage after it ends the log. `recovery_rules.rs`
+//! has all cases.
+//!
 //! After a failed sync, the page cache may hold entries that never reached the device. The kernel counts their pages as
 //! clean, so a later sync succeeds without writing them (Rebello et al., ATC'20). So with `repair`, the accepted entries
 //! above the watermark are written again, from the verified bytes, and synced. Nothing may count as durable before that.
@@ -97,6 +101,7 @@ impl RecoveryVisitor for EntriesOnly<'_> {
     }
 }
 
+/// What recovery has found in a directory.
 pub(super) struct Survey<F> {
     pub live: Vec<Live<F>>,
     pub superseded: Vec<Arc<Segment<F>>>,
@@ -145,10 +150,12 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
         report.superseded = set.superseded.len();
         report.watermark = live.last().map_or(LogIndex::ZERO, |last| last.slot.flushed_index);
         report.checkpoint = checkpoint.map(|stored| stored.checkpoint.id);
-        report.damaged_checkpoints = set.checkpoints.damaged.iter().map(|(file, _)| file.clone()).collect();
+        report.damaged_checkpoints = set.checkpoints.damaged.iter().map(|file| file.path.clone()).collect();
+
         let hints = live.iter().map(|live| live.slot.commit_hint).filter(|_| !self.ignores_commit_hints);
         let guaranteed = checkpoint.map(|stored| stored.guaranteed_tail().id.index);
         let commit_hint = hints.chain(guaranteed).max().unwrap_or_default();
+
         let (behind, least) = match depth {
             Depth::FromCheckpoint(bytes) => (checkpoint, bytes),
             Depth::All => (None, u64::MAX),
@@ -174,6 +181,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
             walk.enter_segment(current.segment.header(), current.segment.path())?;
             walk.read_segment(current, next.map(|next| next.base_index))?;
         }
+
         if let Some(last) = live.last().filter(|_| self.repair) {
             if !last.slot.clean {
                 // The newest watermark may be only in the cache too.
@@ -181,9 +189,10 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
             }
             last.segment.file().sync_data()?;
         }
+
         let Walk { tail, runs, last_log_time_ns, report, .. } = walk;
         let commit_hint = commit_hint.min(tail.id.index);
-        let Set { live, superseded, obsolete, checkpoints } = set;
+        let FileSet { live, superseded, obsolete, checkpoints } = set;
         Ok(Survey {
             live,
             superseded,
@@ -202,7 +211,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
         self.open_set(&mut RecoveryReport::default()).map(|set| set.live)
     }
 
-    fn open_set(&self, report: &mut RecoveryReport) -> Result<Set<D::File>, LogError> {
+    fn open_set(&self, report: &mut RecoveryReport) -> Result<FileSet<D::File>, LogError> {
         let read = CheckpointFiles::read(self.disk, &self.group_dir, self.cluster_id, self.group);
         let mut checkpoints = read.map_err(|error| match error {
             LogError::Disk(error) if error.kind() == DiskErrorKind::NotFound => {
@@ -210,38 +219,29 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
             }
             error => error,
         })?;
-        // Only a restore uses it, and it can be large.
+        // Only a restore uses the older checkpoint, which can be large.
         checkpoints.older = None;
         let first_seq = checkpoints.first_seq();
-        let (files, obsolete) = self.open_all(first_seq, report)?;
-        let (live, superseded) = supersede(files);
-        self.check_set(&live, &superseded, &checkpoints)?;
-        Ok(Set { live, superseded, obsolete, checkpoints })
+        let names = self.disk.list(&self.group_dir)?;
+        let mut seqs: Vec<u64> = names.iter().filter_map(|name| layout::parse_segment_name(name)).collect();
+        seqs.sort_unstable();
+
+        let mut set = FileSet { live: Vec::new(), superseded: Vec::new(), obsolete: Vec::new(), checkpoints };
+        for seq in seqs {
+            if seq < first_seq {
+                set.obsolete.push(seq);
+            } else {
+                let path = self.group_dir.join(layout::segment_name(seq));
+                set.add(self.open_one(path, seq, report)?);
+            }
+        }
+        self.check_set(&set.live, &set.superseded, &set.checkpoints)?;
+        Ok(set)
     }
 
     fn missing(&self, seq: u64, reason: impl Into<String>) -> LogError {
         let file = self.group_dir.join(layout::segment_name(seq));
         LogError::MissingSegment { file, reason: reason.into() }
-    }
-
-    /// Opens every segment file from `first_seq` on, in order, and reads headers and slots. Also returns the numbers of
-    /// earlier files.
-    #[allow(clippy::type_complexity)]
-    fn open_all(
-        &self,
-        first_seq: u64,
-        report: &mut RecoveryReport,
-    ) -> Result<(Vec<Live<D::File>>, Vec<u64>), LogError> {
-        let names = self.disk.list(&self.group_dir)?;
-        let mut seqs: Vec<u64> = names.iter().filter_map(|name| layout::parse_segment_name(name)).collect();
-        seqs.sort_unstable();
-        let obsolete = seqs.iter().copied().filter(|seq| *seq < first_seq).collect();
-        seqs.retain(|seq| *seq >= first_seq);
-        let mut files = Vec::with_capacity(seqs.len());
-        for seq in seqs {
-            files.push(self.open_one(self.group_dir.join(layout::segment_name(seq)), seq, report)?);
-        }
-        Ok((files, obsolete))
     }
 
     /// Opens the segment `seq`, and checks its header and slots.
@@ -273,6 +273,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
                 return Err(Corruption::new(&path, 0, LogIndex::ZERO, None, what).into());
             }
         };
+
         let slots = [Slot::decode(&head[1]), Slot::decode(&head[2])];
         if let Some(slot) = slots.iter().flatten().find(|slot| !slot.fits(&header)) {
             let at = Slot::position_of(slot.number);
@@ -308,6 +309,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
                 None => Err(self.missing(1, "the directory has no segments")),
             };
         };
+
         let begins = first.segment.base_index();
         match &checkpoints.newest {
             Some(stored) if begins > stored.log_start.index => {
@@ -322,11 +324,12 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
             None if begins > LogIndex(1) => return Err(checkpoints.missing(&self.group_dir, begins)),
             Some(_) | None => {}
         }
+
         for current in live {
             let Some(next_seq) = current.slot.next_seq else { continue };
-            let there = live.iter().any(|other| other.segment.seq() == next_seq)
+            let exists = live.iter().any(|other| other.segment.seq() == next_seq)
                 || superseded.iter().any(|other| other.seq() == next_seq);
-            if !there {
+            if !exists {
                 let reason = format!("{} names it as the next segment", current.segment.path().display());
                 return Err(self.missing(next_seq, reason));
             }
@@ -335,25 +338,23 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
     }
 }
 
-/// Separates the segments of the log from those that later ones fully supersede.
-#[allow(clippy::type_complexity)]
-fn supersede<F: DiskFile>(files: Vec<Live<F>>) -> (Vec<Live<F>>, Vec<Arc<Segment<F>>>) {
-    let mut live: Vec<Live<F>> = Vec::new();
-    let mut superseded: Vec<_> = Vec::new();
-    for file in files {
-        while live.last().is_some_and(|last| last.segment.base_index() >= file.segment.base_index()) {
-            superseded.extend(live.pop().map(|live| live.segment));
-        }
-        live.push(file);
-    }
-    (live, superseded)
-}
-
-struct Set<F> {
+/// The files of a log, before any entry is read.
+struct FileSet<F> {
     live: Vec<Live<F>>,
     superseded: Vec<Arc<Segment<F>>>,
     obsolete: Vec<u64>,
     checkpoints: CheckpointFiles,
+}
+
+impl<F: DiskFile> FileSet<F> {
+    /// Adds the segment with the next higher number. It fully supersedes those that begin at its first index or later.
+    fn add(&mut self, next: Live<F>) {
+        let base_index = next.segment.base_index();
+        while let Some(last) = self.live.pop_if(|last| last.segment.base_index() >= base_index) {
+            self.superseded.push(last.segment);
+        }
+        self.live.push(next);
+    }
 }
 
 /// Whether the segment's seal matches the next header. Then its end is known without reading its entries.
@@ -388,6 +389,7 @@ fn trust_seal<F: DiskFile>(live: &Live<F>, next: Option<&SegmentHeader>) {
     });
 }
 
+/// Reads the entries of the segments in order, and checks that each continues the log.
 struct Walk<'v> {
     tail: Tail,
     runs: TermRuns,
@@ -577,6 +579,7 @@ impl<'v> Walk<'v> {
         if closed_here && recycled {
             found = Found::Leftover;
         }
+        // The blocks of one sync reach the disk in any order, so intact entries can follow the torn one.
         if expected.standing == Standing::Unproven && found != Found::Unreadable && !closed_here {
             match scanner.find_headers(position, self.tail.id) {
                 Ok(rest) => (found, unconfirmed) = refine(found, recycled, rest),
@@ -609,10 +612,10 @@ struct Expected<'a> {
     slot: &'a Slot,
 }
 
-/// Corrects `found` after a look at the data that follows.
+/// Corrects `found` after a look at the data that follows. Also returns the unconfirmed tail.
 fn refine(found: Found, recycled: bool, rest: RemainingData) -> (Found, Option<EntryId>) {
     match found {
-        _ if rest.unsupported.is_some() => (Found::Unsupported, None),
+        _ if rest.has_unsupported => (Found::Unsupported, None),
         // Old entries in a recycled file have lower indexes, so they give no unconfirmed tail. Without one, no entry of
         // this log can follow, and appends continue in place.
         _ if recycled && rest.unconfirmed.is_none() && !rest.gave_up && found.may_be_left_over() => {

@@ -52,6 +52,12 @@ pub enum Held {
     Unknown,
 }
 
+/// A lost run, and the verified entries that replace it.
+struct Replacement<'a> {
+    run: &'a LostRun,
+    copy: &'a [Entry],
+}
+
 /// Repairs the log of a damaged directory. Holds the directory's lock.
 pub struct LogRepair<D: Disk> {
     disk: D,
@@ -134,7 +140,8 @@ impl<D: Disk> LogRepair<D> {
         files.dedup();
         for file in &files {
             let of_file = runs.iter().zip(copies).filter(|(run, _)| run.file == *file);
-            self.rewrite(file, &of_file.collect::<Vec<_>>())?;
+            let repairs: Vec<_> = of_file.map(|(run, copy)| Replacement { run, copy }).collect();
+            self.rewrite(file, &repairs)?;
         }
         self.rescan()?;
         Ok(files)
@@ -162,6 +169,7 @@ impl<D: Disk> LogRepair<D> {
                 format!("entries up to index {commit_hint} were committed, but no other node has them");
             return Err(Corruption::new(&run.file, run.position, run.first, Some(run.last), what).into());
         }
+
         let before = run.before;
         self.enter_term(tail.id.term)?;
         let bytes: u64 = prefix.iter().map(|entry| entry.len_bytes() as u64).sum();
@@ -176,6 +184,7 @@ impl<D: Disk> LogRepair<D> {
             chain: tail.chain,
             ..Slot::fresh(&header, commit_hint)
         };
+
         let path = group_dir.join(segment_name(header.seq));
         let temporary = self.write_temporary_file(&group_dir, header.segment_bytes, |file| {
             file.write_at(&[IoSlice::new(&encode_head(&header, &slot))], 0)?;
@@ -240,9 +249,9 @@ impl<D: Disk> LogRepair<D> {
         let Some(live) = place.checked_sub(1).map(|at| &self.live[at]) else { return Ok(Held::Unknown) };
         let end =
             self.live.get(place).map_or(live.slot.flushed_index, |next| next.segment.base_index().prev());
-        let behind =
+        let last_intact =
             self.runs.iter().find(|run| run.first > first).map_or(end, |run| run.first.prev().min(end));
-        let last = last.min(behind);
+        let last = last.min(last_intact);
         if last < first {
             return Ok(Held::Unknown);
         }
@@ -284,7 +293,7 @@ impl<D: Disk> LogRepair<D> {
         Ok(entries)
     }
 
-    fn rewrite(&self, path: &Path, repairs: &[(&LostRun, &Vec<Entry>)]) -> Result<(), LogError> {
+    fn rewrite(&self, path: &Path, repairs: &[Replacement<'_>]) -> Result<(), LogError> {
         let group_dir = group_dir(&self.data_dir, self.options.group());
         let old = self.disk.open(path, false)?;
         let old_len = old.len_bytes()?;
@@ -293,7 +302,7 @@ impl<D: Disk> LogRepair<D> {
         let len = grown.map_or(old_len, |header| header.segment_bytes);
         let temporary = self.write_temporary_file(&group_dir, len, |new| {
             let mut copier = Copier { old: &old, new, path, position: 0 };
-            for (run, copy) in repairs {
+            for Replacement { run, copy } in repairs {
                 copier.copy_to(run.position)?;
                 copier.put(copy)?;
             }
@@ -311,10 +320,10 @@ impl<D: Disk> LogRepair<D> {
 
 /// The new header of a segment that must grow for its repairs. If the next file is missing and the seal that named it
 /// is damaged, one run covers the entries of both files. They must all fit into this one, or they would be lost again.
-fn grown(header: &SegmentHeader, repairs: &[(&LostRun, &Vec<Entry>)]) -> Option<SegmentHeader> {
-    let ends = repairs
-        .iter()
-        .map(|(run, copy)| run.position + copy.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>());
+fn grown(header: &SegmentHeader, repairs: &[Replacement<'_>]) -> Option<SegmentHeader> {
+    let ends = repairs.iter().map(|Replacement { run, copy }| {
+        run.position + copy.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>()
+    });
     let end = ends.max().unwrap_or_default();
     let segment_bytes = end.next_multiple_of(BLOCK_BYTES);
     (end > header.segment_bytes).then_some(SegmentHeader { segment_bytes, ..*header })

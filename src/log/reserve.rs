@@ -13,9 +13,9 @@ use super::files::Files;
 /// Who may use the reserved space for now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Borrower {
-    /// It writes a file that allows it to delete others.
+    /// The archive writes a file that allows it to delete others.
     Archive,
-    /// It appends the entries up to a rule that frees space.
+    /// The log appends the entries up to a rule that frees space.
     Log,
 }
 

@@ -1,5 +1,8 @@
 //! The checkpoints on disk, which decide where the log starts, and the progress of the next one.
 //!
+//! A segment may be deleted only when both checkpoints can do without it. A checkpoint can be large, and appends would wait too long if it
+//! were written at once.
+//!
 //! A checkpoint is written in three steps, with appends in between:
 //!
 //! 1. Flush all entries that it contains, and write it under a temporary name, a large one in pieces.
@@ -13,7 +16,9 @@
 use std::io::IoSlice;
 
 use super::checkpoint::{CheckpointRequest, encode_prefix};
-use super::checkpoint_files::{CHECKPOINT_FREE, CHECKPOINT_TEMPORARY, CheckpointFiles, checkpoint_name};
+use super::checkpoint_files::{
+    CHECKPOINT_FREE, CHECKPOINT_TEMPORARY, CheckpointFiles, IntactFile, checkpoint_name,
+};
 use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::files::Files;
 use super::layout::SegmentHeader;
@@ -24,11 +29,21 @@ const LARGE_SEGMENT_PARTS: u64 = 256;
 /// The progress of a checkpoint that is being written.
 pub(super) enum Stage<F> {
     Requested(CheckpointRequest),
-    /// The file has this many bytes of the image.
-    Writing(CheckpointRequest, (F, CheckpointFile), usize),
-    Written(F, CheckpointFile),
+    Writing {
+        request: CheckpointRequest,
+        draft: Draft<F>,
+        /// The file has this many bytes of the image.
+        written_bytes: usize,
+    },
+    Written(Draft<F>),
     Synced(CheckpointFile),
     Named(CheckpointFile),
+}
+
+/// A checkpoint that is open under its temporary name.
+pub(super) struct Draft<F> {
+    pub file: F,
+    pub checkpoint: CheckpointFile,
 }
 
 #[derive(Clone, Copy)]
@@ -41,7 +56,7 @@ pub(super) struct CheckpointFile {
 }
 
 impl CheckpointFile {
-    /// Renames it over the older checkpoint.
+    /// Renames the temporary file over the older checkpoint.
     pub fn rename<D: Disk>(self, files: &Files<D>) -> Result<(), DiskError> {
         let disk = files.disk();
         let path = files.path(checkpoint_name(self.number));
@@ -83,7 +98,11 @@ pub(super) struct Checkpoints<F> {
 impl<F: DiskFile> Checkpoints<F> {
     pub fn new(files: &CheckpointFiles) -> Self {
         let intact = files.intact.map(|file| {
-            file.map(|(number, first_seq)| CheckpointFile { number, first_seq, keeps_older_file: false })
+            file.map(|IntactFile { number, first_seq }| CheckpointFile {
+                number,
+                first_seq,
+                keeps_older_file: false,
+            })
         });
         Self { intact, stage: None, waiting: None, newest: None, has_space: true }
     }
@@ -120,7 +139,7 @@ impl<F: DiskFile> Checkpoints<F> {
     }
 
     pub const fn is_writing(&self) -> bool {
-        matches!(self.stage, Some(Stage::Writing(..)))
+        matches!(self.stage, Some(Stage::Writing { .. }))
     }
 
     /// The caller does the next step, and then calls [`Checkpoints::set_stage`] or [`Checkpoints::note_durable`].
@@ -145,7 +164,7 @@ impl<F: DiskFile> Checkpoints<F> {
         files: &Files<D>,
         request: &CheckpointRequest,
         first: &SegmentHeader,
-    ) -> Result<(F, CheckpointFile), DiskError> {
+    ) -> Result<Draft<F>, DiskError> {
         let number = self.intact.iter().flatten().map(|file| file.number + 1).max().unwrap_or(1);
         let prefix = encode_prefix(request, number, first);
         let len = (prefix.len() + request.image.len()) as u64;
@@ -154,7 +173,7 @@ impl<F: DiskFile> Checkpoints<F> {
         let is_large = len >= files.options().segment_bytes() / LARGE_SEGMENT_PARTS;
         // A damaged file can have bad sectors.
         let keeps_older_file = is_large && files.options().recycle && self.intact.iter().all(Option::is_some);
-        Ok((file, CheckpointFile { number, first_seq: first.seq, keeps_older_file }))
+        Ok(Draft { file, checkpoint: CheckpointFile { number, first_seq: first.seq, keeps_older_file } })
     }
 
     /// Deletes the older checkpoint, so that the next image has its space. False: there is only one, or the image still wouldn't fit.
@@ -171,6 +190,7 @@ impl<F: DiskFile> Checkpoints<F> {
             Err(error) if error.kind() == DiskErrorKind::NotFound => return Ok(false),
             file => file?.len_bytes()?,
         };
+        // A trial allocation of the difference shows whether the deletion would help.
         let missing_bytes = image_bytes.saturating_sub(older_bytes);
         match files.disk().recreate(&files.path(CHECKPOINT_TEMPORARY), missing_bytes) {
             Err(error) if error.kind() == DiskErrorKind::Full => return Ok(false),
@@ -194,13 +214,15 @@ impl<F: DiskFile> Checkpoints<F> {
         std::mem::replace(&mut self.has_space, has_space)
     }
 
-    pub fn note_written(&mut self, request: CheckpointRequest, file: F, written: CheckpointFile) {
+    pub fn note_written(&mut self, request: CheckpointRequest, draft: Draft<F>) {
         self.newest = Some(request);
-        self.stage = Some(Stage::Written(file, written));
+        self.stage = Some(Stage::Written(draft));
     }
 
-    /// Then the next request begins.
+    /// Records that this checkpoint has replaced the older one. A waiting request begins.
     pub fn note_durable(&mut self, written: CheckpointFile) {
+        let is_newest = self.intact.iter().flatten().all(|file| file.number < written.number);
+        assert!(is_newest, "a new checkpoint must have the highest number, or a start would ignore it");
         self.intact[(written.number % 2) as usize] = Some(written);
         self.stage = self.waiting.take().map(Stage::Requested);
     }

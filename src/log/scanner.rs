@@ -1,4 +1,7 @@
 //! Reads a segment file with `pread`, and searches for entry headers after a torn write.
+//!
+//! Recovery and repair read bytes that may be damaged. So [`Scanner`] describes what it finds, and leaves the decision to its caller. It
+//! changes no file. [`Tail`] is the end of the entries so far, which the next entry must continue.
 
 use super::LogOptions;
 use super::disk::{DiskError, DiskFile};
@@ -94,8 +97,8 @@ pub(super) struct RemainingData {
     pub dirty_at: Option<u64>,
     /// The highest entry whose header is intact.
     pub unconfirmed: Option<EntryId>,
-    /// The first intact header from a newer build.
-    pub unsupported: Option<(u64, EntryError)>,
+    /// Whether an intact header is from a newer build.
+    pub has_unsupported: bool,
     /// Whether the search stopped before the end.
     pub gave_up: bool,
 }
@@ -179,7 +182,8 @@ impl<'f, F: DiskFile> Scanner<'f, F> {
         let index_max = after.index.plus((self.end - from) / ENTRY_BYTES_MIN as u64 + 1);
         let plausible =
             |id: EntryId| id.index > after.index && id.index <= index_max && id.term >= after.term;
-        let mut rest = RemainingData { dirty_at: None, unconfirmed: None, unsupported: None, gave_up: false };
+        let mut rest =
+            RemainingData { dirty_at: None, unconfirmed: None, has_unsupported: false, gave_up: false };
         let mut position = from;
         while position < bound {
             let bytes = self.load(position, EntryHeader::BYTES as u64)?;
@@ -197,9 +201,7 @@ impl<'f, F: DiskFile> Scanner<'f, F> {
                     position += u64::from(header.total_bytes);
                 }
                 Err(error) => {
-                    if error.is_unsupported() {
-                        rest.unsupported.get_or_insert((position, error));
-                    }
+                    rest.has_unsupported |= error.is_unsupported();
                     position += 8;
                 }
             }

@@ -1,4 +1,8 @@
-//! The segment files of the log.
+//! One file of the log, which the writer and the readers share without a lock.
+//!
+//! The writer *publishes* how far a [`Segment`] can be read, and never changes these entries again. Only the writer has a [`Live`], with
+//! which it writes the watermark slots and the *seal*: the number of the next segment. Readers learn of new and removed segments from
+//! [`CatalogChange`]s.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};

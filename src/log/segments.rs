@@ -1,4 +1,7 @@
 //! The segments that form the log, those that have left it, and what readers must learn of both.
+//!
+//! A reader may still use a segment that is trimmed or superseded, and recycling its file would change the bytes under that reader. So
+//! the segment waits in a list until nobody else holds it. [`Segments`] writes seals and watermark slots, but creates and deletes no file.
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -118,7 +121,7 @@ impl<F: DiskFile> Segments<F> {
     }
 
     /// Removes the segments that `next` supersedes. `is_cut`: it starts before the end of the written entries. Then the last
-    /// remaining one is sealed at once, in both slots. A full segment is sealed later.
+    /// remaining one is sealed at once, in both slots. A full segment is sealed later. Returns whether a seal was written.
     pub fn supersede(&mut self, at: Tail, next: &SegmentHeader, is_cut: bool) -> Result<bool, DiskError> {
         let kept = self.live.iter().filter(|live| live.segment.base_index() < next.base_index).count();
         // After a torn write before the log's first entry, there is no segment to seal.
@@ -239,9 +242,11 @@ impl<F: DiskFile> Segments<F> {
     pub fn lower_commit_hints(&mut self, commit_hint: LogIndex) -> Result<(), DiskError> {
         // The active segment's newer slot is up to date, but its older one may have a higher hint.
         let active = self.live.len().saturating_sub(1);
-        let needs_update =
-            |(at, live): &(usize, &mut Live<F>)| *at == active || live.slot.commit_hint > commit_hint;
-        for (_, live) in self.live.iter_mut().enumerate().filter(needs_update) {
+        for (at, live) in self.live.iter_mut().enumerate() {
+            let needs_update = at == active || live.slot.commit_hint > commit_hint;
+            if !needs_update {
+                continue;
+            }
             // Both slots are rewritten, because the older one is used if the newer one is damaged.
             for _ in 0..2 {
                 live.slot = Slot { number: live.slot.number + 1, commit_hint, ..live.slot };

@@ -23,12 +23,13 @@ pub const FREE_FILES_MAX: usize = 8;
 /// Delay before the log retries to create a file after a refusal.
 const REFUSAL_RETRY_NS: u64 = NS_PER_S;
 
-struct Spare<F> {
-    file: F,
+/// The file for the next segment.
+pub(super) struct Spare<F> {
+    pub file: F,
     filled_bytes: u64,
     is_complete: bool,
     /// The file held an older segment, so it needs no zeros.
-    is_recycled: bool,
+    pub is_recycled: bool,
 }
 
 /// The system refused to create the next segment.
@@ -44,7 +45,7 @@ pub(super) struct Spares<F> {
     spare: Option<Spare<F>>,
     free: Vec<PathBuf>,
     refusal: Option<Refusal>,
-    /// The log names the refusal. It doesn't repeat that until a file was created.
+    /// A warning has named the refusal. No further warning follows until a file was created.
     is_reported: bool,
     growth: Growth,
     reserve: Reserve,
@@ -75,17 +76,16 @@ impl<F: DiskFile> Spares<F> {
         self.growth.fast_until_ns().filter(|_| self.spare.as_ref().is_some_and(|spare| !spare.is_complete))
     }
 
-    /// The spare file, and whether it held an older segment.
-    pub fn peek(&self) -> Option<(&F, bool)> {
-        self.spare.as_ref().map(|spare| (&spare.file, spare.is_recycled))
+    pub const fn peek(&self) -> Option<&Spare<F>> {
+        self.spare.as_ref()
     }
 
-    /// Takes a file for a new segment, which is called `spare`. Returns whether it held an older segment.
-    pub fn take<D: Disk<File = F>>(&mut self, files: &mut Files<D>) -> Result<(F, bool), LogError> {
+    /// Takes a file for a new segment, which is called `spare`.
+    pub fn take<D: Disk<File = F>>(&mut self, files: &mut Files<D>) -> Result<Spare<F>, LogError> {
         let spare = self.spare.take().map_or_else(|| self.create(files), Ok);
         let spare = spare.map_err(|error| files.fail(error))?;
         self.sync_name(files)?;
-        Ok((spare.file, spare.is_recycled))
+        Ok(spare)
     }
 
     /// After a power loss, a file with entries must not be back in the reserve.
@@ -126,7 +126,7 @@ impl<F: DiskFile> Spares<F> {
             Some(spare) => spare.filled_bytes,
             None => 0,
         };
-        // It is complete when three quarters of the active one are used.
+        // The spare should be complete when three quarters of the active segment are used.
         self.refusal.is_none()
             && self.paused_until_ns().is_none()
             && ready.saturating_mul(3) < used.saturating_mul(4).min(capacity.saturating_mul(3))
@@ -141,7 +141,8 @@ impl<F: DiskFile> Spares<F> {
         let len = files.options().segment_bytes();
         let prepared = match &mut self.spare {
             Some(spare) if spare.filled_bytes == len => {
-                if !std::mem::replace(&mut spare.is_complete, true) {
+                if !spare.is_complete {
+                    spare.is_complete = true;
                     files.note_sync(spare.file.sync_data())?;
                 }
                 return Ok(false);
@@ -168,7 +169,8 @@ impl<F: DiskFile> Spares<F> {
                     is_size_limit: error.is_size_limit(),
                     retry_ns: None,
                 });
-                if !std::mem::replace(&mut self.is_reported, true) {
+                if !self.is_reported {
+                    self.is_reported = true;
                     tracing::warn!("{error}; the log accepts entries until its current segment is full");
                 }
                 Ok(false)
@@ -235,7 +237,7 @@ impl<F: DiskFile> Spares<F> {
         self.delete_one(files).map(drop)
     }
 
-    /// The same, also for the last file and the reserve. Returns whether there was one.
+    /// Deletes a file of the reserve, or else any spare file, even the last. Returns whether a file was deleted.
     pub fn give_to_checkpoint<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<bool, DiskError> {
         Ok(self.reserve.give_to_checkpoint(files)? || self.delete_one(files)?)
     }

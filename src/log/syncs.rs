@@ -13,11 +13,16 @@ use super::scanner::Tail;
 
 type SyncFunction = dyn Fn() -> Result<(), DiskError> + Send + Sync;
 
+#[derive(Clone, Debug)]
+pub struct SyncOutcome {
+    pub result: Result<(), DiskError>,
+    pub duration: Duration,
+}
+
 /// A sync that one of two threads does, whichever comes first.
 pub struct SyncTask {
     sync: Box<SyncFunction>,
-    /// The result, and how long it took.
-    done: OnceLock<(Result<(), DiskError>, Duration)>,
+    done: OnceLock<SyncOutcome>,
 }
 
 impl SyncTask {
@@ -27,14 +32,15 @@ impl SyncTask {
 
     /// `None` until it has run.
     pub fn result(&self) -> Option<&Result<(), DiskError>> {
-        self.done.get().map(|(result, _)| result)
+        self.done.get().map(|outcome| &outcome.result)
     }
 
     /// Syncs, or waits for the other thread if that has begun.
-    pub fn run(&self) -> &(Result<(), DiskError>, Duration) {
+    pub fn run(&self) -> &SyncOutcome {
         self.done.get_or_init(|| {
             let begun = Instant::now();
-            ((self.sync)(), begun.elapsed())
+            let result = (self.sync)();
+            SyncOutcome { result, duration: begun.elapsed() }
         })
     }
 }
@@ -53,11 +59,23 @@ pub(super) enum Unnamed {
     Synced,
 }
 
+struct PendingSync {
+    task: Arc<SyncTask>,
+    /// The end of the entries that are durable afterwards. `None`: the sync is no flush.
+    flushed: Option<Tail>,
+}
+
+pub(super) struct FinishedSync {
+    pub result: Result<(), DiskError>,
+    pub duration: Duration,
+    /// The end of the entries that are durable if the sync has succeeded. `None`: the sync was no flush.
+    pub flushed: Option<Tail>,
+}
+
 /// What the log writer has left to the reader.
 #[derive(Default)]
 pub(super) struct Syncs {
-    /// The sync in progress, and the end of the entries that are durable afterwards.
-    current: Option<(Arc<SyncTask>, Option<Tail>)>,
+    current: Option<PendingSync>,
     unnamed: Option<Unnamed>,
     /// Writeback starts in short steps, with pauses.
     pub is_sliced: bool,
@@ -70,21 +88,22 @@ impl Syncs {
 
     /// Whether [`Syncs::finish`] would wait.
     pub fn is_running(&self) -> bool {
-        self.current.as_ref().is_some_and(|(task, _)| task.done.get().is_none())
+        self.current.as_ref().is_some_and(|current| current.task.done.get().is_none())
     }
 
     /// Returns the task for the reader.
     pub fn begin(&mut self, sync: Box<SyncFunction>, flushed: Option<Tail>) -> Arc<SyncTask> {
+        assert!(self.current.is_none(), "the result of the last sync must be taken first");
         let task = SyncTask::new(sync);
-        self.current = Some((Arc::clone(&task), flushed));
+        self.current = Some(PendingSync { task: Arc::clone(&task), flushed });
         task
     }
 
-    /// Waits for the sync, if there is one. Returns its result, how long it took, and the end that it has flushed.
-    pub fn finish(&mut self) -> Option<(Result<(), DiskError>, Duration, Option<Tail>)> {
-        let (task, flushed) = self.current.take()?;
-        let (synced, duration) = task.run().clone();
-        Some((synced, duration, flushed))
+    /// Waits for the sync, if there is one.
+    pub fn finish(&mut self) -> Option<FinishedSync> {
+        let PendingSync { task, flushed } = self.current.take()?;
+        let SyncOutcome { result, duration } = task.run().clone();
+        Some(FinishedSync { result, duration, flushed })
     }
 
     pub const fn has_unnamed(&self) -> bool {

@@ -1,4 +1,6 @@
-//! Verifies the directory of a stopped node, for `tercet log verify` and `tercet log dump`. Changes nothing.
+//! Reads the data directory of a stopped node or of a backup, for `tercet log`, backups and restores. Changes nothing.
+//!
+//! It uses the same scan as the start of a node (`recovery.rs`), so both judge a log by the same rules.
 
 use std::path::{Path, PathBuf};
 
@@ -42,11 +44,15 @@ pub struct VerifyReport {
 }
 
 /// Remembers the last row of the decision table that ended a segment.
-struct LastRow(Option<(Standing, Found)>);
+struct LastRow {
+    standing: Option<Standing>,
+    found: Option<Found>,
+}
 
 impl RecoveryVisitor for LastRow {
     fn ended(&mut self, standing: Standing, found: Found) {
-        self.0 = Some((standing, found));
+        self.standing = Some(standing);
+        self.found = Some(found);
     }
 }
 
@@ -55,10 +61,10 @@ impl RecoveryVisitor for LastRow {
 pub fn find_last_row<D: Disk>(disk: &D, data_dir: &Path, options: &LogOptions) -> Option<(Standing, Found)> {
     let cluster_id = Identity::read(disk, data_dir).ok()?.cluster_id;
     let log_directory = LogDirectory::new(disk, data_dir, options, cluster_id);
-    let mut row = LastRow(None);
+    let mut row = LastRow { standing: None, found: None };
     // The row contains the information of the error.
     let _ = log_directory.survey(Depth::All, &mut row);
-    row.0
+    row.standing.zip(row.found)
 }
 
 /// Reads and verifies a whole directory and passes every entry to `visitor`. Changes nothing. The report contains a
@@ -150,6 +156,13 @@ pub fn read_first_offset<D: Disk>(
     Ok(survey.live.first().map_or(survey.tail.next_offset, |oldest| oldest.segment.header().base_offset))
 }
 
+/// Identifies an entry and all entries before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChainedId {
+    pub id: EntryId,
+    pub chain: u64,
+}
+
 /// The id and the chain value of the last entry. Takes no lock and changes nothing.
 ///
 /// # Errors
@@ -158,11 +171,11 @@ pub fn read_last_entry<D: Disk>(
     disk: &D,
     data_dir: &Path,
     options: &LogOptions,
-) -> Result<(EntryId, u64), LogError> {
+) -> Result<ChainedId, LogError> {
     let identity = Identity::read(disk, data_dir)?;
     let log_directory = LogDirectory::new(disk, data_dir, options, identity.cluster_id);
     let survey = log_directory.survey(Depth::FromCheckpoint(0), &mut EntriesOnly(&mut |_, _| {}))?;
-    Ok((survey.tail.id, survey.tail.chain))
+    Ok(ChainedId { id: survey.tail.id, chain: survey.tail.chain })
 }
 
 /// Passes each entry to `visitor`. Takes no lock and changes nothing.

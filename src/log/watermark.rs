@@ -1,5 +1,8 @@
 //! Decides when the watermark is written, and what it says (rule 11).
 //!
+//! The watermark names an entry that was certainly flushed. Recovery needs it to tell corruption from a torn write. Writing it with each
+//! flush would make every commit slower. This file does no I/O.
+//!
 //! Every eighth flush also writes the watermark (64 bytes). It covers the previous flush. So it never covers bytes of its own
 //! sync, which may be written in any order. An idle log writes it by itself.
 
@@ -13,17 +16,25 @@ const FLUSHES_PER_WATERMARK: u32 = 8;
 /// The watermark is flushed by itself after this idle time.
 pub const IDLE_WATERMARK_NS: u64 = 5 * NS_PER_MS;
 
+/// The watermark on disk is out of date.
+#[derive(Clone, Copy)]
+struct Lag {
+    /// When an idle log first noticed that.
+    since_ns: u64,
+    /// The flushed index at that time.
+    flushed: LogIndex,
+}
+
 pub(super) struct Watermark {
     commit_hint: LogIndex,
     /// Flushes since the watermark was written.
     unmarked_flushes: u32,
-    /// When it was first seen to lag, and the flushed index at that time.
-    behind_since: Option<(u64, LogIndex)>,
+    lag: Option<Lag>,
 }
 
 impl Watermark {
     pub const fn new(commit_hint: LogIndex) -> Self {
-        Self { commit_hint, unmarked_flushes: 0, behind_since: None }
+        Self { commit_hint, unmarked_flushes: 0, lag: None }
     }
 
     pub const fn commit_hint(&self) -> LogIndex {
@@ -67,15 +78,20 @@ impl Watermark {
             *flushed > last.flushed_index || self.commit_hint > last.commit_hint || last.clean
         };
         // After a flush, the idle time starts again.
-        let since =
-            |flushed| self.behind_since.filter(|(_, seen)| *seen == flushed).unwrap_or((now_ns, flushed));
-        self.behind_since = flushed.filter(is_behind).map(since);
-        self.behind_since
-            .take_if(|(since_ns, _)| now_ns.saturating_sub(*since_ns) >= IDLE_WATERMARK_NS)
-            .is_some()
+        let to_lag = |flushed| {
+            let unchanged = self.lag.filter(|lag| lag.flushed == flushed);
+            unchanged.unwrap_or(Lag { since_ns: now_ns, flushed })
+        };
+        self.lag = flushed.filter(is_behind).map(to_lag);
+
+        let is_due = self.lag.is_some_and(|lag| now_ns.saturating_sub(lag.since_ns) >= IDLE_WATERMARK_NS);
+        if is_due {
+            self.lag = None;
+        }
+        is_due
     }
 
     pub fn deadline_ns(&self) -> Option<u64> {
-        self.behind_since.map(|(since_ns, _)| since_ns + IDLE_WATERMARK_NS)
+        self.lag.map(|lag| lag.since_ns + IDLE_WATERMARK_NS)
     }
 }

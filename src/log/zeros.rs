@@ -1,4 +1,6 @@
 //! Fills files with zeros, so that later writes only overwrite.
+//!
+//! Allocating the space is not enough: the first write to a block makes its sync wait for the file system's journal.
 
 use std::io::IoSlice;
 

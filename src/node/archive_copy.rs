@@ -1,4 +1,7 @@
 //! The archive of a directory that no node uses: for backups, restores, and `tercet log`.
+//!
+//! A running node gives its archive the committed rules, runs its syncs, and asks peers for it. Here [`ArchiveNeeds`] gets the rules from
+//! the log, and [`fill_archive`] runs the same steps in a loop. Only that function, `copy_archive` and [`write_backup_rules`] change files.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -28,14 +31,21 @@ impl From<ArchiveError> for NodeFailure {
     }
 }
 
+/// An entry that trims the log.
+#[derive(Debug)]
+struct Trim {
+    index: LogIndex,
+    /// The first event that remains.
+    log_start: Offset,
+}
+
 /// What a log says of its archive. Pass it each entry.
 #[derive(Default, Debug)]
 pub struct ArchiveNeeds {
     rules: Arc<ArchiveRules>,
     /// The first event in the files of the log.
     pub first_stored: Offset,
-    /// Each trim's index, and the start of the log after it.
-    trims: Vec<(LogIndex, Offset)>,
+    trims: Vec<Trim>,
 }
 
 impl ArchiveNeeds {
@@ -50,7 +60,8 @@ impl ArchiveNeeds {
         }
         match entry.header().kind {
             EntryKind::Trim => {
-                self.trims.extend(entry.trim().map(|start| (entry.header().index, start.offset)))
+                let index = entry.header().index;
+                self.trims.extend(entry.trim().map(|start| Trim { index, log_start: start.offset }));
             }
             EntryKind::Configuration => {
                 entry.configuration().into_iter().for_each(|it| self.note_rules(it.archive))
@@ -72,8 +83,8 @@ impl ArchiveNeeds {
 
     /// The start of the log as of this entry. Only the archive has the kept events before it.
     pub fn log_start(&self, last: LogIndex) -> Offset {
-        let trims = self.trims.iter().filter(|(index, _)| *index <= last);
-        trims.map(|(_, offset)| *offset).fold(self.first_stored, Offset::max)
+        let trims = self.trims.iter().filter(|trim| trim.index <= last);
+        trims.map(|trim| trim.log_start).fold(self.first_stored, Offset::max)
     }
 
     /// Opens the archive of the same data directory, under the newest rules that it has. `None`: there have never been any.
@@ -108,8 +119,8 @@ pub fn open_archive<D: Disk>(
 ) -> Result<Archive<D>, NodeFailure> {
     let mut archive = Archive::new(disk, &group_dir(data_dir, GROUP), ArchiveLimits::default());
     archive.set_rules(rules);
-    // The callers use no event that is in the log, so no file needs a proof.
-    archive.load((LogIndex(COUNTER_MAX), Offset::ZERO)).map_err(disk_failure)?;
+    // The callers use no event that is in the log, so no file needs a comparison with the log.
+    archive.load(LogIndex(COUNTER_MAX), Offset::ZERO).map_err(disk_failure)?;
     Ok(archive)
 }
 
@@ -239,7 +250,8 @@ pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: 
 /// Copies the kept events before `end` into the archive of a new data directory.
 pub(super) fn copy_archive<D: Disk + Clone>(
     input: &mut Archive<D>,
-    (disk, data_dir): (&D, &Path),
+    disk: &D,
+    data_dir: &Path,
     rules: Arc<ArchiveRules>,
     end: Offset,
 ) -> Result<(), NodeFailure> {

@@ -22,7 +22,7 @@ const PASS_BYTES_MAX: usize = 256 << 20;
 struct Input<'a> {
     dir: &'a Path,
     committed: LogIndex,
-    /// It is read under the rules of the node.
+    /// The input's archive is read under the rules of the node.
     archive: Archive<RealDisk>,
     /// The next pieces of its log, one for each entry.
     from_log: VecDeque<Piece>,
@@ -37,6 +37,7 @@ impl Input<'_> {
         if let Some(piece) = self.from_log.pop_front_if(is_wanted) {
             return Ok(piece);
         }
+
         let archived = loop {
             match self.archive.read_piece(request) {
                 // That part is a gap from now on.
@@ -47,6 +48,7 @@ impl Input<'_> {
         if !archived.span.is_empty() {
             return Ok(archived);
         }
+
         self.from_log = self.read_log(self.archive.rules(), request.span)?;
         let next_in_log = self.from_log.front().map_or(NEVER, |piece| piece.span.first);
         let boundary = archived.boundary.min(next_in_log).min(request.span.next);
@@ -56,7 +58,7 @@ impl Input<'_> {
     fn read_log(&self, rules: &Arc<ArchiveRules>, wanted: Span) -> Result<VecDeque<Piece>, NodeFailure> {
         // An erasure whose record is dropped can match the events of earlier entries.
         let usable = rules.history_or_worst_case().forgotten..=self.committed;
-        let mut sieve = Sieve::new(Arc::clone(rules));
+        let mut keep_filter = Sieve::new(Arc::clone(rules));
         let mut pieces = VecDeque::new();
         let mut bytes = 0;
         log::read_entries(&RealDisk, self.dir, &log_options(), &mut |entry, _| {
@@ -68,7 +70,7 @@ impl Input<'_> {
             let mut runs = RunWriter::default();
             visit_entry(
                 entry,
-                |offset, event| span.contains(offset) && sieve.keeps(offset, event, LogIndex::ZERO),
+                |offset, event| span.contains(offset) && keep_filter.keeps(offset, event, LogIndex::ZERO),
                 |archived| runs.push(archived),
             );
             bytes += size_of::<Piece>() + runs.len_bytes();
@@ -103,6 +105,7 @@ pub fn import_archive(
         let what = "the node lacks the latest rules; start it, let it catch up, and stop it with SIGTERM";
         return Err(NodeFailure::Damaged(what.to_owned()));
     }
+
     find_damage(archive)?;
     let mut input = Input { dir, committed, archive: of_input, from_log: VecDeque::new() };
     let mut count = 0;

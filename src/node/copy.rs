@@ -2,6 +2,10 @@
 //!
 //! A copy is a data directory that belongs to no node. So `tercet log` can read it, and `restore` also accepts the data
 //! directory of a stopped node.
+//!
+//! The old cluster may have continued after the copy, so the same offset can mean different events in both. A restore therefore gives the
+//! cluster a new id, which old nodes and clients refuse. It reads its input once to find the last entry, and again to copy the entries.
+//! It never changes the input. The hard state is written last, so an interrupted copy can be recognized.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -240,7 +244,8 @@ pub fn restore(
     };
     let input = find_backup(input);
     let wanted = settings.first_configuration(settings.cluster_id());
-    let mut restored = restore_to(place, (&RealDisk, &input), until, wanted)?;
+    let mut restored = restore_to(place, &RealDisk, &input, until, wanted)?;
+
     let marks_of = |dir: &Path| Marks::new(&RealDisk, &group_dir(dir, GROUP));
     let warnings = marks_of(&input).check();
     marks_of(&settings.data_dir).begin(|_| warnings.is_empty()).map_err(LogError::from)?;
@@ -275,7 +280,8 @@ pub struct NewNode<'a, D> {
 /// Like [`restore`].
 pub fn restore_to<D: Disk + Clone>(
     place: NewNode<'_, D>,
-    (source, input): (&D, &Path),
+    source: &D,
+    input: &Path,
     until: Until,
     wanted: Configuration,
 ) -> Result<Restored, NodeFailure> {
@@ -308,24 +314,21 @@ pub fn restore_to<D: Disk + Clone>(
     let promoted = new_voters().find(|node| has_old_voter && configuration.is_standby(*node));
     let first = encode_configuration(&context, &first_configuration(wanted, cluster_id, &configuration))
         .map_err(|error| NodeFailure::Unusable(format!("the settings cannot be used: {error}")))?;
-    let was_restored = is_restored(&place, cluster_id, last.term)?;
+
+    let was_restored = check_earlier_restore(&place, cluster_id, last.term)?;
     let is_used = was_restored && has_started(&place)?;
     let disk = place.disk.clone();
     let dir = place.dir;
     if !was_restored {
-        let copy = copy_entries(place, (source, input), (cluster_id, checkpoint), first)?;
+        let copy = copy_entries(place, source, input, cluster_id, checkpoint, first)?;
         if let Some(source) = &mut archive.source {
-            copy_archive(source, (&disk, dir), archive.rules, log_start)?;
+            copy_archive(source, &disk, dir, archive.rules, log_start)?;
         }
         copy.finish()?;
     }
     if !is_used {
-        log::copy_deleted_lists(
-            (source, &group_dir(input, GROUP)),
-            (&disk, &group_dir(dir, GROUP)),
-            read.first,
-        )
-        .map_err(LogError::from)?;
+        log::copy_deleted_lists(source, &group_dir(input, GROUP), &disk, &group_dir(dir, GROUP), read.first)
+            .map_err(LogError::from)?;
     }
     Ok(Restored {
         cluster_id,
@@ -358,7 +361,7 @@ fn context_after(Point { header, chain }: &Point) -> SealContext {
 }
 
 /// What a restore has read of its input.
-struct Read {
+struct InputSummary {
     first: LogIndex,
     /// `None` if the log is damaged after the point.
     last: Option<LogIndex>,
@@ -374,7 +377,7 @@ fn find_point<D: Disk>(
     input: &Path,
     options: &LogOptions,
     until: Until,
-) -> Result<(Found, Read), NodeFailure> {
+) -> Result<(Found, InputSummary), NodeFailure> {
     let unusable = |what: &str| NodeFailure::Unusable(format!("{} {what}", input.display()));
     let explain = |error| match error {
         LogError::Identity(IdentityError::NotFormatted { .. }) => match source.list(input) {
@@ -388,6 +391,7 @@ fn find_point<D: Disk>(
     };
     let is_from_node =
         Identity::read(source, input).map_err(|error| explain(error.into()))?.node_id != NO_NODE;
+
     let checkpoints = log::read_checkpoints(source, input, options).map_err(explain)?;
     let mut tables_since =
         ServiceNeeds::new(LogIndex::ZERO, checkpoints.last()).has_tables().then_some(LogIndex::ZERO);
@@ -402,6 +406,7 @@ fn find_point<D: Disk>(
             tables_since = Some(entry.header().index);
         }
     });
+
     let committed = verified.as_ref().map_or(LogIndex::ZERO, |report| report.commit_hint);
     let last = match (verified, search.newest()) {
         // A backup gets its hard state at the end.
@@ -423,17 +428,25 @@ fn find_point<D: Disk>(
     let found = search.finish().map_err(|why| unusable(&why.to_string()))?;
     Ok((
         found,
-        Read { first: first.unwrap_or_default(), last, is_from_node, committed, archive, tables_since },
+        InputSummary {
+            first: first.unwrap_or_default(),
+            last,
+            is_from_node,
+            committed,
+            archive,
+            tables_since,
+        },
     ))
 }
 
 fn has_started<D: Disk>(place: &NewNode<'_, D>) -> Result<bool, NodeFailure> {
-    Ok(HardStateFile::open(&place.disk, &place.dir.join(HARD_STATE_NAME), false)?.1.start.count > 0)
+    let (_, hard_state) = HardStateFile::open(&place.disk, &place.dir.join(HARD_STATE_NAME), false)?;
+    Ok(hard_state.start.count > 0)
 }
 
 /// Whether an earlier call has restored the same copy, whose last entry has this term. Removes what an interrupted call has
 /// copied.
-fn is_restored<D: Disk>(
+fn check_earlier_restore<D: Disk>(
     place: &NewNode<'_, D>,
     cluster_id: ClusterId,
     last_term: Term,
@@ -449,6 +462,7 @@ fn is_restored<D: Disk>(
     if hard_state.start.count > 0 || hard_state.term >= last_term {
         return Ok(true);
     }
+
     let _lock = disk.lock(&dir.join(LOCK_NAME), true).map_err(LogError::from)?;
     let group_dir = group_dir(dir, place.options.group());
     remove_files(disk, &group_dir).map_err(LogError::from)?;
@@ -471,15 +485,16 @@ fn remove_files(disk: &impl Disk, dir: &Path) -> Result<(), DiskError> {
 
 fn copy_entries<D: Disk + Clone>(
     place: NewNode<'_, D>,
-    (source, input): (&D, &Path),
-    (cluster_id, checkpoint): (ClusterId, Option<Checkpoint>),
+    source: &D,
+    input: &Path,
+    cluster_id: ClusterId,
+    mut checkpoint: Option<Checkpoint>,
     last: Entry,
 ) -> Result<LogCopy<D>, NodeFailure> {
     let NewNode { disk, dir, options, node_id, incarnation, .. } = place;
     let identity = Identity { cluster_id, node_id, incarnation };
     let mut copy = None::<LogCopy<D>>;
     let mut failure = None;
-    let mut checkpoint = checkpoint;
     let mut add = |view: &EntryView<'_>| -> Result<(), NodeFailure> {
         let entry = Entry::decode(view.bytes()).map_err(|error| NodeFailure::Damaged(error.to_string()))?;
         let copy = match &mut copy {
@@ -491,6 +506,7 @@ fn copy_entries<D: Disk + Clone>(
         };
         copy.append(entry)
     };
+
     let mut next = LogIndex::ZERO;
     let verified = log::verify(source, input, &options, &mut |entry, _| {
         if failure.is_none() && entry.header().index < last.index() {
@@ -501,6 +517,7 @@ fn copy_entries<D: Disk + Clone>(
     if let Some(failure) = failure {
         return Err(failure);
     }
+    // Damage after the restored point does no harm.
     if next < last.index() {
         verified?;
     }

@@ -1,4 +1,7 @@
 //! Formats a data directory: writes the identity of a new node and the first log entry.
+//!
+//! `log::format` writes the files. This module derives their contents from the settings, and checks that an existing directory belongs to
+//! this node.
 
 use std::path::PathBuf;
 

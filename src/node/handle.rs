@@ -1,4 +1,7 @@
-//! A node in the caller's process.
+//! The public API for a node in the caller's process: [`NodeBuilder`], [`Node`] and [`NodeError`].
+//!
+//! A [`RunningNode`] needs regular calls, for example to restart after a repair. The caller should not have to make them. So the thread
+//! `supervisor` owns the running node, and [`Node`] only reads its state and asks it to stop.
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
@@ -156,13 +159,14 @@ impl NodeBuilder {
 
     pub(crate) fn start_on<D: Disk + Clone + 'static>(self, disk: D) -> Result<Node, NodeError> {
         let Self { settings, formats, accepts_loss, service } = self;
-        let service = service.map(|BuiltService(plan)| plan.0).transpose();
+        let service = service.map(|BuiltService(AssertUnwindSafe(plan))| plan).transpose();
         let service = service.map_err(|text| NodeError { text, exit_code: 2 })?;
         if formats && is_new(&settings.data_dir) {
             format(&settings)?;
         }
         let (running, report) = RunningNode::start(disk, &settings, accepts_loss, service)?;
         log_start_report(&settings, &report);
+
         let shared = Arc::new(Shared::default());
         let monitor = running.monitor().clone();
         let supervisor = {
@@ -330,6 +334,7 @@ fn log_start_report(settings: &Settings, report: &StartReport) {
             );
         }
     }
+
     match report.unconfirmed_tail {
         None => {}
         Some(UnconfirmedTail::Unknown) => tracing::warn!(
@@ -345,6 +350,7 @@ fn log_start_report(settings: &Settings, report: &StartReport) {
              because another node lost its disk or the same entry, restart this node with --accept-loss"
         ),
     }
+
     if report.is_repairing {
         tracing::warn!(
             "node {id} has damaged log entries and fetches them from other nodes; until then it does not vote"

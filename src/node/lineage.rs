@@ -1,4 +1,6 @@
 //! Whether two copies of a cluster's log have the same history. [`TermStarts`] says how that is known after retention.
+//!
+//! The chain values at one index would answer that, but the later copy may have deleted that entry. This module changes no file.
 
 use std::path::Path;
 
@@ -16,7 +18,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// It knows no term if the state can't be decoded.
+    /// The result has no terms if the state can't be decoded.
     pub fn of_checkpoint(checkpoint: &Checkpoint) -> Self {
         let configuration = checkpoint.configuration().ok();
         let state = configuration.and_then(|it| Producers::decode_state(&checkpoint.producers, &it).ok());

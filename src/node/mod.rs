@@ -5,6 +5,10 @@
 //!                 ▲            │ damage below the watermark
 //!                 └─ repaired ─┴─▶ NodeThreads::start_repair
 //! ```
+//!
+//! Damage in the log, and a flush on a full disk, both need a new recovery. Ending the process would also end a program that embeds the
+//! node. So [`RunningNode`] stops and starts only the agents' threads. It keeps what outlives them: the HTTP port, the certificates, the
+//! known addresses and the services. Other files of this module format, copy and restore directories that no node uses.
 
 mod archive_copy;
 mod archive_import;
@@ -39,7 +43,7 @@ pub use error::NodeFailure;
 pub use format::{Formatted, NO_NODE, find_formatted, format, format_to_join};
 pub use handle::{Node, NodeBuilder, NodeError};
 pub use lineage::Lineage;
-pub use monitor::{FAMILIES, Family};
+pub use monitor::{FAMILIES, Family, RaftStatus};
 pub(crate) use open_files::raise_file_limit;
 pub use removals::{
     EventSummary, KeptEvent, find_kept_from, find_shortened, list_names, log_options, read_first_stored,
@@ -86,7 +90,7 @@ pub struct RunningNode<D: Disk + Clone + 'static = RealDisk> {
     /// Applies only to the first start as a member.
     accept_loss: bool,
     /// `None` after a failed restart, and while the node waits for space.
-    manager: Option<NodeThreads>,
+    threads: Option<NodeThreads>,
     /// The next start after a flush failed because the disk is full.
     starts_again_at: Option<Instant>,
     /// The first damage, while the node repairs its log.
@@ -164,7 +168,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             disk,
             settings,
             accept_loss,
-            manager: None,
+            threads: None,
             starts_again_at: None,
             repair: None,
             last_damage: None,
@@ -203,6 +207,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
                 Err(locked) if locked.kind() == DiskErrorKind::Locked => LogError::from(locked).into(),
                 _ => error,
             })?;
+
         let opened = match open::open(&self.disk, settings, self.accept_loss, self.reads_all) {
             Ok(opened) => opened,
             Err(error) => return self.launch_repair(error, listeners),
@@ -215,23 +220,20 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
                 ahead.index
             );
         }
+        let unconfirmed_tail = opened.start.restored.hard_state.unconfirmed_tail;
         let report = StartReport {
             last_index: last.0,
             cut: opened.cut.clone(),
-            unconfirmed_tail: opened
-                .start
-                .restored
-                .hard_state
-                .unconfirmed_tail
-                .map(UnconfirmedTail::from_entry),
+            unconfirmed_tail: unconfirmed_tail.map(UnconfirmedTail::from_entry),
             discarded_tail: opened.discarded_tail.map(UnconfirmedTail::from_entry),
             is_repairing: false,
             waits: open::describe_wait(settings.node_id, &opened.start),
         };
-        let mut parts = parts(settings, opened, listeners, self.services.clone());
-        self.complete(&mut parts.conductor);
-        let manager = NodeThreads::start(parts, Control::new())?;
-        self.started(manager, Phase::Running);
+
+        let mut parts = node_parts(settings, opened, listeners, self.services.clone());
+        self.add_lasting_state(&mut parts.conductor);
+        let threads = NodeThreads::start(parts, Control::new())?;
+        self.note_started(threads, Phase::Running);
         self.accept_loss = false;
         self.reads_all = false;
         if self.repair.take().is_some() {
@@ -260,17 +262,17 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
     }
 
     /// Adds what survives a restart of the node's threads.
-    fn complete(&self, conductor: &mut ConductorSettings) {
+    fn add_lasting_state(&self, conductor: &mut ConductorSettings) {
         conductor.known_addresses = self.known_addresses.clone();
         conductor.access = self.security.access.clone();
     }
 
-    fn started(&mut self, manager: NodeThreads, phase: Phase) {
-        let counters = manager.counters();
-        self.security.show_in(counters, manager.control());
+    fn note_started(&mut self, threads: NodeThreads, phase: Phase) {
+        let counters = threads.counters();
+        self.security.show_in(counters, threads.control());
         self.gauges = Some(HostGauges::new(counters, &self.settings.data_dir, self.repaired_entries));
         self.monitor.set(phase, counters.clone());
-        self.manager = Some(manager);
+        self.threads = Some(threads);
     }
 
     /// Starts the repair of the log if other nodes can provide the damaged entries. Otherwise returns `error`.
@@ -289,19 +291,22 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         let first = log_repair.runs().first().map(ToString::to_string);
         let rebuilt = log_repair.rebuilt().first().map(|file| file.display().to_string());
         if first.is_none() && rebuilt.is_some() && rebuilt != self.last_damage {
+            // Only headers were damaged. The next start needs the lock and the ports.
             drop((log_repair, listeners));
             self.last_damage = rebuilt;
             return self.launch();
         }
+        // No entry is lost, or the same damage is back, or there is no peer to ask.
         if first.is_none() || first == self.last_damage || settings.nodes.len() < 2 {
             return Err(error.with_playbook());
         }
+
         let last_index = log_repair.last_index().0;
         let mut parts = repair::repair_parts(&self.disk, settings, log_repair, listeners)?;
-        self.complete(&mut parts.conductor);
-        let manager = NodeThreads::start_repair(parts, Control::new())?;
+        self.add_lasting_state(&mut parts.conductor);
+        let threads = NodeThreads::start_repair(parts, Control::new())?;
         self.last_damage.clone_from(&first);
-        self.started(manager, Phase::Repairing);
+        self.note_started(threads, Phase::Repairing);
         self.repair = first;
         Ok(StartReport {
             last_index,
@@ -320,7 +325,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
     /// Like [`RunningNode::start`]. The node is then stopped.
     pub fn restart_if_needed(&mut self) -> Result<Option<StartReport>, NodeFailure> {
         if self.has_full_disk() {
-            let fatal = self.manager.take().and_then(Self::end);
+            let fatal = self.threads.take().and_then(Self::end);
             tracing::error!(
                 "{}; the node starts again when there is space",
                 fatal.as_ref().map_or("", Fatal::line)
@@ -329,21 +334,23 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             self.starts_again_at = Some(Instant::now());
         }
         if self.security.read_again()
-            && let Some(manager) = &self.manager
+            && let Some(threads) = &self.threads
         {
-            manager.wake_all();
+            threads.wake_all();
         }
         if let Some(at) = self.starts_again_at {
             return if Instant::now() < at { Ok(None) } else { self.start_again() };
         }
+
         self.update_gauges();
-        let Some(manager) = &self.manager else { return Ok(None) };
+        let Some(threads) = &self.threads else { return Ok(None) };
         if let Err(error) = self.known_addresses.write_changes(&self.disk, &self.settings.data_dir) {
             tracing::warn!("{error}; after a restart without DNS, this node may not find the others");
         }
-        let control = manager.control();
+
+        let control = threads.control();
         if self.repair.is_some() {
-            if !manager.is_ending() || control.is_draining() || control.fatal().is_some() {
+            if !threads.is_ending() || control.is_draining() || control.fatal().is_some() {
                 return Ok(None);
             }
         } else {
@@ -362,20 +369,21 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
                 }
             }
         }
-        self.repaired_entries += manager.counters().value("mending_entries_mended").unwrap_or(0);
+
+        self.repaired_entries += threads.counters().value("mending_entries_mended").unwrap_or(0);
         self.monitor.set(Phase::Starting, Counters::new());
-        let fatal = self.manager.take().and_then(Self::end);
+        let fatal = self.threads.take().and_then(Self::end);
         fatal.map_or_else(|| self.launch().map(Some), |fatal| Err(NodeFailure::Fatal(fatal)))
     }
 
     fn update_gauges(&mut self) {
-        let Some(manager) = &self.manager else { return };
+        let Some(threads) = &self.threads else { return };
         let Some(gauges) = &mut self.gauges else { return };
-        gauges.update(|| manager.wake_all());
+        gauges.update(|| threads.wake_all());
         // The repair agent has no gauges.
         self.monitor.set_stuck(gauges.is_stuck() && self.repair.is_none());
         if gauges.has_lost_directory {
-            manager.control().fail(Fatal::Disk(format!(
+            threads.control().fail(Fatal::Disk(format!(
                 "disk error: {} was deleted, moved or unmounted while the node ran; bring it back and start the node, or see {}",
                 self.settings.data_dir.display(),
                 Document("playbooks/node-lost-its-disk.md")
@@ -405,66 +413,67 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
     }
 
     fn control(&self) -> Option<&Control> {
-        self.manager.as_ref().map(NodeThreads::control)
+        self.threads.as_ref().map(NodeThreads::control)
     }
 
     /// True after a thread failed or ended.
     #[must_use]
     pub fn is_ending(&self) -> bool {
-        let Some(manager) = &self.manager else { return self.starts_again_at.is_none() };
+        let Some(threads) = &self.threads else { return self.starts_again_at.is_none() };
         // The threads also end when the log is repaired. The node then restarts.
-        let is_repaired = self.repair.is_some() && manager.control().fatal().is_none();
-        manager.is_ending() && !is_repaired && !self.has_full_disk()
+        let is_repaired = self.repair.is_some() && threads.control().fatal().is_none();
+        threads.is_ending() && !is_repaired && !self.has_full_disk()
     }
 
     /// True if the node is a member of the cluster and accepts connections on both ports, and its service and tables have started.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let is_ready = |control: &Control| control.is_ready() && control.damage().is_none();
-        let has_started = |manager: &NodeThreads| {
+        let has_started = |threads: &NodeThreads| {
             [names::SERVICE_IS_STARTING, names::TABLES_IS_STARTING]
                 .iter()
-                .all(|name| manager.counters().value(name) == Some(0))
+                .all(|name| threads.counters().value(name) == Some(0))
         };
         self.repair.is_none()
             && self.control().is_some_and(is_ready)
-            && self.manager.as_ref().is_some_and(has_started)
+            && self.threads.as_ref().is_some_and(has_started)
     }
 
     /// Refuses new events, waits some seconds for events in flight, flushes the log and ends all threads. Returns the
     /// error if the node failed.
     pub fn shut_down(mut self) -> Option<Fatal> {
         self.monitor.set_stopping();
-        self.manager.take().and_then(Self::end)
+        self.threads.take().and_then(Self::end)
     }
 
-    fn end(manager: NodeThreads) -> Option<Fatal> {
-        manager.control().drain();
-        manager.wake_all();
+    fn end(threads: NodeThreads) -> Option<Fatal> {
+        threads.control().drain();
+        threads.wake_all();
         let begun = Instant::now();
-        while !manager.control().is_drained() && !manager.is_ending() && begun.elapsed() < DRAIN_LIMIT {
+        while !threads.control().is_drained() && !threads.is_ending() && begun.elapsed() < DRAIN_LIMIT {
             std::thread::sleep(Duration::from_millis(1));
         }
         // The last acknowledgements must be sent before the sockets close.
         std::thread::sleep(Duration::from_millis(20));
-        manager.stop()
+        threads.stop()
     }
 }
 
 impl<D: Disk + Clone + 'static> Drop for RunningNode<D> {
     fn drop(&mut self) {
-        if let Some(fatal) = self.manager.take().and_then(Self::end) {
+        if let Some(fatal) = self.threads.take().and_then(Self::end) {
             tracing::error!("node {} failed: {}", self.settings.node_id, fatal.line());
         }
         self.services.iter().flatten().for_each(ServiceThread::wait_for_end);
     }
 }
 
-fn conductor(
+fn conductor_settings(
     settings: &Settings,
     identity: &Identity,
     start: StartId,
-    (configuration_index, configuration): (LogIndex, Configuration),
+    configuration_index: LogIndex,
+    configuration: Configuration,
     seed: u64,
 ) -> ConductorSettings {
     let connections_limit = settings.limits.connections_max as usize;
@@ -504,7 +513,7 @@ fn seed(identity: &Identity) -> u64 {
     RandomState::new().hash_one(identity.incarnation.0)
 }
 
-fn parts<D: Disk>(
+fn node_parts<D: Disk>(
     settings: &Settings,
     opened: Booted<D>,
     listeners: Listeners,
@@ -515,8 +524,14 @@ fn parts<D: Disk>(
     let configuration = opened.start.configurations.newest().clone();
     let durability = configuration.durability;
     let index = opened.start.configurations.index();
-    let conductor =
-        conductor(settings, &identity, opened.start.hard_state.start, (index, configuration), opened.nonce);
+    let conductor = conductor_settings(
+        settings,
+        &identity,
+        opened.start.hard_state.start,
+        index,
+        configuration,
+        opened.nonce,
+    );
     let batcher = BatcherSettings {
         cluster_id: identity.cluster_id,
         node_id: settings.node_id,

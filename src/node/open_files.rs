@@ -1,4 +1,7 @@
 //! Divides the file descriptors of the process between the log, the peers and the clients.
+//!
+//! Otherwise clients could take all descriptors, and the node could neither create a segment nor connect to a peer. The module also raises
+//! the limit of the process.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;

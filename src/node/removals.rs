@@ -105,18 +105,18 @@ pub fn visit_kept<D: Disk + Clone>(
     end: Offset,
     mut take: impl FnMut(&KeptEvent<'_>),
 ) -> Result<(), NodeFailure> {
-    let mut sieve = Sieve::new(rules.clone().into());
+    let mut keep_filter = Sieve::new(rules.clone().into());
     visit_stored(disk, dir, rules, end, |stored| {
-        if sieve.keeps(stored.offset, &stored.event, LogIndex::ZERO) {
+        if keep_filter.keeps(stored.offset, &stored.event, LogIndex::ZERO) {
             take(stored);
         }
     })
 }
 
-/// The same, but with all events of the log, also those that no rule keeps.
+/// As [`visit_kept`], but with all events of the log, also those that no rule keeps.
 ///
 /// # Errors
-/// The same.
+/// As for [`visit_kept`].
 pub fn visit_stored<D: Disk + Clone>(
     disk: &D,
     dir: &Path,
@@ -168,6 +168,7 @@ pub fn read_first_stored<D: Disk>(disk: &D, dir: &Path) -> Result<Offset, NodeFa
     Ok(log::read_first_offset(disk, dir, &log_options())?)
 }
 
+/// Options for a log that is only read. Each segment's header has its real size.
 pub fn log_options() -> LogOptions {
     LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid")
 }

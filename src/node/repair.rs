@@ -1,7 +1,7 @@
 //! Starts the repair of a damaged log: the node fetches the damaged entries from its peers before it joins the cluster.
 
 use super::format::log_options;
-use super::{NodeFailure, conductor, seed};
+use super::{NodeFailure, conductor_settings, seed};
 use crate::agent::repair::{RepairSettings, members_during_repair};
 use crate::base::ids::LogIndex;
 use crate::config::Settings;
@@ -50,7 +50,14 @@ pub(super) fn repair_parts<D: Disk>(
     Ok(RepairParts {
         repair,
         log_repair,
-        conductor: conductor(settings, &identity, start, (LogIndex(1), configuration), seed(&identity)),
+        conductor: conductor_settings(
+            settings,
+            &identity,
+            start,
+            LogIndex(1),
+            configuration,
+            seed(&identity),
+        ),
         listeners,
         threading: settings.threads.clone(),
     })

@@ -2,6 +2,8 @@
 //!
 //! A log that was never trimmed can end anywhere. Any other needs a checkpoint, and can't end before it, because the state contains
 //! the entries up to there. The log must also contain the snapshots that its service and its tables need at that point.
+//!
+//! [`PointSearch`] gets each entry once, and does no I/O.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -107,7 +109,7 @@ pub enum NoPoint {
 /// What a restore needs besides the entries.
 pub struct Found {
     pub point: Point,
-    /// The one in force at the point.
+    /// The configuration in force at the point.
     pub configuration: Configuration,
     /// `None` if the log was never trimmed.
     pub checkpoint: Option<Checkpoint>,
@@ -121,6 +123,13 @@ pub struct Found {
     pub misplaced_event: Option<Offset>,
 }
 
+#[derive(Clone, Copy)]
+struct Candidate {
+    point: Point,
+    /// Whether the log can end at this point.
+    can_end: bool,
+}
+
 /// Gets all entries of a log, in order.
 pub struct PointSearch {
     until: Until,
@@ -130,8 +139,8 @@ pub struct PointSearch {
     /// The log can end here and at each later entry.
     oldest: Option<Point>,
     last: Option<Point>,
-    /// The last entry that `until` includes, and whether the log can end there.
-    chosen: Option<(Point, bool)>,
+    /// The last entry that `until` includes.
+    chosen: Option<Candidate>,
     /// An entry was not included. Later ones aren't either, even if a wrong clock has given them an earlier time.
     is_past: bool,
     /// The last entry that precedes the wanted time again.
@@ -163,6 +172,7 @@ impl PointSearch {
         let index = point.header.index;
         let checkpoints = &mut self.checkpoints;
         let needs = self.needs.get_or_insert_with(|| {
+            // The oldest checkpoint that the log continues allows the most points. An untrimmed log needs none.
             checkpoints.retain(|checkpoint| index > LogIndex(1) && checkpoint.id.index.next() >= index);
             checkpoints.truncate(1);
             ServiceNeeds::new(index, checkpoints.first())
@@ -174,10 +184,12 @@ impl PointSearch {
         let is_possible = is_complete && point.header.term > Term::ZERO;
         self.oldest = self.oldest.or(Some(point)).filter(|_| is_possible);
         self.last = Some(point);
+
         self.is_past |= self.is_exact() || !self.until.includes(&point);
         self.clocks.note_events(entry, !self.is_past);
         if !self.is_past {
-            self.chosen = Some((point, is_possible || (is_complete && self.until == Until::End)));
+            let can_end = is_possible || (is_complete && self.until == Until::End);
+            self.chosen = Some(Candidate { point, can_end });
             if point.header.kind == EntryKind::Configuration {
                 self.configuration = entry.configuration().ok();
             }
@@ -195,7 +207,7 @@ impl PointSearch {
 
     /// An entry without events keeps the offset, but can reset a consumer. So the first entry that reaches an offset counts.
     fn is_exact(&self) -> bool {
-        let Some((point, true)) = self.chosen else { return false };
+        let Some(Candidate { point, can_end: true }) = self.chosen else { return false };
         self.until == Until::Offset(point.last_offset()) || self.until == Until::Index(point.header.index)
     }
 
@@ -222,11 +234,15 @@ impl PointSearch {
     pub fn finish(mut self) -> Result<Found, NoPoint> {
         if let Some(last) = self.later_point.map(Box::new) {
             return Err(match self.chosen {
-                Some((first, true)) => NoPoint::Ambiguous { first: Box::new(first), last },
+                Some(Candidate { point, can_end: true }) => {
+                    NoPoint::Ambiguous { first: Box::new(point), last }
+                }
                 _ => NoPoint::OnlyLater { last },
             });
         }
-        let Some((point, true)) = self.chosen else { return Err(NoPoint::TooOld(Box::new(self.oldest()?))) };
+        let Some(Candidate { point, can_end: true }) = self.chosen else {
+            return Err(NoPoint::TooOld(Box::new(self.oldest()?)));
+        };
         let is_missing = match self.until {
             Until::Index(index) => point.header.index < index,
             Until::Offset(offset) => point.last_offset() < offset && !self.is_past,
@@ -235,6 +251,7 @@ impl PointSearch {
         if is_missing {
             return Err(NoPoint::TooNew(Box::new(point)));
         }
+
         let checkpoint = self.checkpoints.pop();
         let configuration = self.configuration.or_else(|| checkpoint.as_ref()?.configuration().ok());
         Ok(Found {

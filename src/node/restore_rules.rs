@@ -82,6 +82,7 @@ impl<D: Disk + Clone> Input<'_, D> {
         let Some(mut source) = source else {
             return Ok(RestoredArchive { source: None, rules: Arc::default(), cluster_version, warnings });
         };
+
         let mut rules = self.restart(source.rules());
         if self.has_tables && self.has_later_erasure(source.rules()) {
             incomplete::add_restore_note(&mut rules, self.point.header.next_offset());
@@ -98,11 +99,13 @@ impl<D: Disk + Clone> Input<'_, D> {
                     .to_owned(),
             );
         }
+
         find_damage(&mut source)?;
         let gaps = find_gaps(&source, self.log_start);
         if !gaps.is_empty() {
             warnings.push(self.give_up(&mut rules, source.rules(), &gaps, policy)?);
         }
+
         let needed = fit_to_version(&mut rules, cluster_version)?;
         if needed > cluster_version {
             warnings.push(format!(
@@ -144,14 +147,14 @@ impl<D: Disk + Clone> Input<'_, D> {
     /// The events before the point that the first rules keep, and that the second ones erase or don't keep.
     fn compare(&self, first: &ArchiveRules, second: &ArchiveRules) -> Result<Difference, NodeFailure> {
         let mut difference = Difference::default();
-        let mut sieve = Sieve::new(Arc::new(second.clone()));
+        let mut keep_filter = Sieve::new(Arc::new(second.clone()));
         visit_kept(self.disk, self.dir, first, self.point.header.next_offset(), |kept| {
             let is_given_up = |rules: &ArchiveRules| rules.lost.iter().any(|lost| lost.contains(kept.offset));
-            if sieve.keeps(kept.offset, &kept.event, LogIndex::ZERO) {
+            if keep_filter.keeps(kept.offset, &kept.event, LogIndex::ZERO) {
                 if kept.offset < self.log_start && is_given_up(second) && !is_given_up(first) {
                     difference.not_kept.add(kept);
                 }
-            } else if sieve.is_erased(kept.offset, &kept.event) {
+            } else if keep_filter.is_erased(kept.offset, &kept.event) {
                 difference.erased.add(kept);
             } else {
                 difference.not_kept.add(kept);
@@ -238,6 +241,7 @@ impl<D: Disk + Clone> Input<'_, D> {
                 rule.pattern.escape_debug()
             ));
         }
+
         let erased = self.compare(&rules, newest)?.erased;
         if !erased.is_empty() {
             warnings
@@ -307,6 +311,7 @@ impl<D: Disk + Clone> Input<'_, D> {
                 }
             }
         })?;
+
         let describe = |(at, gap): (usize, &Span)| {
             let until = time_text(times_after[at].unwrap_or(self.point.header.timestamp_unix_ns));
             let since =

@@ -1,4 +1,8 @@
 //! The certificate of a node and the clients file. Both are read again while the node runs.
+//!
+//! So a new certificate or permission needs no restart. The supervisor reads the files, and passes valid changes to the agents through
+//! [`Access`]. A changed file may be half written or wrong; then the old content stays in force. This module also sets the gauges for
+//! security, and writes no file.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -38,14 +42,20 @@ struct Gauges {
 /// # Errors
 /// The node would not start.
 pub fn check_security(settings: &Settings) -> Result<Vec<String>, String> {
-    Security::read(settings).map(|security| security.find_risks())
+    Security::read(settings).map(|security| security.list_risks())
+}
+
+/// The node's certificate, key and authorities, and the files that they come from.
+struct Tls {
+    files: CredentialFiles,
+    credentials: SharedCredentials,
 }
 
 /// The files in force.
 pub(super) struct Security {
     node_id: NodeId,
     settings: SecuritySettings,
-    files: Option<(CredentialFiles, SharedCredentials)>,
+    tls: Option<Tls>,
     clients: Clients,
     pub(super) access: Access,
     is_reachable_from_other_machines: bool,
@@ -62,7 +72,7 @@ impl Security {
     /// Reads the files, and logs what is unsafe.
     pub(super) fn start(settings: &Settings) -> Result<Self, String> {
         let mut security = Self::read(settings)?;
-        if let Some((_, credentials)) = &security.files {
+        if let Some(Tls { credentials, .. }) = &security.tls {
             tracing::info!("certificate of this node: {}", credentials.get().certificate().fingerprint);
         } else if security.is_open() {
             tracing::warn!(
@@ -78,7 +88,7 @@ impl Security {
         let mut security = Self {
             node_id: settings.node_id,
             settings: settings.security.clone(),
-            files: None,
+            tls: None,
             clients: Clients::new(),
             access: Access::default(),
             is_reachable_from_other_machines: settings.is_reachable_from_other_machines(),
@@ -98,18 +108,18 @@ impl Security {
             security.clients.clone(),
             settings.security.allow_plaintext,
         );
-        security.files = Some((files, credentials));
+        security.tls = Some(Tls { files, credentials });
         Ok(security)
     }
 
     /// Others can reach this node, and it has no certificate.
     const fn is_open(&self) -> bool {
-        self.is_reachable_from_other_machines && self.files.is_none()
+        self.is_reachable_from_other_machines && self.tls.is_none()
     }
 
     /// What is wrong with the files, although the node can use them.
-    fn find_risks(&self) -> Vec<String> {
-        let Some((files, credentials)) = &self.files else { return Vec::new() };
+    fn list_risks(&self) -> Vec<String> {
+        let Some(Tls { files, credentials }) = &self.tls else { return Vec::new() };
         let credentials = credentials.get();
         let mut risks = Vec::new();
         if let Err(problem) = self.check_validity(&credentials) {
@@ -122,6 +132,7 @@ impl Security {
         if self.find_client_refusal() == Some(ClientRefusal::NoClients) {
             risks.push("this node refuses all clients, because security.clients names nobody".to_owned());
         }
+
         let key = &files.key;
         let mode = std::fs::metadata(key).map_or(0, |metadata| metadata.permissions().mode());
         if mode & 0o004 != 0 {
@@ -142,7 +153,7 @@ impl Security {
     }
 
     fn log_new_risks(&mut self) {
-        let risks = self.find_risks();
+        let risks = self.list_risks();
         for risk in risks.iter().filter(|risk| !self.risks.contains(risk)) {
             tracing::warn!("{risk}");
         }
@@ -182,7 +193,7 @@ impl Security {
 
     /// Why no new client can connect, as far as this is certain.
     fn find_client_refusal(&self) -> Option<ClientRefusal> {
-        let (_, credentials) = self.files.as_ref()?;
+        let Tls { credentials, .. } = self.tls.as_ref()?;
         if self.access.allows_plaintext() {
             return None;
         }
@@ -213,24 +224,27 @@ impl Security {
     fn update_gauges(&self) {
         let Some(gauges) = &self.gauges else { return };
         gauges.is_open.set(u64::from(self.is_open()));
-        gauges.allows_plaintext.set(u64::from(self.files.is_some() && self.access.allows_plaintext()));
-        let validity = self.files.as_ref().map(|(_, credentials)| credentials.get().validity());
+        gauges.allows_plaintext.set(u64::from(self.tls.is_some() && self.access.allows_plaintext()));
+        let validity = self.tls.as_ref().map(|tls| tls.credentials.get().validity());
         let seconds = |time: Option<SystemTime>| {
             time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok())
                 .map_or(0, |time| time.as_secs())
         };
         gauges.certificate_end.set(seconds(validity.map(|validity| validity.end)));
         gauges.certificate_renewal.set(seconds(validity.map(|validity| validity.renewal())));
+
         let refusal = self.find_client_refusal();
         gauges.client_refusal.set(refusal.map_or(0, |refusal| refusal as u64));
         let ends_soon = validity.is_some_and(|validity| validity.ends_soon());
         gauges.control.set_client_refusal(refusal.or(ends_soon.then_some(ClientRefusal::ExpiresSoon)));
+
         // Zero stands for a node without certificates.
         let checksum = |text: String| hash64(0, text.as_bytes()) | 1;
-        let authorities = self.files.as_ref().map(|(_, credentials)| credentials.get().root_authorities());
+        let authorities = self.tls.as_ref().map(|tls| tls.credentials.get().root_authorities());
         gauges.authorities_checksum.set(authorities.map_or(0, |all| checksum(format!("{all:?}"))));
-        let clients = self.files.as_ref().map(|_| checksum(format!("{:?}", self.clients)));
+        let clients = self.tls.as_ref().map(|_| checksum(format!("{:?}", self.clients)));
         gauges.clients_checksum.set(clients.unwrap_or(0));
+
         let mut texts = self.access.plaintext_counters();
         texts.extend(self.problem.iter().flat_map(|problem| split_text(names::SECURITY_PROBLEM, problem)));
         gauges.registry.set_texts(texts);
@@ -238,7 +252,7 @@ impl Security {
 
     /// Reads the files again if it is time. Invalid ones change nothing. True: agents must close connections.
     pub(super) fn read_again(&mut self) -> bool {
-        if self.files.is_none() || self.read_at.elapsed() < READ_INTERVAL {
+        if self.tls.is_none() || self.read_at.elapsed() < READ_INTERVAL {
             return false;
         }
         self.read_at = Instant::now();
@@ -258,7 +272,7 @@ impl Security {
     }
 
     fn read_credentials_again(&self) -> Result<(), String> {
-        let Some((files, shared)) = &self.files else { return Ok(()) };
+        let Some(Tls { files, credentials: shared }) = &self.tls else { return Ok(()) };
         let changed = shared.get().read_again(files).map_err(|error| error.to_string())?;
         if let Some(new) = changed {
             self.check_owner(&new)?;

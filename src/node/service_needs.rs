@@ -1,4 +1,7 @@
-//! Finds out whether a log has all that its service and its tables need. A node that was too slow can have a log without the saved state.
+//! Finds out whether a restore can rebuild the service and the tables from a log. Does no I/O.
+//!
+//! Each of them needs all entries that follow the state in its last snapshot. An intact log is not enough: a node that was too slow can
+//! have a log that begins later.
 
 use crate::base::ids::{COUNTER_MAX, LogIndex, ProducerId};
 use crate::base::service::ServiceKind;
@@ -6,10 +9,18 @@ use crate::entry::{EntryKind, EntryView, OpenProducer};
 use crate::log::Checkpoint;
 use crate::stream::Producers;
 
+/// The order compares the producers first, so a service that was opened later replaces an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Need {
+    producer: ProducerId,
+    /// The first entry that the service needs. `COUNTER_MAX`: the service is deleted.
+    first: LogIndex,
+}
+
 pub(super) struct ServiceNeeds {
     first: LogIndex,
-    /// For each kind of service: its producer, and the first entry that it needs. A deleted one needs none.
-    needs: [Option<(ProducerId, LogIndex)>; 2],
+    /// The index is a [`ServiceKind`].
+    needs: [Option<Need>; 2],
 }
 
 impl ServiceNeeds {
@@ -18,8 +29,10 @@ impl ServiceNeeds {
         let producers = checkpoint.and_then(|checkpoint| {
             Producers::decode_state(&checkpoint.producers, &checkpoint.configuration().ok()?).ok()
         });
-        let needs = ServiceKind::ALL
-            .map(|kind| producers.as_ref()?.stored(kind).map(|stored| (stored.id, stored.saved.next_index)));
+        let needs = ServiceKind::ALL.map(|kind| {
+            let stored = producers.as_ref()?.stored(kind)?;
+            Some(Need { producer: stored.id, first: stored.saved.next_index })
+        });
         Self { first, needs }
     }
 
@@ -28,7 +41,7 @@ impl ServiceNeeds {
         let index = entry.header().index;
         let mut open = |kind: ServiceKind, start| {
             let need = &mut self.needs[kind as usize];
-            *need = Some((ProducerId(index.0), start)).max(*need);
+            *need = Some(Need { producer: ProducerId(index.0), first: start }).max(*need);
         };
         if let Ok(OpenProducer { service: Some(start), .. }) = entry.open_producer() {
             open(ServiceKind::Program, start.index);
@@ -36,11 +49,14 @@ impl ServiceNeeds {
         if entry.header().kind == EntryKind::BeginTables {
             open(ServiceKind::Tables, index);
         }
+
         let saved = entry.state_part().ok().filter(|(part, _)| part.is_last());
-        let deleted = entry.deleted_producer().ok().map(|id| (id, LogIndex(COUNTER_MAX)));
-        if let Some((id, index)) = saved.map(|(part, _)| (part.id, part.next_index)).or(deleted) {
-            for (_, needed) in self.needs.iter_mut().flatten().filter(|(known, _)| *known == id) {
-                *needed = index.max(*needed);
+        let saved = saved.map(|(part, _)| Need { producer: part.id, first: part.next_index });
+        let deleted =
+            entry.deleted_producer().ok().map(|producer| Need { producer, first: LogIndex(COUNTER_MAX) });
+        if let Some(new) = saved.or(deleted) {
+            for need in self.needs.iter_mut().flatten().filter(|need| need.producer == new.producer) {
+                need.first = need.first.max(new.first);
             }
         }
     }
@@ -51,7 +67,7 @@ impl ServiceNeeds {
 
     /// Whether the log is complete if it ends after the last entry so far.
     pub(super) fn are_met(&self) -> bool {
-        self.needs.iter().flatten().all(|(_, needed)| *needed >= self.first)
+        self.needs.iter().flatten().all(|need| need.first >= self.first)
     }
 }
 

@@ -277,9 +277,16 @@ wire_choice!(ArchiveChange<'a> {
     3 => AcceptLoss {},
 });
 
+/// Names the events of an erasure without storing their topic or key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ErasureHash {
+    pub topic_crc: u32,
+    pub selector: [u8; 16],
+}
+
 impl ArchiveChange<'_> {
     /// The request for an erasure with these two fields.
-    pub const fn erase((topic_crc, selector): (u32, [u8; 16])) -> Self {
+    pub const fn erase(ErasureHash { topic_crc, selector }: ErasureHash) -> Self {
         let number = u128::from_le_bytes(selector);
         Self::Erase { topic_crc, selector: [number as u64, (number >> 64) as u64] }
     }

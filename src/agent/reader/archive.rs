@@ -4,7 +4,7 @@ use super::old_times::OldTimes;
 use super::pace::Pace;
 use super::{Reader, SCRUB_EVERY_NS, SEARCH_NS};
 use crate::agent::rings::commands::{ArchiveNews, ArchiveQuery, ArchiveTask};
-use crate::archive::{Archive, ArchiveError, LogSource, Step};
+use crate::archive::{Archive, ArchiveError, FoundTime, LogSource, Step};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchivedTopics, NEVER, Span};
@@ -164,7 +164,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
         archive.set_rules(self.rings.archive_rules.get());
         let Some(first) = self.log.first_index().filter(|first| *first >= log_start) else { return };
-        match archive.load((first, self.log.first_offset())) {
+        match archive.load(first, self.log.first_offset()) {
             Ok(()) => {
                 *is_ready |= *is_caught_up || archive.newest_rules() <= committed.max(archive.rules().index);
                 self.archiving.hurry();
@@ -353,9 +353,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                 archive.read_piece(*request).map(|piece| ArchiveAnswer::Events { piece })
             }
             ArchiveQuery::Time { span, unix_ns } => {
-                archive.find_time(*span, *unix_ns).map(|(offset, has_earlier)| ArchiveAnswer::Start {
-                    offset,
-                    is_complete: has_earlier || span.first == Offset(1),
+                archive.find_time(*span, *unix_ns).map(|FoundTime { offset, has_earlier }| {
+                    ArchiveAnswer::Start { offset, is_complete: has_earlier || span.first == Offset(1) }
                 })
             }
             ArchiveQuery::ClockStep { question, recorded } => {

@@ -283,7 +283,11 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     fn scrub(&mut self, now_ns: u64) -> usize {
         if matches!(self.scrub, Scrub::Waiting) && self.log.first_index().is_some() {
             self.scrub = match self.log.unread() {
-                Some((next, last)) => Scrub::Under { next, last, at_ns: now_ns + SCRUB_EVERY_NS },
+                Some(unread) => Scrub::Under {
+                    next: *unread.start(),
+                    last: *unread.end(),
+                    at_ns: now_ns + SCRUB_EVERY_NS,
+                },
                 None => Scrub::Done,
             };
         }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use crate::archive::{Archive, ArchiveError};
+use crate::archive::{Archive, ArchiveError, FoundTime};
 use crate::base::ids::Offset;
 use crate::entry::{Span, Stored};
 use crate::log::Disk;
@@ -24,7 +24,7 @@ pub(super) fn find_stored_since<D: Disk>(
     let mut older_before = Offset(1);
     let mut first = archived.first;
     for intact in archived.without(rules.lost.iter().copied()) {
-        let (found, has_earlier) = archive.find_time(intact, unix_ns)?;
+        let FoundTime { offset: found, has_earlier } = archive.find_time(intact, unix_ns)?;
         first = found;
         if has_earlier {
             older_before = found;

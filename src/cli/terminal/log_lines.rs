@@ -19,6 +19,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::base::ids::NodeId;
 use crate::config::LogFormat;
+use crate::node::RaftStatus;
 
 /// Lines that wait for a blocked stderr. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 1024;
@@ -34,7 +35,7 @@ enum Message {
 
 static STDERR: OnceLock<SyncSender<Message>> = OnceLock::new();
 
-type Leadership = Box<dyn Fn() -> Option<(bool, u64)> + Send>;
+type Leadership = Box<dyn Fn() -> Option<RaftStatus> + Send>;
 
 /// The node of this process, if its messages are JSON.
 static JSON: OnceLock<NodeId> = OnceLock::new();
@@ -48,7 +49,7 @@ pub fn set_format(format: LogFormat, node_id: NodeId) {
 }
 
 /// JSON lines then contain the role and the term that this returns.
-pub fn set_leadership(leadership: impl Fn() -> Option<(bool, u64)> + Send + 'static) {
+pub fn set_leadership(leadership: impl Fn() -> Option<RaftStatus> + Send + 'static) {
     if let Ok(mut current) = LEADERSHIP.lock() {
         *current = Some(Box::new(leadership));
     }
@@ -197,7 +198,7 @@ fn to_json(node_id: NodeId, level: &str, message: &str) -> String {
     let mut time = String::new();
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
     let leadership = LEADERSHIP.lock().ok().and_then(|current| current.as_ref()?());
-    let leadership = leadership.map_or_else(String::new, |(is_leader, term)| {
+    let leadership = leadership.map_or_else(String::new, |RaftStatus { is_leader, term }| {
         let role = if is_leader { "leader" } else { "follower" };
         format!(",\"role\":\"{role}\",\"term\":{term}")
     });

@@ -1,4 +1,7 @@
 //! Writes checkpoints, step by step as [`retention`](crate::log::retention) describes, and installs those of a leader.
+//!
+//! A finished checkpoint also trims the segments that neither checkpoint needs. So on a full disk, only a checkpoint may be able to free
+//! space. It then gets the space of spare files, of the reserve, and at last of the older checkpoint.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -12,7 +15,7 @@ use crate::log::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use crate::log::error::LogError;
 use crate::log::layout::{SegmentHeader, segment_name};
 use crate::log::replaced::ReplacedLog;
-use crate::log::retention::{CheckpointFile, Stage};
+use crate::log::retention::{CheckpointFile, Draft, Stage};
 use crate::log::scanner::Tail;
 use crate::raft::TermRuns;
 
@@ -65,14 +68,16 @@ impl<D: Disk> LogStore<D> {
                 self.begin_flush()?;
             }
             Some(Stage::Requested(request)) => match self.flush_and_write_checkpoint(&request) {
-                Ok(file) => self.continue_image(request, file, 0)?,
+                Ok(draft) => self.continue_image(request, draft, 0)?,
                 Err(error) if error.is_retryable() => self.checkpoints.retry(request),
                 Err(error) => return Err(error),
             },
-            Some(Stage::Writing(request, file, start)) => self.continue_image(request, file, start)?,
-            Some(Stage::Written(file, written)) => {
+            Some(Stage::Writing { request, draft, written_bytes }) => {
+                self.continue_image(request, draft, written_bytes)?;
+            }
+            Some(Stage::Written(Draft { file, checkpoint })) => {
                 self.sync_later(None, move || file.sync_data())?;
-                self.checkpoints.set_stage(Stage::Synced(written));
+                self.checkpoints.set_stage(Stage::Synced(checkpoint));
             }
             Some(Stage::Synced(written)) => {
                 self.name_checkpoint(written)?;
@@ -121,7 +126,7 @@ impl<D: Disk> LogStore<D> {
     fn flush_and_write_checkpoint(
         &mut self,
         request: &CheckpointRequest,
-    ) -> Result<(D::File, CheckpointFile), LogError> {
+    ) -> Result<Draft<D::File>, LogError> {
         assert!(request.id.index <= self.last().index, "the checkpoint is after the end of the log");
         // Recovery treats a checkpoint as a watermark.
         if !self.ends.is_flushed(request.id.index) {
@@ -136,7 +141,7 @@ impl<D: Disk> LogStore<D> {
         &mut self,
         request: &CheckpointRequest,
         first: &SegmentHeader,
-    ) -> Result<(D::File, CheckpointFile), LogError> {
+    ) -> Result<Draft<D::File>, LogError> {
         loop {
             let error = match self.checkpoints.write(&self.files, request, first) {
                 Ok(written) => {
@@ -180,17 +185,17 @@ impl<D: Disk> LogStore<D> {
     fn continue_image(
         &mut self,
         request: CheckpointRequest,
-        (file, written): (D::File, CheckpointFile),
+        draft: Draft<D::File>,
         start: usize,
     ) -> Result<(), LogError> {
         let bytes_max = (self.files.options().segment_bytes() as usize / 16).min(PIECE_BYTES_MAX);
         let piece_bytes = choose_piece_bytes(request.image.len(), bytes_max);
         let end = request.image.len().min(start + piece_bytes);
-        match self.write_image(&file, &request, start..end) {
+        match self.write_image(&draft.file, &request, start..end) {
             Ok(()) if end < request.image.len() => {
-                self.checkpoints.set_stage(Stage::Writing(request, (file, written), end))
+                self.checkpoints.set_stage(Stage::Writing { request, draft, written_bytes: end })
             }
-            Ok(()) => self.checkpoints.note_written(request, file, written),
+            Ok(()) => self.checkpoints.note_written(request, draft),
             Err(error) if error.is_retryable() => self.checkpoints.retry(request),
             Err(error) => return Err(error),
         }
@@ -252,19 +257,22 @@ impl<D: Disk> LogStore<D> {
         self.finish_syncs()?;
         self.ends.drop_staged();
         self.checkpoints.cancel();
+
         let at = Tail { id: base.id, chain: base.chain, next_offset: base.next_offset, end_position: 0 };
         // Whether the file is recycled is not known yet. It matters only if this header must be rebuilt.
         let header = self.segments.next_header(at, generation, true, self.files.options());
         for _ in 0..2 {
-            let (checkpoint, written) = self.write_checkpoint(request, &header)?;
-            self.write_image(&checkpoint, request, 0..request.image.len())?;
-            checkpoint.sync_data().map_err(|error| self.files.fail_sync(error))?;
+            let Draft { file, checkpoint: written } = self.write_checkpoint(request, &header)?;
+            self.write_image(&file, request, 0..request.image.len())?;
+            file.sync_data().map_err(|error| self.files.fail_sync(error))?;
             self.name_checkpoint(written)?;
             self.finish_syncs()?;
             self.checkpoints.note_durable(written);
         }
+
         self.watermark.raise_commit_hint(base.id.index);
         let (header, file) = self.create_segment(at, generation)?;
+        assert_eq!(self.checkpoints.obsolete_below(), header.seq, "no checkpoint may need the old log");
         self.segments.clear();
         self.ends.forget_events(base.log_time_ns);
         self.continue_in(at, header, file);

@@ -1,4 +1,7 @@
 //! Work for idle times: the watermark, the copy of the hard state, the next segment, and files to delete.
+//!
+//! Entries would wait for this work, so it is done in small steps. A busy log may never be idle. So the log writer also asks which steps
+//! are due, and does them between flushes.
 
 use super::LogStore;
 use crate::log::disk::{Disk, DiskErrorKind};
@@ -21,8 +24,8 @@ pub struct IdleWork {
 
 impl<D: Disk> LogStore<D> {
     /// Does idle work. Seals the last full segment, writes and syncs the watermark once the log was idle for
-    /// [`IDLE_WATERMARK_NS`](crate::log::IDLE_WATERMARK_NS), prepares one slice of the next segment, and deletes files that no reader uses. Waits for
-    /// the disk.
+    /// [`IDLE_WATERMARK_NS`](crate::log::IDLE_WATERMARK_NS), prepares one slice of the next segment, and deletes files that no reader
+    /// uses. Waits for the disk.
     ///
     /// # Errors
     /// Final. A refused file is not an error here; it is retried after a second.
@@ -34,6 +37,7 @@ impl<D: Disk> LogStore<D> {
         if self.is_syncing() {
             return Ok(IdleWork { preparing: true, ..IdleWork::default() });
         }
+
         let flushed = (!self.has_unflushed()).then(|| self.flushed_index());
         let watermark_flushed =
             self.watermark.is_due_when_idle(&self.segments.active().slot, flushed, now_ns);
@@ -41,6 +45,7 @@ impl<D: Disk> LogStore<D> {
             self.write_watermark(false)?;
             self.begin_sync_of_active()?;
         }
+
         self.spares.retry_if_due(now_ns);
         self.spares.note_growth(0, false, now_ns);
         let preparing = self.prepare_slice()?;
@@ -80,11 +85,11 @@ impl<D: Disk> LogStore<D> {
 
     /// Whether a step for a segment or a checkpoint is due, and need not wait for a sync or a pause.
     pub fn has_next_step(&self) -> bool {
-        (self.syncs.has_unnamed()
+        let is_due = self.syncs.has_unnamed()
             || !self.segments.is_sealed()
             || (self.has_checkpoint_work() && !self.is_writing_image())
-            || self.is_preparation_due())
-            && !self.syncs.is_running()
+            || self.is_preparation_due();
+        is_due && !self.syncs.is_running()
     }
 
     /// Prepares one slice of the next segment. Returns `true` if more remains.
@@ -120,6 +125,9 @@ impl<D: Disk> LogStore<D> {
         let count = unused.len();
         let mut needs_sync = false;
         for Removed { segment, may_recycle } in unused {
+            let is_live = self.segments.live().iter().any(|live| live.segment.seq() == segment.seq());
+            assert!(!is_live, "segment {} is still a part of the log", segment.seq());
+
             let is_clean = self.purge.release(segment.header());
             let fits = segment.header().segment_bytes == self.files.options().segment_bytes();
             let recycle = (may_recycle && is_clean && fits).then_some(segment.seq());

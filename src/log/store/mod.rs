@@ -183,9 +183,14 @@ impl<D: Disk> LogStore<D> {
         self.segment_count() as u64 * self.files.options().segment_bytes()
     }
 
-    /// The number of files that can become the next segments, and the size of each.
-    pub fn count_spares(&self) -> (u64, u64) {
-        (self.spares.count() as u64, self.files.options().segment_bytes())
+    /// The number of files that can become the next segments.
+    pub fn count_spares(&self) -> u64 {
+        self.spares.count() as u64
+    }
+
+    /// The size of a new segment file.
+    pub fn segment_bytes(&self) -> u64 {
+        self.files.options().segment_bytes()
     }
 
     /// Stages an entry. If it does not fit into the segment, a new segment is started first. By then all earlier
@@ -211,6 +216,7 @@ impl<D: Disk> LogStore<D> {
             ENTRIES_POSITION + len <= self.files.options().segment_bytes(),
             "the entry does not fit into a segment"
         );
+
         while self.needs_roll(&entry) {
             self.roll()?;
         }

@@ -20,7 +20,7 @@ use crate::log::LogOptions;
 use crate::log::checkpoint_files::{CHECKPOINT_FREE, CHECKPOINT_TEMPORARY};
 use crate::log::disk::{Disk, DiskFile};
 use crate::log::end_record::EndRecord;
-use crate::log::ends::Ends;
+use crate::log::ends::{Ends, FirstEvent};
 use crate::log::error::LogError;
 use crate::log::files::Files;
 use crate::log::hard_state::{HardStateFile, StoredHardState, doubt_cache};
@@ -80,7 +80,7 @@ impl<D: Disk> LogStore<D> {
         options: LogOptions,
         visitor: &mut dyn FnMut(&EntryView<'_>, LogIndex),
     ) -> Result<(Self, Recovered), LogError> {
-        Self::open_at(disk, data_dir, options, (Depth::All, false), &mut EntriesOnly(visitor))
+        Self::open_at(disk, data_dir, options, Depth::All, false, &mut EntriesOnly(visitor))
     }
 
     /// As [`LogStore::open`], but starts at the newest checkpoint, if there is one: `visitor` receives it and the
@@ -92,7 +92,7 @@ impl<D: Disk> LogStore<D> {
         visitor: &mut dyn RecoveryVisitor,
     ) -> Result<(Self, Recovered), LogError> {
         let depth = Depth::FromCheckpoint(options.start_read_bytes);
-        Self::open_at(disk, data_dir, options, (depth, false), visitor)
+        Self::open_at(disk, data_dir, options, depth, false, visitor)
     }
 
     /// As [`LogStore::open_from_checkpoint`], for a node that accepts the loss of entries (decision 0008). Only
@@ -104,14 +104,15 @@ impl<D: Disk> LogStore<D> {
         visitor: &mut dyn RecoveryVisitor,
     ) -> Result<(Self, Recovered), LogError> {
         let depth = Depth::FromCheckpoint(options.start_read_bytes);
-        Self::open_at(disk, data_dir, options, (depth, true), visitor)
+        Self::open_at(disk, data_dir, options, depth, true, visitor)
     }
 
     fn open_at(
         disk: D,
         data_dir: &Path,
         options: LogOptions,
-        (depth, ignores_commit_hints): (Depth, bool),
+        depth: Depth,
+        ignores_commit_hints: bool,
         visitor: &mut dyn RecoveryVisitor,
     ) -> Result<(Self, Recovered), LogError> {
         let identity = Identity::read(&disk, data_dir)?;
@@ -128,17 +129,21 @@ impl<D: Disk> LogStore<D> {
         let group_dir = log_directory.group_dir;
         let directory = disk.open_dir(&group_dir)?;
         directory.sync()?;
+
         let (hard_state, mut stored) = HardStateFile::open(&disk, &hard_state, true)?;
         let before = stored.unconfirmed_tail;
         let unconfirmed = survey.report.cut.as_ref().and_then(|cut| cut.unconfirmed);
         // A log that reaches the unconfirmed tail has none.
         stored.unconfirmed_tail = before.max(unconfirmed).filter(|unconfirmed| *unconfirmed > survey.tail.id);
-        let recovered = describe(&disk, identity, &survey, (&stored, hard_state.number()));
+        let recovered = to_recovered(&disk, identity, &survey, &stored, hard_state.number());
         let first_event = survey.live.last().and_then(find_first_event);
         let is_cut = survey.report.cut.is_some();
+
+        // A new segment needs a higher number than all files, and must not be obsolete by the checkpoint.
         let numbers = survey.live.iter().map(|live| &live.segment).chain(&survey.superseded).map(|s| s.seq());
         let last_seq = numbers.chain(survey.obsolete.iter().copied()).max().unwrap_or(0);
         let last_seq = last_seq.max(survey.checkpoints.first_seq().saturating_sub(1));
+
         let mut store = Self {
             ends: Ends::new(survey.tail, survey.last_log_time_ns, first_event),
             segments: Segments::new(identity.cluster_id, survey.live, survey.superseded, last_seq),
@@ -149,7 +154,7 @@ impl<D: Disk> LogStore<D> {
             topic_counter: TopicCounter::default(),
             checkpoints: Checkpoints::new(&survey.checkpoints),
             end_record: EndRecord::new(identity.incarnation),
-            files: Files::new(disk, (group_dir, directory), options, (hard_state, stored.clone()), lock),
+            files: Files::new(disk, group_dir, directory, options, hard_state, stored.clone(), lock),
         };
         if stored.unconfirmed_tail != before {
             store.write_hard_state(&stored)?;
@@ -205,9 +210,9 @@ fn name_next_segment<D: Disk>(log: &LogDirectory<'_, D>) -> Result<(), LogError>
     }
     let names = log.disk.list(&log.group_dir)?;
     let seq = names.iter().filter_map(|name| parse_segment_name(name)).max().unwrap_or(0) + 1;
-    // After a power loss, it can have any content.
+    // After a power loss, the spare file can have any content.
     let Ok(next) = log.open_one(spare.clone(), seq, &mut RecoveryReport::default()) else { return Ok(()) };
-    // It also makes the old segment durable, on which the new one relies. The caller reports errors.
+    // The survey also makes the old segment durable, on which the new one relies. The caller reports errors.
     let Ok(survey) = log.survey(Depth::FromCheckpoint(0), &mut EntriesOnly(&mut |_, _| {})) else {
         return Ok(());
     };
@@ -225,11 +230,12 @@ fn name_next_segment<D: Disk>(log: &LogDirectory<'_, D>) -> Result<(), LogError>
     Ok(())
 }
 
-fn describe<D: Disk>(
+fn to_recovered<D: Disk>(
     disk: &D,
     identity: Identity,
     survey: &Survey<D::File>,
-    (stored, number): (&StoredHardState, u64),
+    stored: &StoredHardState,
+    hard_state_number: u64,
 ) -> Recovered {
     Recovered {
         log_start: survey.checkpoints.newest.as_ref().map_or(LogStart::START, |newest| newest.log_start),
@@ -244,13 +250,13 @@ fn describe<D: Disk>(
         last_log_time_ns: survey.last_log_time_ns,
         commit_hint: survey.commit_hint,
         unconfirmed_tail: stored.unconfirmed_tail,
-        has_cache: EndRecord::new(identity.incarnation).is_reached(disk, survey.tail.id, number),
+        has_cache: EndRecord::new(identity.incarnation).is_reached(disk, survey.tail.id, hard_state_number),
         report: survey.report.clone(),
     }
 }
 
 /// Index and log time of the first entry with events in a segment.
-fn find_first_event<F: DiskFile>(live: &Live<F>) -> Option<(LogIndex, u64)> {
+fn find_first_event<F: DiskFile>(live: &Live<F>) -> Option<FirstEvent> {
     let end = live.segment.published().end_position;
     let mut scanner = Scanner::new(live.segment.file(), end);
     let mut position = ENTRIES_POSITION;
@@ -258,7 +264,7 @@ fn find_first_event<F: DiskFile>(live: &Live<F>) -> Option<(LogIndex, u64)> {
         // Recovery has checked these entries, or the reader will.
         let header = scanner.header(position).ok()?.ok()?;
         if header.event_count > 0 {
-            return Some((header.index, header.log_time_ns));
+            return Some(FirstEvent { index: header.index, log_time_ns: header.log_time_ns });
         }
         position += u64::from(header.total_bytes);
     }

@@ -1,4 +1,6 @@
 //! Carries out a [purge](crate::log::purge) in small steps, between the writes of entries.
+//!
+//! The steps delete the files that wait to be recycled, sync the directory, and write zeros after the last entry of each recycled segment.
 
 use std::sync::Arc;
 

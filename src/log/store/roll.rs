@@ -1,5 +1,7 @@
 //! Starts a new segment when one is full or too old, when a suffix is truncated, or after a torn write.
 //!
+//! Readers may have mapped the old file, so a truncation never overwrites entries. The header of the new segment supersedes them instead.
+//!
 //! A crash after any of these steps is safe:
 //!
 //! 1. Sync the part of the old segment that is kept. Nothing has changed yet.
@@ -22,6 +24,7 @@ use crate::log::error::LogError;
 use crate::log::layout::{SPARE_NAME, SegmentHeader, Slot, encode_head, segment_name};
 use crate::log::scanner::Tail;
 use crate::log::segment::Segment;
+use crate::log::spares::Spare;
 use crate::log::syncs::Unnamed;
 
 impl<D: Disk> LogStore<D> {
@@ -41,11 +44,12 @@ impl<D: Disk> LogStore<D> {
 
     /// Continues the log in the spare file, without a sync. Returns `false` if there is none.
     fn continue_in_spare(&mut self) -> Result<bool, LogError> {
-        let Some((spare, is_recycled)) = self.spares.peek() else { return Ok(false) };
+        let Some(spare) = self.spares.peek() else { return Ok(false) };
         let at = self.ends.written();
-        let header = self.segments.next_header(at, self.generation(), is_recycled, self.files.options());
-        self.write_head(spare, &header).map_err(|error| self.files.fail(error))?;
-        let (file, _) = self.spares.take(&mut self.files)?;
+        let header =
+            self.segments.next_header(at, self.generation(), spare.is_recycled, self.files.options());
+        self.write_head(&spare.file, &header).map_err(|error| self.files.fail(error))?;
+        let Spare { file, .. } = self.spares.take(&mut self.files)?;
         self.continue_in(at, header, file);
         self.syncs.set_unnamed(Unnamed::Written);
         Ok(true)
@@ -101,7 +105,8 @@ impl<D: Disk> LogStore<D> {
     pub(super) fn start_segment(&mut self, at: Tail, generation: u64) -> Result<(), LogError> {
         while self.seal_step()? {}
         let (header, file) = self.create_segment(at, generation)?;
-        let sealed = self.segments.supersede(at, &header, at.id.index < self.ends.written().id.index);
+        let is_cut = at.id.index < self.ends.written().id.index;
+        let sealed = self.segments.supersede(at, &header, is_cut);
         if sealed.map_err(|error| self.files.fail_sync(error))? {
             self.files.progress().record_step();
         }
@@ -116,7 +121,7 @@ impl<D: Disk> LogStore<D> {
         at: Tail,
         generation: u64,
     ) -> Result<(SegmentHeader, D::File), LogError> {
-        let (file, is_recycled) = self.spares.take(&mut self.files)?;
+        let Spare { file, is_recycled, .. } = self.spares.take(&mut self.files)?;
         let header = self.segments.next_header(at, generation, is_recycled, self.files.options());
         self.files.note_sync(self.write_head(&file, &header).and_then(|()| file.sync_data()))?;
         let renamed = self

@@ -1,13 +1,18 @@
 //! Flushes and other syncs. In a `memory` cluster, the reader does them ([`syncs`](crate::log::syncs)).
+//!
+//! [`LogStore::sync_later`] hides that difference from the rest of the store. The flushed end of the log advances only when the result of
+//! a sync is known.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Flushed, LogStore};
 use crate::log::disk::{Disk, DiskError, DiskFile};
+use crate::log::ends::Writeback;
 use crate::log::error::LogError;
 use crate::log::layout::Slot;
 use crate::log::scanner::Tail;
+use crate::log::syncs::FinishedSync;
 
 /// Starting the writeback of this size needs under 100 µs of CPU time.
 const SLICE_BYTES: u64 = 256 << 10;
@@ -67,7 +72,7 @@ impl<D: Disk> LogStore<D> {
     /// # Errors
     /// As for [`LogStore::continue_syncs`].
     pub fn begin_writeback(&mut self) -> Result<(), LogError> {
-        let Some((at, len)) = self.ends.take_writeback() else { return Ok(()) };
+        let Some(Writeback { position, len }) = self.ends.take_writeback() else { return Ok(()) };
         let segment = Arc::clone(&self.segments.active().segment);
         let slice = if self.syncs.is_sliced { SLICE_BYTES } else { len };
         self.sync_later(None, move || {
@@ -75,7 +80,7 @@ impl<D: Disk> LogStore<D> {
                 if done > 0 {
                     std::thread::sleep(SLICE_PAUSE);
                 }
-                segment.file().start_writeback(at + done, slice.min(len - done));
+                segment.file().start_writeback(position + done, slice.min(len - done));
             }
             Ok(())
         })
@@ -133,8 +138,8 @@ impl<D: Disk> LogStore<D> {
 
     fn finish_sync(&mut self) -> Result<Option<Duration>, LogError> {
         let mut took = None;
-        if let Some((synced, duration, flushed)) = self.syncs.finish() {
-            self.note_sync(synced, flushed)?;
+        if let Some(FinishedSync { result, duration, flushed }) = self.syncs.finish() {
+            self.note_sync(result, flushed)?;
             took = flushed.map(|_| if D::IS_SIMULATED { Duration::ZERO } else { duration });
         }
         self.continue_naming()?;

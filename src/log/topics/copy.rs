@@ -5,7 +5,9 @@
 //! copied: each node ends its segments elsewhere, so the first requested place can be inside a list. That part is counted from
 //! the log. As for all lists, the chain value at its end proves that both nodes mean the same entries.
 
-use super::{BLOCK_BYTES, CountedPart, Disk, DiskError, ListHeader, LogReader, ReadError, TopicLists};
+use super::{
+    BLOCK_BYTES, CountedPart, Disk, DiskError, ListHeader, LogReader, ReadError, RequestedPart, TopicLists,
+};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::limits::NODES_MAX;
 use crate::entry::{CopiedList, Place, TopicCounts};
@@ -82,8 +84,8 @@ impl<D: Disk> TopicLists<D> {
         end: Place,
         log: &mut LogReader<D::File>,
     ) -> Result<Option<CopiedList>, ReadError> {
-        let begun = self.requested.extract_if(.., |(requested, _)| *requested == end).last();
-        let begun = begun.map(|(_, part)| part).filter(|part| part.start == start);
+        let begun = self.requested.extract_if(.., |requested| requested.end == end).last();
+        let begun = begun.map(|requested| requested.part).filter(|part| part.start == start);
         let mut part = begun.unwrap_or_else(|| CountedPart::new(start));
         let counted_before = part.end;
         let fits = |part: &CountedPart| part.counts.encoded_bytes() <= CopiedList::ROWS_BYTES_MAX;
@@ -99,7 +101,7 @@ impl<D: Disk> TopicLists<D> {
             (part.end != counted_before).then(|| CopiedList::unfinished(end))
         };
         self.requested.truncate(NODES_MAX - 1);
-        self.requested.insert(0, (end, part));
+        self.requested.insert(0, RequestedPart { end, part });
         Ok(copy)
     }
 }

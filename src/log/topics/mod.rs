@@ -1,5 +1,8 @@
 //! Topic lists: files that say which topics a part of the log contains (decision 0021). The reader writes and reads them.
 //!
+//! All topics share one log, so a search for a rare topic would read every entry. With the lists, it skips the parts without that topic.
+//! A list also outlives its segment, and then shows whether a reader has missed deleted events.
+//!
 //! A list only repeats the log. So it is never synced, and one that is missing or damaged is made again. Its name contains
 //! its whole header, so a start opens no list.
 
@@ -150,6 +153,13 @@ pub enum ListStep {
     Failed(DiskError),
 }
 
+/// A part of the log that is being counted for another node.
+struct RequestedPart {
+    /// Where the other node wants the list to end.
+    end: Place,
+    part: CountedPart,
+}
+
 pub struct TopicLists<D> {
     disk: D,
     dir: PathBuf,
@@ -171,8 +181,8 @@ pub struct TopicLists<D> {
     counted: Vec<CountedPart>,
     /// The end of the next list to copy from another node.
     wanted: Option<Place>,
-    /// The parts of the log that are counted for other nodes, each with its requested end.
-    requested: Vec<(Place, CountedPart)>,
+    /// The latest request comes first.
+    requested: Vec<RequestedPart>,
     has_work: bool,
 }
 
@@ -227,7 +237,9 @@ impl<D: Disk> TopicLists<D> {
         self.starts = log.segments().map(Place::before).collect();
         // The chain values of both ends prove that the counts are of this log.
         self.counted.retain(|part| self.starts.contains(&part.start) && self.starts.contains(&part.end));
-        self.requested.retain(|(_, part)| log.first_index().is_some_and(|first| first <= part.start.index));
+        self.requested.retain(|RequestedPart { part, .. }| {
+            log.first_index().is_some_and(|first| first <= part.start.index)
+        });
         // A later step repeats this, and reports the error.
         let _ = self.load();
         self.check_chain();
@@ -257,6 +269,7 @@ impl<D: Disk> TopicLists<D> {
         let first_index = index_of(self.starts.first());
         let last_index = index_of(self.starts.last());
         let mut space_bytes = Some(self.limits.deleted_bytes);
+        // The newest list comes first, because each kept list confirms the list before it.
         for list in lists.into_iter().rev() {
             if list.next_index > last_index {
                 self.later.push(list);
@@ -290,11 +303,10 @@ impl<D: Disk> TopicLists<D> {
             bytes => bytes.unwrap_or_default(),
         };
         let rows = bytes.strip_prefix(&list.encode()[..]).filter(|rows| crc32(rows) == list.rows_crc);
-        let is_inside = |(_, row): &(&str, TopicRow)| {
-            list.first_offset <= row.first_offset && row.last_offset < list.next_offset
-        };
+        let is_inside =
+            |row: &TopicRow| list.first_offset <= row.first_offset && row.last_offset < list.next_offset;
         let rows = rows.and_then(|rows| TopicRow::parse_all(rows).ok());
-        let Some(rows) = rows.filter(|rows| rows.iter().all(is_inside)) else {
+        let Some(rows) = rows.filter(|rows| rows.iter().all(|(_, row)| is_inside(row))) else {
             tracing::warn!(
                 "the topic list {} is damaged or missing; this node makes it again, or copies it from another node",
                 path.display()
@@ -316,7 +328,7 @@ impl<D: Disk> TopicLists<D> {
         if let Err(error) = self.load() {
             return Ok(ListStep::Failed(error));
         }
-        // First, because a new list can have the same name.
+        // Obsolete files are deleted first, because a new list can have the same name.
         if !self.obsolete.is_empty() {
             for list in self.obsolete.drain(self.obsolete.len().saturating_sub(REMOVALS_MAX)..) {
                 // A file that stays is found again at the next start.
@@ -411,15 +423,19 @@ pub fn write_deleted_lists<D: Disk>(
     let mut end = Place::before_entry(first);
     let lists = parts.iter().rev().map(|(offset, rows)| {
         let start = Place { index: end.index.prev(), offset: *offset, chain: 0 };
-        Ok((ListHeader::new(start, std::mem::replace(&mut end, start), rows), rows))
+        let list = ListHeader::new(start, end, rows);
+        end = start;
+        Ok((list, rows))
     });
     write_durably(disk, group_dir, lists)
 }
 
 /// Copies the lists of the deleted events before the entry `first` to another log. Damaged ones are noticed there.
 pub fn copy_deleted_lists<D: Disk>(
-    (source, from): (&D, &Path),
-    (disk, group_dir): (&D, &Path),
+    source: &D,
+    from: &Path,
+    disk: &D,
+    group_dir: &Path,
     first: LogIndex,
 ) -> Result<(), DiskError> {
     let from = from.join(TOPICS_NAME);

@@ -1,4 +1,7 @@
 //! The metrics of `/metrics`. `docs/REFERENCE.md` lists them.
+//!
+//! The agents' counters have internal names and units, and exist only while the threads run. So [`FAMILIES`] gives each metric its public
+//! name, its unit and its source. A request copies the counters and encodes them; a missing counter counts as 0.
 
 use std::fmt;
 use std::time::UNIX_EPOCH;
@@ -57,7 +60,7 @@ enum Source {
     Counter(&'static str, f64),
     Sum(&'static [&'static str]),
     /// The values of a label, each with its counter.
-    Counters(&'static str, &'static [(&'static str, &'static str)]),
+    Counters(&'static str, &'static [Series]),
     /// The sum for each ring.
     RingStalls,
     /// A signed counter of each peer.
@@ -68,8 +71,16 @@ enum Source {
     Consumers(fn(&ConsumerGauges) -> Option<f64>),
     Histogram(&'static str),
     /// The values of a label, each with its histogram.
-    Histograms(&'static str, &'static [(&'static str, &'static str)]),
+    Histograms(&'static str, &'static [Series]),
     PeerHistograms(&'static str),
+}
+
+/// One value of a metric's label.
+#[derive(Debug)]
+struct Series {
+    value: &'static str,
+    /// The name of the counter or histogram for this value.
+    name: &'static str,
 }
 
 const fn gauge(name: &'static str, help: &'static str, source: Source) -> Family {
@@ -165,11 +176,11 @@ pub static FAMILIES: &[Family] = &[
         Source::Counters(
             "reason",
             &[
-                ("sequence_gap", "batcher_refused_gap"),
-                ("old_epoch", "batcher_refused_epoch"),
-                ("unknown_producer", "batcher_refused_producer"),
-                ("invalid", "batcher_refused_event"),
-                ("tables", names::REFUSED_ROWS),
+                Series { value: "sequence_gap", name: "batcher_refused_gap" },
+                Series { value: "old_epoch", name: "batcher_refused_epoch" },
+                Series { value: "unknown_producer", name: "batcher_refused_producer" },
+                Series { value: "invalid", name: "batcher_refused_event" },
+                Series { value: "tables", name: names::REFUSED_ROWS },
             ],
         ),
     ),
@@ -179,10 +190,10 @@ pub static FAMILIES: &[Family] = &[
         Source::Counters(
             "reason",
             &[
-                ("too_many", "conductor_too_many"),
-                ("malformed", "conductor_malformed"),
-                ("handshake_timeout", "conductor_timed_out"),
-                ("slow_reader", "dispatcher_clients_too_slow"),
+                Series { value: "too_many", name: "conductor_too_many" },
+                Series { value: "malformed", name: "conductor_malformed" },
+                Series { value: "handshake_timeout", name: "conductor_timed_out" },
+                Series { value: "slow_reader", name: "dispatcher_clients_too_slow" },
             ],
         ),
     ),
@@ -224,11 +235,11 @@ pub static FAMILIES: &[Family] = &[
         Source::Histograms(
             "stage",
             &[
-                ("receive", "stage_receive"),
-                ("batch", "stage_batch"),
-                ("network", "stage_network"),
-                ("flush", "stage_flush"),
-                ("acknowledge", "stage_acknowledge"),
+                Series { value: "receive", name: "stage_receive" },
+                Series { value: "batch", name: "stage_batch" },
+                Series { value: "network", name: "stage_network" },
+                Series { value: "flush", name: "stage_flush" },
+                Series { value: "acknowledge", name: "stage_acknowledge" },
             ],
         ),
     ),
@@ -529,7 +540,7 @@ impl Reading {
             Source::IsSet(name) => one(&mut out, f64::from(self.value(name, None) > 0)),
             Source::Counter(name, per_unit) => one(&mut out, self.value(name, None) as f64 / per_unit),
             Source::Sum(names) => one(&mut out, names.iter().map(|name| self.value(name, None) as f64).sum()),
-            Source::Counters(label, values) => values.iter().try_for_each(|(value, name)| {
+            Source::Counters(label, values) => values.iter().try_for_each(|Series { value, name }| {
                 one(&mut out.encode_family(&[(label, *value)])?, self.value(name, None) as f64)
             }),
             Source::RingStalls => self.ring_stalls().into_iter().try_for_each(|(ring, stalls)| {
@@ -550,7 +561,7 @@ impl Reading {
                 one(&mut out.encode_family(&[("consumer", escape(&consumer.name))])?, value)
             }),
             Source::Histogram(name) => encode_times(&mut out, self.times(name, None)),
-            Source::Histograms(label, values) => values.iter().try_for_each(|(value, name)| {
+            Source::Histograms(label, values) => values.iter().try_for_each(|Series { value, name }| {
                 encode_times(&mut out.encode_family(&[(label, *value)])?, self.times(name, None))
             }),
             Source::PeerHistograms(name) => self.peers().try_for_each(|peer| {
@@ -584,7 +595,8 @@ fn encode_times(out: &mut MetricEncoder<'_>, times: &[(u64, u64)]) -> fmt::Resul
     buckets.push((f64::MAX, 0));
     for (ns, count) in times {
         let bucket = (0..BUCKETS).find(|bucket| *ns <= bound_ns(*bucket)).unwrap_or(BUCKETS);
-        buckets[bucket].1 += count;
+        let (_, bucket_count) = &mut buckets[bucket];
+        *bucket_count += count;
     }
     let sum_s = times.iter().fold(0.0, |sum, (ns, count)| sum + *ns as f64 * *count as f64 / 1e9);
     let count = times.iter().map(|(_, count)| count).sum();

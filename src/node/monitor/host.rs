@@ -1,4 +1,7 @@
 //! What changes without the agents: free space, how fast the disk has been lately, and whether the data directory is there.
+//!
+//! The supervisor samples these values once a second, and sets gauges. It also watches the batcher's thread, which can't report that it
+//! hangs. An idle thread is silent too, so it is woken before it counts as stuck.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,6 +17,17 @@ const STUCK_SAMPLES: u32 = 15;
 /// "Lately" means in this many seconds.
 const SAMPLES: usize = 2;
 
+/// Counters that only grow, or their growth in some time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Totals {
+    /// Flushes of the log and of the hard state.
+    flushes: u64,
+    /// The time of these flushes.
+    flush_us: u64,
+    /// Refused client connections.
+    refused: u64,
+}
+
 /// Gauges that the supervisor of the node keeps up to date.
 #[derive(Debug)]
 pub struct HostGauges {
@@ -28,10 +42,12 @@ pub struct HostGauges {
     sampled: Option<Instant>,
     /// The data directory was deleted, moved or unmounted. The node could write on, but no later start would find its events.
     pub has_lost_directory: bool,
-    /// The batcher's signs of life, and for how many samples there was none.
-    updates: (u64, u32),
-    /// Flushes of log and hard state, their times, and refused connections in total, once a second.
-    totals: VecDeque<[u64; 5]>,
+    /// How often the batcher had updated its gauges at the last sample. Each update is a sign of life.
+    updates: u64,
+    /// The number of samples since the last sign of life.
+    silent_samples: u32,
+    /// The last samples, the oldest first.
+    totals: VecDeque<Totals>,
 }
 
 impl HostGauges {
@@ -47,7 +63,8 @@ impl HostGauges {
             refused_lately: counters.register(names::REFUSED_LATELY),
             sampled: None,
             has_lost_directory: false,
-            updates: (0, 0),
+            updates: 0,
+            silent_samples: 0,
             totals: VecDeque::new(),
         }
     }
@@ -58,48 +75,54 @@ impl HostGauges {
             return;
         }
         let updates = self.registry.value("gauge_updates").unwrap_or(0);
-        self.updates = (updates, if updates == self.updates.0 { self.updates.1 + 1 } else { 0 });
-        if self.updates.1 > 0 {
+        self.silent_samples = if updates == self.updates { self.silent_samples + 1 } else { 0 };
+        self.updates = updates;
+        if self.silent_samples > 0 {
             wake();
         }
         self.sampled = Some(Instant::now());
+
         if let Ok(disk) = rustix::fs::statvfs(&self.data_dir) {
             self.disk_free_bytes.set(disk.f_bavail * disk.f_frsize);
             self.disk_size_bytes.set(disk.f_blocks * disk.f_frsize);
         }
         let identity = std::fs::symlink_metadata(self.data_dir.join(IDENTITY_NAME));
         self.has_lost_directory = identity.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        let names = [
-            "log_writer_flushes",
-            "log_writer_hard_state_writes",
-            "log_writer_flush_us",
-            "log_writer_hard_state_us",
-            "conductor_too_many",
-        ];
-        let [flushes, votes, flush_us, vote_us, refused] =
-            self.add_totals(names.map(|name| self.registry.value(name).unwrap_or(0)));
-        self.flush_mean_us.set((flush_us + vote_us).checked_div(flushes + votes).unwrap_or(0));
-        self.refused_lately.set(refused);
+
+        let value = |name: &'static str| self.registry.value(name).unwrap_or(0);
+        let totals = Totals {
+            flushes: value("log_writer_flushes") + value("log_writer_hard_state_writes"),
+            flush_us: value("log_writer_flush_us") + value("log_writer_hard_state_us"),
+            refused: value("conductor_too_many"),
+        };
+        let lately = self.add_totals(totals);
+        self.flush_mean_us.set(lately.flush_us.checked_div(lately.flushes).unwrap_or(0));
+        self.refused_lately.set(lately.refused);
     }
 
     /// Whether the batcher's thread does nothing although it was woken again and again.
     pub const fn is_stuck(&self) -> bool {
-        self.updates.1 >= STUCK_SAMPLES
+        self.silent_samples >= STUCK_SAMPLES
     }
 
     /// Returns by how much the totals have grown in the last seconds.
-    fn add_totals(&mut self, totals: [u64; 5]) -> [u64; 5] {
+    fn add_totals(&mut self, totals: Totals) -> Totals {
         self.totals.push_back(totals);
         if self.totals.len() > SAMPLES + 1 {
             self.totals.pop_front();
         }
-        std::array::from_fn(|at| totals[at] - self.totals[0][at])
+        let oldest = self.totals[0];
+        Totals {
+            flushes: totals.flushes - oldest.flushes,
+            flush_us: totals.flush_us - oldest.flush_us,
+            refused: totals.refused - oldest.refused,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{HostGauges, STUCK_SAMPLES};
+    use super::{HostGauges, STUCK_SAMPLES, Totals};
     use crate::metrics::Counters;
 
     #[test]
@@ -132,10 +155,13 @@ mod tests {
     #[test]
     fn only_the_last_seconds_count() {
         let mut gauges = HostGauges::new(&Counters::new(), &std::env::temp_dir(), 0);
-        assert_eq!(gauges.add_totals([5, 1, 1_000, 0, 0]), [0; 5]);
-        assert_eq!(gauges.add_totals([7, 1, 1_100, 0, 3]), [2, 0, 100, 0, 3]);
-        assert_eq!(gauges.add_totals([7, 1, 1_100, 0, 3]), [2, 0, 100, 0, 3]);
-        assert_eq!(gauges.add_totals([7, 1, 1_100, 0, 3]), [0; 5]);
+        let first = Totals { flushes: 6, flush_us: 1_000, refused: 0 };
+        let later = Totals { flushes: 8, flush_us: 1_100, refused: 3 };
+        let growth = Totals { flushes: 2, flush_us: 100, refused: 3 };
+        assert_eq!(gauges.add_totals(first), Totals::default());
+        assert_eq!(gauges.add_totals(later), growth);
+        assert_eq!(gauges.add_totals(later), growth);
+        assert_eq!(gauges.add_totals(later), Totals::default());
     }
 
     #[test]

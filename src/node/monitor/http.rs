@@ -29,8 +29,8 @@ fn answer(exchange: &mut Exchange, monitor: &Monitor) -> io::Result<()> {
         exchange.add_header("Allow", "GET, HEAD");
         return exchange.answer("405 Method Not Allowed", TEXT_TYPE, b"use GET\n");
     }
-    let (status, kind, body) = route(&exchange.request, monitor);
-    exchange.answer(status, kind, body.as_bytes())
+    let response = route(&exchange.request, monitor);
+    exchange.answer(response.status, response.content_type, response.body.as_bytes())
 }
 
 /// Many collectors read only the older text format, and say so.
@@ -38,17 +38,25 @@ fn wants_text_metrics(request: &Request) -> bool {
     request.accepts("text/plain") && !request.accepts("application/openmetrics-text")
 }
 
-fn route(request: &Request, monitor: &Monitor) -> (&'static str, &'static str, String) {
+struct Response {
+    status: &'static str,
+    content_type: &'static str,
+    body: String,
+}
+
+fn route(request: &Request, monitor: &Monitor) -> Response {
+    let ok = |content_type, body| Response { status: "200 OK", content_type, body };
+    let error = |status, body| Response { status, content_type: TEXT_TYPE, body };
     match request.path.as_str() {
-        "/livez" if monitor.is_alive() => ("200 OK", TEXT_TYPE, "ok\n".to_owned()),
-        "/livez" => ("503 Service Unavailable", TEXT_TYPE, "a thread hangs; restart the node\n".to_owned()),
+        "/livez" if monitor.is_alive() => ok(TEXT_TYPE, "ok\n".to_owned()),
+        "/livez" => error("503 Service Unavailable", "a thread hangs; restart the node\n".to_owned()),
         "/readyz" => match monitor.check_ready() {
-            Ok(()) => ("200 OK", TEXT_TYPE, "ok\n".to_owned()),
-            Err(reason) => ("503 Service Unavailable", TEXT_TYPE, format!("{reason}\n")),
+            Ok(()) => ok(TEXT_TYPE, "ok\n".to_owned()),
+            Err(reason) => error("503 Service Unavailable", format!("{reason}\n")),
         },
-        "/metrics" if wants_text_metrics(request) => ("200 OK", TEXT_METRICS_TYPE, render_text(monitor)),
-        "/metrics" => ("200 OK", OPEN_METRICS_TYPE, render(monitor)),
-        _ => ("404 Not Found", TEXT_TYPE, "try /livez, /readyz or /metrics\n".to_owned()),
+        "/metrics" if wants_text_metrics(request) => ok(TEXT_METRICS_TYPE, render_text(monitor)),
+        "/metrics" => ok(OPEN_METRICS_TYPE, render(monitor)),
+        _ => error("404 Not Found", "try /livez, /readyz or /metrics\n".to_owned()),
     }
 }
 

@@ -1,4 +1,7 @@
 //! Health checks and metrics, for the HTTP port.
+//!
+//! The port must also answer during recovery, and while a thread hangs. So it asks no agent. The node stores its phase and its counters in
+//! a [`Monitor`], which the HTTP threads only read.
 
 mod families;
 mod host;
@@ -35,10 +38,23 @@ pub(super) enum Phase {
     Stopping,
 }
 
+/// The role and the term of a node, for its log lines.
+#[derive(Clone, Copy, Debug)]
+pub struct RaftStatus {
+    pub is_leader: bool,
+    pub term: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+struct State {
+    phase: Phase,
+    counters: Counters,
+}
+
 /// What the HTTP port can report. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Monitor {
-    state: Arc<Mutex<(Phase, Counters)>>,
+    state: Arc<Mutex<State>>,
     is_stuck: Arc<AtomicBool>,
     pub(super) started: SystemTime,
 }
@@ -50,11 +66,11 @@ impl Monitor {
 
     /// The node is in this phase now. Each start of its threads has new counters.
     pub(super) fn set(&self, phase: Phase, counters: Counters) {
-        *self.state.lock() = (phase, counters);
+        *self.state.lock() = State { phase, counters };
     }
 
     pub(super) fn set_stopping(&self) {
-        self.state.lock().0 = Phase::Stopping;
+        self.state.lock().phase = Phase::Stopping;
     }
 
     pub(super) fn set_stuck(&self, is_stuck: bool) {
@@ -70,28 +86,28 @@ impl Monitor {
     /// Whether the node fetches damaged entries from other nodes, before it takes part in the cluster.
     #[must_use]
     pub fn is_repairing(&self) -> bool {
-        self.state.lock().0 == Phase::Repairing
+        self.state.lock().phase == Phase::Repairing
     }
 
     /// Whether the node leads, and its term. `None` before it has started.
     #[must_use]
-    pub fn leadership(&self) -> Option<(bool, u64)> {
+    pub fn leadership(&self) -> Option<RaftStatus> {
         let counters = self.counters();
-        Some((counters.value("is_leader")? > 0, counters.value("term")?))
+        Some(RaftStatus { is_leader: counters.value("is_leader")? > 0, term: counters.value("term")? })
     }
 
     pub(super) fn counters(&self) -> Counters {
-        self.state.lock().1.clone()
+        self.state.lock().counters.clone()
     }
 
     /// Whether this node accepts new clients, has caught up, knows a leader and can write to its disk. Otherwise the reason.
     /// Problems of other nodes don't count.
     pub(super) fn check_ready(&self) -> Result<(), String> {
-        let (phase, counters) = self.state.lock().clone();
+        let State { phase, counters } = self.state.lock().clone();
         let value = |name| counters.value(name).unwrap_or(0);
-        // It can be the reason why there is no leader.
-        if let (Phase::Running, Some(refusal)) =
-            (phase, ClientRefusal::from_code(value(names::CLIENT_REFUSAL)))
+        // The refusal comes first, because an invalid certificate can be the reason why there is no leader.
+        if phase == Phase::Running
+            && let Some(refusal) = ClientRefusal::from_code(value(names::CLIENT_REFUSAL))
         {
             return Err(format!("refuses new clients: {refusal}"));
         }

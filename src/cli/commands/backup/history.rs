@@ -60,7 +60,7 @@ impl KeptEnd {
 /// The offsets that can be compared in the log of a backup, and its last kept event.
 fn read_log(dir: &Path, rules: &ArchiveRules) -> (Span, Option<EventStamp>) {
     let forgotten = rules.history_or_worst_case().forgotten;
-    let mut sieve = Sieve::new(Arc::new(rules.clone()));
+    let mut keep_filter = Sieve::new(Arc::new(rules.clone()));
     let mut first = None;
     let mut next = Offset::ZERO;
     let mut last = None;
@@ -74,7 +74,7 @@ fn read_log(dir: &Path, rules: &ArchiveRules) -> (Span, Option<EventStamp>) {
         first.get_or_insert(header.base_offset);
         next = header.next_offset();
         let Ok(events) = entry.events() else { return };
-        let kept = events.iter().filter(|(offset, event)| sieve.keeps(*offset, event, LogIndex::ZERO));
+        let kept = events.iter().filter(|(offset, event)| keep_filter.keeps(*offset, event, LogIndex::ZERO));
         if let Some((offset, _)) = kept.last() {
             last = Some(EventStamp { offset, written_unix_ns: header.timestamp_unix_ns });
         }
@@ -116,7 +116,7 @@ enum Difference {
 }
 
 fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Result<Option<Difference>, Error> {
-    let mut sieve = Sieve::new(Arc::new(state.rules.clone()));
+    let mut keep_filter = Sieve::new(Arc::new(state.rules.clone()));
     let common_gaps = find_common_gaps(state);
     let mut newest = state.rules.clone();
     let mut next = Offset(1);
@@ -132,7 +132,7 @@ fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Resul
         };
         let mut events = Vec::new();
         let visited = visit_runs(&piece.runs, |archived| {
-            if sieve.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
+            if keep_filter.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
                 events
                     .push(EventStamp { offset: archived.offset, written_unix_ns: archived.written_unix_ns });
             }
@@ -166,7 +166,7 @@ impl HistoryCheck {
     /// `end` is the cluster's commit index.
     pub(super) fn begin(dir: &Path, end: LogIndex) -> Result<Self, Failure> {
         let last = log::read_last_entry(&RealDisk, dir, &log_options()).ok();
-        let last = last.map(|(id, chain)| LastEntry { index: id.index, chain });
+        let last = last.map(|log::ChainedId { id, chain }| LastEntry { index: id.index, chain });
         let check = Self { dir: dir.to_owned(), last, is_continued: None };
         match last.filter(|last| last.index > end) {
             Some(LastEntry { index, .. }) => Err(check.refuse(&format!("lacks its entry at index {index}"))),

@@ -78,7 +78,7 @@ fn find_known_changes(previous: &Path, old: &ArchiveRules) -> Vec<Stop> {
 }
 
 fn read_last_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
-    let (last, _) = log::read_last_entry(&RealDisk, dir, &log_options())?;
+    let last = log::read_last_entry(&RealDisk, dir, &log_options())?.id;
     Ok(last.index)
 }
 
@@ -150,12 +150,12 @@ impl Removals {
             let age_ns = old.find_age_ns(kept.event.topic).unwrap_or(0);
             now_ns.saturating_sub(kept.written_unix_ns) < age_ns - age_ns / AGE_TOLERANCE_PARTS
         };
-        let mut old_sieve = Sieve::new(Arc::clone(&old));
+        let mut old_keep_filter = Sieve::new(Arc::clone(&old));
         visit_stored(&RealDisk, previous, &old, end, |stored| {
             let KeptEvent { offset, event, .. } = stored;
             let is_removed = *offset < new.keeps_topic_from(event.topic) || is_given_up(*offset);
-            let was_kept = old_sieve.keeps(*offset, event, LogIndex::ZERO)
-                || (was_kept_later(event.topic, stored.index) && !old_sieve.is_erased(*offset, event));
+            let was_kept = old_keep_filter.keeps(*offset, event, LogIndex::ZERO)
+                || (was_kept_later(event.topic, stored.index) && !old_keep_filter.is_erased(*offset, event));
             if is_removed && was_kept {
                 removals.events.add(stored);
                 if stored.index < changed_at {
@@ -213,9 +213,9 @@ fn find_erased(previous: &Path, dir: &Path) -> Result<EventSummary, NodeFailure>
     let new_log_start = read_first_stored(&RealDisk, dir)?;
     let may_match = |erasure: &&Erasure| erasure.since > old.index || erasure.before > old_log_start;
     if let Some(end) = new.erasures.iter().filter(may_match).map(|erasure| erasure.before).max() {
-        let sieve = Sieve::new(new);
+        let keep_filter = Sieve::new(new);
         visit_stored(&RealDisk, previous, &old, end.min(new_log_start), |stored| {
-            if sieve.is_erased(stored.offset, &stored.event) {
+            if keep_filter.is_erased(stored.offset, &stored.event) {
                 erased.add(stored);
             }
         })?;

@@ -50,7 +50,8 @@ impl Checked {
         let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(None) };
         warn_of_losses(&archive.rules().lost, Span::new(Offset::ZERO, NEVER));
         let damage = find_damage(&mut archive)?;
-        let (files, bytes) = archive.measure();
+        let files = archive.file_count();
+        let bytes = archive.size_bytes();
         Ok(Some(Self {
             files,
             bytes,

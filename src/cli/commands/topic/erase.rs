@@ -219,7 +219,7 @@ impl Affected {
 
 impl Target<'_> {
     fn find_erasure(&self, state: &ArchiveState) -> Option<Erasure> {
-        let (_, selector) = self.erased.hash(self.topic);
+        let selector = self.erased.hash(self.topic).selector;
         let erasure = state.rules.erasures.iter().find(|erasure| erasure.selector == selector).copied();
         // An offset names one event. An erasure from before that event says nothing about it.
         erasure.filter(|erasure| !matches!(self.erased, Erased::Offset(offset) if offset >= erasure.before))
@@ -247,16 +247,16 @@ impl Target<'_> {
                 cluster.change_archive(ArchiveChange::erase(Erased::Offset(Offset(*row)).hash(&table)))?;
             }
         }
-        let (topic_crc, selector) = self.erased.hash(self.topic);
+        let hash = self.erased.hash(self.topic);
         let may_be_saved = affected.rows.may_exist() || !wait_for_snapshot(cluster)?;
-        cluster.change_archive(ArchiveChange::erase((topic_crc, selector)))?;
+        cluster.change_archive(ArchiveChange::erase(hash))?;
         if !affected.rows.may_exist() {
             // The erasure also takes a row or a timer that was written after the first search.
             affected.rows = Rows::find(cluster, *self, doomed);
             affected.rows.warn();
         }
         if may_be_saved || !doomed.similar_rows.is_empty() || affected.rows.may_exist() {
-            cluster.change_archive(ArchiveChange::erase(incomplete::hash_note(selector)))?;
+            cluster.change_archive(ArchiveChange::erase(incomplete::hash_note(hash.selector)))?;
         }
         cluster.archive_state()
     }

@@ -173,7 +173,12 @@ impl Cluster {
         let held = held.entry(place).or_default();
         let disk = (node.incarnation, node.archive_damage);
         let name_count = node.disk.count_names();
-        let files = FilesState { size: archive.measure(), name_count, forgotten: find_forgotten(rules) };
+        let files = FilesState {
+            file_count: archive.file_count(),
+            size_bytes: archive.size_bytes(),
+            name_count,
+            forgotten: find_forgotten(rules),
+        };
         if std::mem::replace(&mut held.disk, disk) != disk || !self.adversary.damaged_disks.is_whole(place) {
             held.spans.clear();
             return Ok(());

@@ -16,7 +16,7 @@ use tercet::entry::{
     parse_event,
 };
 use tercet::log::Disk;
-use tercet::protocol::archive::{Piece, PieceRequest};
+use tercet::protocol::archive::{ErasureHash, Piece, PieceRequest};
 use tercet::stream::TopicFilter;
 use tercet_lab::sim::disk::SimDisk;
 
@@ -47,7 +47,7 @@ fn keep_all() -> ArchiveRules {
 }
 
 fn erase_bob() -> ArchiveRules {
-    let (topic_crc, selector) = Erased::Key(b"bob").hash("orders");
+    let ErasureHash { topic_crc, selector } = Erased::Key(b"bob").hash("orders");
     let erasures = vec![Erasure { topic_crc, selector, before: NEVER, since: LogIndex(2) }];
     ArchiveRules { index: LogIndex(2), erasures, ..keep_all() }
 }
@@ -56,7 +56,7 @@ fn open(disk: &SimDisk, rules: ArchiveRules) -> Archive<SimDisk> {
     let limits = ArchiveLimits { block_bytes: 300, ..ArchiveLimits::default() };
     let mut archive = Archive::new(disk.clone(), Path::new(DIR), limits);
     archive.set_rules(Arc::new(rules));
-    archive.load((LogIndex(COUNTER_MAX), Offset::ZERO)).unwrap();
+    archive.load(LogIndex(COUNTER_MAX), Offset::ZERO).unwrap();
     archive
 }
 

@@ -15,7 +15,7 @@ use tercet::entry::{
     encode_delete_producer, encode_event, encode_noop, encode_open_producer, encode_state_part, encode_trim,
     parse_event, probe,
 };
-use tercet::log::hard_state::{HARD_STATE_VERSION, SlotFound, choose_slot};
+use tercet::log::hard_state::{ChosenSlot, HARD_STATE_VERSION, SlotFound, choose_slot};
 use tercet::log::layout::{HeaderFound, IDENTITY_NAME, SegmentHeader, Slot};
 use tercet::log::recovery_rules::{decide_header, decide_slots};
 use tercet::log::{Checkpoint, Disk, Identity, Pin, StoredCheckpoint, StoredHardState, format};
@@ -240,7 +240,10 @@ pub fn hard_state(bytes: &[u8]) {
         if let SlotFound::Good(number, state) = &found {
             let is_current = bytes[8..12] == HARD_STATE_VERSION.to_le_bytes();
             assert!(!is_current || state.encode(*number) == bytes[..512], "{state:?} has one encoding");
-            assert_eq!(choose_slot(found.clone(), SlotFound::Damaged), Ok((*number, state.clone())));
+            assert_eq!(
+                choose_slot(found.clone(), SlotFound::Damaged),
+                Ok(ChosenSlot { number: *number, state: state.clone() })
+            );
         }
         let _ = choose_slot(found, SlotFound::Damaged);
     }

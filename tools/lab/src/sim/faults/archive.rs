@@ -8,7 +8,7 @@ use tercet::archive::FileHeader;
 impl Adversary {
     pub(super) fn damage_archive(&mut self, nodes: &mut [SimNode]) {
         let has_archive =
-            |node: &SimNode| node.serving().is_some_and(|it| it.reader.archive().measure().0 > 0);
+            |node: &SimNode| node.serving().is_some_and(|it| it.reader.archive().file_count() > 0);
         if !self.is_enabled(fault::ARCHIVE_FILE)
             || !nodes.iter().any(has_archive)
             || !self.prng.chance(300_000)

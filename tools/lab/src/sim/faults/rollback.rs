@@ -57,5 +57,5 @@ fn hard_state(disk: &SimDisk) -> Option<StoredHardState> {
     let path = Path::new(DATA_DIR).join(HARD_STATE_NAME);
     let [even, odd] = [0, BLOCK_BYTES].map(|at| StoredHardState::decode(&disk.peek(&path, at, 512)));
     let has_both = matches!((&even, &odd), (SlotFound::Good(..), SlotFound::Good(..)));
-    choose_slot(even, odd).ok().map(|(_, state)| state).filter(|_| has_both && !disk.is_dirty(&path))
+    choose_slot(even, odd).ok().map(|slot| slot.state).filter(|_| has_both && !disk.is_dirty(&path))
 }

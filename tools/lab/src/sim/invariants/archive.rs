@@ -37,8 +37,8 @@ pub struct Held {
 /// While this stays the same, the same files count.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct FilesState {
-    /// The files and bytes of the archive.
-    pub size: (u64, u64),
+    pub file_count: u64,
+    pub size_bytes: u64,
     /// The number of all names on the disk.
     pub name_count: usize,
     pub forgotten: LogIndex,
@@ -46,7 +46,7 @@ pub struct FilesState {
 
 /// The events of publishers have no key.
 pub fn is_erased(erasures: &[Erasure], topic: &str, offset: Offset) -> bool {
-    let selectors = || [Erased::All, Erased::Offset(offset)].map(|erased| erased.hash(topic).1);
+    let selectors = || [Erased::All, Erased::Offset(offset)].map(|erased| erased.hash(topic).selector);
     let crc = tercet::base::checksum::crc32(topic.as_bytes());
     erasures.iter().any(|it| it.topic_crc == crc && offset < it.before && selectors().contains(&it.selector))
 }

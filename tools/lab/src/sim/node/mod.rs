@@ -490,7 +490,7 @@ impl SimNode {
             incarnation: self.incarnation,
             archive_policy: ArchivePolicy::default(),
         };
-        let restored = restore_to(place, (copy, dir), until, shape.first_configuration())?;
+        let restored = restore_to(place, copy, dir, until, shape.first_configuration())?;
         // Retention may delete the new configuration later.
         log::verify(&self.disk, dir, &options, &mut |entry, _| {
             if entry.header().index > restored.last.header.index {

@@ -640,13 +640,13 @@ fn count_reads<D: Disk>(store: &mut LogStore<D>, log: &[Entry]) -> [u64; 4] {
     let mut many = reader();
     let mut found = 0;
     for _ in 0..2 {
-        found = many.read_counts().0;
+        found = many.pread_count();
         for at in (0..log.len()).step_by(97).map(|at| at * 31 % log.len()) {
             assert_eq!(by_offset(&mut many, &log[at])[0], log[at]);
         }
     }
     let [subscriber, follower, backup, many] =
-        [subscriber, follower, backup, many].map(|reader| reader.read_counts().0);
+        [subscriber, follower, backup, many].map(|reader| reader.pread_count());
     [subscriber, follower, backup, many - found]
 }
 

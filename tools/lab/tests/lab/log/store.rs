@@ -44,7 +44,8 @@ fn real_disk_log_survives_close_and_kill() {
         let mut reader = reader_of(&mut store);
         let all = reader.read_from_index(LogIndex(1), LogIndex(u64::MAX / 2), u64::MAX).unwrap();
         assert_eq!(all, log);
-        let (cold, warm) = reader.read_counts();
+        let cold = reader.pread_count();
+        let warm = reader.mapped_read_count();
         assert!(cold > 0 && warm > 0, "cold {cold}, warm {warm}");
         if round == 1 {
             store.close().unwrap();
