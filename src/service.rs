@@ -1,10 +1,13 @@
 //! Layer 6: a program's state machine in a node. It connects the node with the types of the client library.
+//!
+//! This file has the public trait [`Service`], and an adapter that turns its errors into dead letters. `agent/service` runs the
+//! adapter.
 
 use std::error::Error;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use crate::agent::service::{Input, Machine, ServicePlan, StateMachine};
+use crate::agent::service::{AppliedOutputs, Input, Machine, ServicePlan, StateMachine};
 use crate::base::ids::Sequence;
 use crate::base::service::ServiceKind;
 use crate::client::{Outputs, StoredEvent, check_service_name};
@@ -110,10 +113,10 @@ struct Adapter<S> {
 }
 
 impl<S: Service> StateMachine for Adapter<S> {
-    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>) {
+    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs {
         let Input { entry, offset, producer, ref event } = *input;
         if event.is_timer_row() {
-            return (0, Vec::new());
+            return AppliedOutputs::default();
         }
         let event = StoredEvent {
             offset: offset.0,
@@ -134,7 +137,8 @@ impl<S: Service> StateMachine for Adapter<S> {
             let sent = outputs.send_dead_letter(&self.name, &event, &error.to_string());
             sent.expect("an event fits into a dead letter without its attributes");
         }
-        outputs.into_encoded()
+        let (count, bytes) = outputs.into_encoded();
+        AppliedOutputs { count, bytes }
     }
 
     fn query(&self, request: &[u8]) -> Vec<u8> {

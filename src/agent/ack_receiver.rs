@@ -1,8 +1,11 @@
 //! The ack receiver: reads one peer's messages from the stream that the peer dialled, verifies them and forwards them
 //! to the batcher. An invalid frame closes the connection and has no other effect.
+//!
+//! Despite its name, it reads every kind of message, so on a follower also the leader's entries. It changes only its own stream. If
+//! the batcher's ring is full, it holds one message and stops reading, so that TCP slows the peer down.
 
 use super::Agent;
-use super::connections::connection::PeerStream;
+use super::connections::connection::{InboxSize, PeerStream};
 use super::rings::ReceiverRings;
 use super::rings::commands::{LinkClosed, PeerMessage, PeerMessageBody};
 use crate::base::ids::GroupId;
@@ -13,7 +16,7 @@ use crate::protocol::frame::RefuseCode;
 use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_peer_frame};
 
 const READ_BUDGET: usize = 1 << 20;
-const INBOX_BYTES: (usize, usize) = (512 << 10, FRAME_BYTES_MAX);
+const INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 512 << 10, limit_bytes: FRAME_BYTES_MAX };
 const FRAMES_LIMIT: usize = 64;
 
 #[derive(Debug)]
@@ -70,7 +73,7 @@ impl<N: Net> AckReceiver<N> {
         Self {
             group,
             counters: AckReceiverCounters::new(counters, rings.peer.0),
-            stream: PeerStream::new(net, INBOX_BYTES),
+            stream: PeerStream::new(net, INBOX_SIZE),
             rings,
             held: None,
         }
@@ -96,15 +99,17 @@ impl<N: Net> AckReceiver<N> {
             self.held = Some(back);
             return 0;
         }
+
         let Some(connection) = &mut self.stream.connection else { return 0 };
-        let (bytes, ended) = match connection.read(READ_BUDGET) {
+        let (bytes, has_ended) = match connection.read(READ_BUDGET) {
             Ok(result) => (result.bytes, result.closed),
             Err(_) => (0, true),
         };
         self.counters.bytes_received.add(bytes as u64);
-        let (frames, over) = match self.forward_frames() {
+
+        let (frames, must_close) = match self.forward_frames() {
             // Reports the end only after all received frames were forwarded, which may take several turns.
-            Ok(frames) => (frames, ended && self.held.is_none() && frames < FRAMES_LIMIT),
+            Ok(frames) => (frames, has_ended && self.held.is_none() && frames < FRAMES_LIMIT),
             Err(reason) => {
                 self.counters.frames_refused.increment();
                 tracing::warn!(
@@ -114,7 +119,7 @@ impl<N: Net> AckReceiver<N> {
                 (0, true)
             }
         };
-        if over {
+        if must_close {
             self.stream.lose();
             return 1;
         }

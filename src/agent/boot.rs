@@ -1,5 +1,12 @@
 //! Opens a data directory: recovers the log and rebuilds from it the state that the batcher starts with. The
 //! simulator runs the same code over its simulated disk.
+//!
+//! The log alone doesn't say whether the node may vote as before. After a power failure in a `memory` cluster, it can look intact
+//! and still lack acknowledged entries. So a start also compares the hard state with the machine's boot id and mount. It writes the
+//! resulting hard state, with the id of this start, before the node sends any message.
+//!
+//! Only entries up to the stored commit hint are applied. The batcher gets later entries unapplied, because a leader may replace
+//! them.
 
 use std::path::Path;
 
@@ -206,11 +213,13 @@ pub fn boot_with<D: Disk + Clone>(
     let boot_id = disk.boot_id();
     let mount = disk.mount_number(data_dir);
     let nonce = disk.random();
-    let (mut store, mut recovered, mut rebuild) = open_as_told(disk, data_dir, options, accept_loss)?;
+    let mut rebuild = Rebuild::new();
+    let (mut store, mut recovered) = open_as_told(disk, data_dir, options, accept_loss, &mut rebuild)?;
     let unusable = |what: &str| BootError::Unusable(format!("{}: {what}", data_dir.display()));
     if let Some(failure) = rebuild.failure {
         return Err(unusable(&failure));
     }
+
     if let Some(joining) = joining.filter(|_| recovered.last.index == LogIndex::ZERO) {
         if joining.voters.is_empty() {
             return Err(unusable(
@@ -225,6 +234,45 @@ pub fn boot_with<D: Disk + Clone>(
         .configurations
         .take()
         .ok_or_else(|| unusable("the first entry of the log is not a configuration"))?;
+    check_term(&recovered, data_dir)?;
+
+    let durability = configurations.newest().durability;
+    if accept_loss && durability == Durability::Memory {
+        // This precedes the write of the hard state, so that a crash between the two leaves the node recovering.
+        store.lower_commit_hints()?;
+    } else if accept_loss && recovered.unconfirmed_tail.is_none() && !recovered.hard_state.rolled_back {
+        return Err(BootError::Unusable(
+            "--accept-loss has nothing to accept: this node has lost no acknowledged entries. Start it without the option"
+                .to_owned(),
+        ));
+    }
+
+    let of_rollback = recovered.hard_state.rolled_back.then(|| unknown_tail(recovered.hard_state.term));
+    let discarded_tail = recovered.unconfirmed_tail.or(of_rollback).filter(|_| accept_loss);
+    let mut stored = next_life(&recovered, durability, boot_id.as_deref(), mount, accept_loss);
+    stored.start = next_start(&recovered.hard_state, nonce, accept_loss);
+    stored.start_seen &= stored.start == recovered.hard_state.start;
+    if stored != recovered.hard_state {
+        store.write_hard_state(&stored)?;
+        recovered.unconfirmed_tail = stored.unconfirmed_tail;
+        recovered.hard_state = stored;
+    }
+
+    for file in &recovered.report.damaged_checkpoints {
+        tracing::warn!(
+            "the checkpoint {} is damaged; the node starts without it. Check the disk",
+            file.display()
+        );
+    }
+    let cut = recovered.report.cut.as_ref().map(ToString::to_string);
+    let identity = recovered.identity;
+    let start = build_batcher_start(recovered, rebuild, configurations, store.disk_progress(), nonce)
+        .map_err(|what| unusable(&what))?;
+    Ok(Booted { identity, store, start, cut, discarded_tail, nonce })
+}
+
+/// Refuses a hard state that is older than the log.
+fn check_term(recovered: &Recovered, data_dir: &Path) -> Result<(), BootError> {
     if recovered.hard_state.term < recovered.last.term {
         // The hard state is always flushed before the entries of its term. So its newest copy is lost, and this node
         // may have voted without remembering it. Or it was never written: `tercet restore` does that last.
@@ -240,37 +288,7 @@ pub fn boot_with<D: Disk + Clone>(
             recovered.last.term
         )));
     }
-    let durability = configurations.newest().durability;
-    if accept_loss && durability == Durability::Memory {
-        // First, because a crash after it must leave the node recovering.
-        store.lower_commit_hints()?;
-    } else if accept_loss && recovered.unconfirmed_tail.is_none() && !recovered.hard_state.rolled_back {
-        return Err(BootError::Unusable(
-            "--accept-loss has nothing to accept: this node has lost no acknowledged entries. Start it without the option"
-                .to_owned(),
-        ));
-    }
-    let of_rollback = recovered.hard_state.rolled_back.then(|| unknown_tail(recovered.hard_state.term));
-    let discarded_tail = recovered.unconfirmed_tail.or(of_rollback).filter(|_| accept_loss);
-    let mut stored = next_life(&recovered, durability, (boot_id.as_deref(), mount), accept_loss);
-    stored.start = next_start(&recovered.hard_state, nonce, accept_loss);
-    stored.start_seen &= stored.start == recovered.hard_state.start;
-    if stored != recovered.hard_state {
-        store.write_hard_state(&stored)?;
-        recovered.unconfirmed_tail = stored.unconfirmed_tail;
-        recovered.hard_state = stored;
-    }
-    for file in &recovered.report.damaged_checkpoints {
-        tracing::warn!(
-            "the checkpoint {} is damaged; the node starts without it. Check the disk",
-            file.display()
-        );
-    }
-    let cut = recovered.report.cut.as_ref().map(ToString::to_string);
-    let identity = recovered.identity;
-    let start = start_of(recovered, rebuild, configurations, (store.disk_progress(), nonce))
-        .map_err(|what| unusable(&what))?;
-    Ok(Booted { identity, store, start, cut, discarded_tail, nonce })
+    Ok(())
 }
 
 /// Opens the log. With an accepted loss, a node of a `memory` cluster forgets its commit position: the others may
@@ -281,14 +299,13 @@ fn open_as_told<D: Disk + Clone>(
     data_dir: &Path,
     options: LogOptions,
     accept_loss: bool,
-) -> Result<(LogStore<D>, Recovered, Rebuild), BootError> {
-    let mut rebuild = Rebuild::new();
-    let (store, recovered) = if accept_loss && !is_disk_cluster(&disk, data_dir, &options) {
-        LogStore::open_ignoring_commits(disk, data_dir, options, &mut rebuild)?
+    rebuild: &mut Rebuild,
+) -> Result<(LogStore<D>, Recovered), LogError> {
+    if accept_loss && !is_disk_cluster(&disk, data_dir, &options) {
+        LogStore::open_ignoring_commits(disk, data_dir, options, rebuild)
     } else {
-        LogStore::open_from_checkpoint(disk, data_dir, options, &mut rebuild)?
-    };
-    Ok((store, recovered, rebuild))
+        LogStore::open_from_checkpoint(disk, data_dir, options, rebuild)
+    }
 }
 
 /// Only the log shows which kind of cluster this is. Changes nothing.
@@ -302,7 +319,8 @@ fn is_disk_cluster<D: Disk>(disk: &D, data_dir: &Path, options: &LogOptions) -> 
 fn next_life(
     recovered: &Recovered,
     durability: Durability,
-    (boot_id, mount): (Option<&str>, u64),
+    boot_id: Option<&str>,
+    mount: u64,
     accept_loss: bool,
 ) -> StoredHardState {
     let before = &recovered.hard_state;
@@ -344,18 +362,21 @@ fn may_have_lost_cache(recovered: &Recovered, boot_id: Option<&str>, mount: u64)
 /// If the operator accepts the loss, the count jumps beyond every start that the peers may remember.
 fn next_start(before: &StoredHardState, nonce: u64, accept_loss: bool) -> StartId {
     let StoredHardState { start, start_seen, rolled_back, .. } = *before;
-    match () {
-        () if rolled_back && accept_loss => StartId { count: start.count + STARTS_SKIPPED, nonce },
-        () if start.count == 0 || (start_seen && !rolled_back) => StartId { count: start.count + 1, nonce },
-        () => start,
+    if rolled_back && accept_loss {
+        StartId { count: start.count + STARTS_SKIPPED, nonce }
+    } else if start.count == 0 || (start_seen && !rolled_back) {
+        StartId { count: start.count + 1, nonce }
+    } else {
+        start
     }
 }
 
-fn start_of(
+fn build_batcher_start(
     recovered: Recovered,
     rebuild: Rebuild,
     configurations: InForce<Configuration>,
-    (disk_progress, random): (DiskProgress, u64),
+    disk_progress: DiskProgress,
+    random: u64,
 ) -> Result<BatcherStart, String> {
     let hard_state = HardState {
         term: recovered.hard_state.term,
@@ -367,6 +388,7 @@ fn start_of(
     let own = Own { id: node_id, incarnation, contacted: Vec::new(), has_other_leader };
     let memberships =
         memberships_of(&configurations, &own).map_err(|error| format!("the configuration: {error}"))?;
+
     // A trim that was applied before the stop is in force, even if its segments are still on the disk.
     let log_start = recovered.log_start.max(rebuild.log_start);
     let mut write_times = rebuild.write_times;

@@ -3,6 +3,11 @@
 //! In `shared` mode, the thread `node` may write entries with it (decision 0024).
 //!
 //! In a `memory` cluster, the thread `sync` waits instead, and this one continues writing.
+//!
+//! Commands take effect in the batcher's order. If the disk is full, the writer holds the command and retries, so the node stays
+//! readable. Only a checkpoint may pass a held command, because it can free files. Any error that can't be retried stops the node.
+//!
+//! Checkpoints, the next segment and deletions are done in small steps between writes, because a log under load is never idle.
 
 use std::collections::VecDeque;
 
@@ -36,8 +41,8 @@ const IDLE_AFTER_VOTE_NS: u64 = 1_000 * NS_PER_MS;
 const REFUSAL_RETRY_NS: u64 = 100 * NS_PER_MS;
 /// In a `memory` cluster: the time between two flushes.
 const MEMORY_FLUSH_EVERY_NS: u64 = 1_000 * NS_PER_MS;
-/// There, entries wait for the disk only if it finishes nothing for this long. So a disk that hangs costs leadership, and the
-/// unflushed bytes are limited.
+/// In a `memory` cluster, entries wait for the disk only if it finishes nothing for this long. So a disk that hangs costs leadership,
+/// and the unflushed bytes are limited.
 const SYNC_LIMIT_NS: u64 = 250 * NS_PER_MS;
 /// Time between two steps of preparing the next segment while idle.
 const PREPARE_EVERY_NS: u64 = 5 * NS_PER_MS;
@@ -82,6 +87,20 @@ struct Progress {
     flushed: LogIndex,
 }
 
+/// A hard state that waits to be written, with the number for its report.
+struct HardStateWrite {
+    write_id: u64,
+    state: StoredHardState,
+}
+
+/// The commands for one write.
+#[derive(Default)]
+struct Taken {
+    commands: usize,
+    /// The newest hard state among the commands.
+    hard_state: Option<HardStateWrite>,
+}
+
 /// The agent.
 pub struct LogWriter<D: Disk, C> {
     store: LogStore<D>,
@@ -104,7 +123,7 @@ pub struct LogWriter<D: Disk, C> {
     catalog_backlog: Backlog<CatalogChange<D::File>>,
     /// A command for which the disk refused a file.
     held: Option<LogCommand>,
-    /// Later ones that have left the ring, so that a checkpoint can pass them.
+    /// Later commands that have left the ring, so that a checkpoint can pass them.
     waiting: VecDeque<LogCommand>,
     /// The next retry while the log cannot grow.
     retry_at_ns: Option<u64>,
@@ -114,11 +133,13 @@ pub struct LogWriter<D: Disk, C> {
     next_piece_ns: u64,
     is_checkpoint_urgent: bool,
     has_reported_checkpoint_refusal: bool,
-    /// The number of finished disk operations, and since when it is the same during a sync of the reader.
-    sync_progress: (u64, u64),
+    /// The number of finished disk operations at the last turn.
+    finished_steps: u64,
+    /// The last time at which that number had changed, or no sync was in progress.
+    sync_progress_ns: u64,
     /// A write of the thread `node` has left the background work to the next turn.
     is_background_due: bool,
-    /// A bit for each of the last writes.
+    /// A bit for each of the last 32 writes, set if that write was slow.
     slow_writes: u32,
     failed: bool,
 }
@@ -204,7 +225,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             next_piece_ns: 0,
             is_checkpoint_urgent: false,
             has_reported_checkpoint_refusal: false,
-            sync_progress: (0, 0),
+            finished_steps: 0,
+            sync_progress_ns: 0,
             is_background_due: false,
             slow_writes: 0,
             failed: false,
@@ -297,12 +319,14 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         if let Some(took) = self.store.continue_syncs()? {
             self.count_flush(took.as_nanos() as u64);
         }
+
         let waits = self.waits_for_sync(now_ns);
-        let (commands, hard_state) = if waits { (0, None) } else { self.take_commands(now_ns)? };
+        let Taken { commands, hard_state } =
+            if waits { Taken::default() } else { self.take_commands(now_ns)? };
         work += commands;
         let is_memory = self.durability == Durability::Memory;
         let mut idle_after_ns = IDLE_AFTER_NS;
-        if let Some((write_id, state)) = hard_state {
+        if let Some(HardStateWrite { write_id, state }) = hard_state {
             idle_after_ns = IDLE_AFTER_VOTE_NS;
             let begun_ns = self.clock.now_ns();
             self.store.write_hard_state(&state)?;
@@ -312,13 +336,16 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             // A vote must not wait for the next flush.
             work += self.send_reports();
         }
+
         if commands > 0 {
             self.write()?;
             self.plan_idle_work(now_ns, idle_after_ns);
         }
-        if std::mem::take(&mut self.is_background_due) || commands > 0 {
+        if self.is_background_due || commands > 0 {
+            self.is_background_due = false;
             self.do_background_work()?;
         }
+
         if self.held.is_some() {
             self.take_waiting_checkpoint(now_ns)?;
             // Idle work deletes files, which may free the space that is missing.
@@ -326,6 +353,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         } else if (commands == 0 || is_memory) && self.next_idle_ns.is_some_and(|at| at <= now_ns) {
             work += self.idle(now_ns)?;
         }
+
         if self.held.is_none() {
             self.counters.refusal.set(self.store.refusal().map_or(0, |kind| kind as u64));
             self.counters.is_size_limit.set(u64::from(self.store.is_size_limit()));
@@ -372,8 +400,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         self.next_idle_ns = Some(now_ns);
     }
 
-    /// Takes commands for one write. Returns how many, and the newest hard state. Stops when the system refuses a file.
-    fn take_commands(&mut self, now_ns: u64) -> Result<(usize, Option<(u64, StoredHardState)>), LogError> {
+    /// Takes commands for one write. Stops when the system refuses a file.
+    fn take_commands(&mut self, now_ns: u64) -> Result<Taken, LogError> {
         let mut hard_state = None;
         let mut commands = 0;
         let mut bytes = 0;
@@ -399,12 +427,14 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             };
             commands += 1;
             match command {
-                LogCommand::HardState { write_id, state } => hard_state = Some((write_id, state)),
+                LogCommand::HardState { write_id, state } => {
+                    hard_state = Some(HardStateWrite { write_id, state })
+                }
                 command => bytes += self.carry_out(command, now_ns)?,
             }
         }
         self.count_bytes(bytes, now_ns);
-        Ok((commands, hard_state))
+        Ok(Taken { commands, hard_state })
     }
 
     /// The command that has waited for a file, unless it would take the space that the archive has borrowed.
@@ -562,14 +592,15 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
 
     fn waits_for_sync(&mut self, now_ns: u64) -> bool {
         let steps = self.store.disk_progress().finished_steps();
-        if !self.store.is_syncing() || steps != self.sync_progress.0 {
-            self.sync_progress = (steps, now_ns);
+        if !self.store.is_syncing() || steps != self.finished_steps {
+            self.finished_steps = steps;
+            self.sync_progress_ns = now_ns;
         }
         self.is_sync_late(now_ns)
     }
 
     const fn is_sync_late(&self, now_ns: u64) -> bool {
-        self.store.is_syncing() && now_ns.saturating_sub(self.sync_progress.1) >= SYNC_LIMIT_NS
+        self.store.is_syncing() && now_ns.saturating_sub(self.sync_progress_ns) >= SYNC_LIMIT_NS
     }
 
     /// Does one step of a requested checkpoint, if there is one.
@@ -637,6 +668,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         let stepped = !self.store.is_syncing() && self.checkpoint_step()?;
         let idle = self.store.idle(now_ns)?;
         self.store.purge_step()?;
+
         // Readers release a segment within moments, but do not notify this agent.
         let checkpoints = self.store.has_checkpoint_work() || self.store.needs_checkpoint_copy();
         let again = idle.preparing || checkpoints || idle.waiting_for_readers || self.store.has_purge_work();
@@ -677,6 +709,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
                 work += usize::from(report.is_none());
             }
         }
+        // Progress waits until the reader has all segments, because the batcher may request the written entries at once.
         if self.catalog_backlog.is_empty()
             && let Some(event) = self.unsent_progress.take()
         {

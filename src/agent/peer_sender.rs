@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::Agent;
-use super::connections::connection::{Connection, PeerStream};
+use super::connections::connection::{Connection, InboxSize, PeerStream};
 use super::rings::SenderRings;
 use super::rings::commands::{LinkClosed, LinkState, SenderCommand};
 use crate::base::ids::GroupId;
@@ -26,7 +26,7 @@ const COMMANDS_LIMIT: usize = 256;
 /// dialled again too, which costs one probe.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The peer sends nothing on this stream.
-const INBOX_BYTES: (usize, usize) = (1024, 4096);
+const INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 1024, limit_bytes: 4096 };
 
 #[derive(Debug)]
 struct PeerSenderCounters {
@@ -80,7 +80,7 @@ impl<N: Net> PeerSender<N> {
     pub fn new(net: N, group: GroupId, rings: SenderRings<N::Stream>, counters: &Counters) -> Self {
         Self {
             counters: PeerSenderCounters::new(counters, rings.peer.0),
-            stream: PeerStream::new(net, INBOX_BYTES),
+            stream: PeerStream::new(net, INBOX_SIZE),
             group,
             rings,
             unreported: None,

@@ -2,7 +2,7 @@
 
 use super::format::log_options;
 use super::{NodeFailure, conductor_settings, seed};
-use crate::agent::repair::{RepairSettings, members_during_repair};
+use crate::agent::repair::{KnownMembers, RepairSettings, members_during_repair};
 use crate::base::ids::LogIndex;
 use crate::config::Settings;
 use crate::log::{Disk, Identity, LogError, LogRepair};
@@ -36,7 +36,7 @@ pub(super) fn repair_parts<D: Disk>(
     // The configuration in the log may be damaged. If the settings are wrong, the peers refuse this node.
     let pins = log_repair.hard_state().pins.clone();
     let first = settings.first_configuration(identity.cluster_id);
-    let (configuration, quorum) = members_during_repair(first, &pins);
+    let KnownMembers { configuration, quorum } = members_during_repair(first, &pins);
     let durability = configuration.durability;
     let start = log_repair.hard_state().start;
     let repair = RepairSettings {

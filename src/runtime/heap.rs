@@ -1,4 +1,4 @@
-//! The heap of a spinning thread.
+//! Prepares the heap of a spinning thread. Otherwise page faults would delay the thread's first events.
 
 use crate::agent::rings::AgentRole;
 

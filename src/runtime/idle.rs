@@ -1,4 +1,7 @@
 //! Idle strategies: what a thread does when its agents have no work.
+//!
+//! Spinning saves the time of a wake-up, but takes a core from other threads. So the choice depends on the setting, on the time
+//! without work, and on whether the thread has its own core. This file only decides; the runner spins, yields or sleeps.
 
 use crate::base::clock::NS_PER_MS;
 use crate::base::settings::IdleStrategy;

@@ -1,4 +1,8 @@
 //! Which threads a node has, which of them spin, and on which cores they run.
+//!
+//! A thread for each agent is faster only if each thread has its own core. So by default most agents share the thread `node`.
+//! Threads take the cores of `threads.cores` in order, and the remaining threads avoid the cores on which a thread spins. This file
+//! starts no thread, and changes only the cores and the time slice of its caller.
 
 use std::io;
 
@@ -91,23 +95,25 @@ impl ThreadSettings {
         let of_peers = peers.iter().flat_map(|peer| [PeerSender(*peer), AckReceiver(*peer)]);
         let roles =
             [Batcher, LogWriter, Dispatcher].into_iter().chain(of_peers).chain([Delivery, Conductor, Reader]);
-        let alone = |role| (thread_name(role), vec![role]);
-        let threads: Vec<_> = if self.resolved_mode(peers.len()) == ThreadingMode::Dedicated {
+        let alone = |role| ThreadPlan { roles: vec![role], ..ThreadPlan::unpinned(&thread_name(role)) };
+        let mut threads: Vec<ThreadPlan> = if self.resolved_mode(peers.len()) == ThreadingMode::Dedicated {
             roles.map(alone).collect()
         } else {
             let apart = &[LogWriter, Reader, Conductor][..2 + usize::from(is_secure)];
-            let node = (NODE.to_owned(), roles.filter(|role| !apart.contains(role)).collect());
+            let roles = roles.filter(|role| !apart.contains(role)).collect();
+            let node = ThreadPlan { roles, ..ThreadPlan::unpinned(NODE) };
             [node].into_iter().chain(apart.iter().copied().map(alone)).collect()
         };
-        let plan = |(place, (name, roles)): (usize, (String, Vec<AgentRole>))| {
-            let idle = match roles[..] {
+
+        for (place, thread) in threads.iter_mut().enumerate() {
+            thread.idle = match thread.roles[..] {
                 [Conductor | Reader] => IdleStrategy::Park,
                 [LogWriter] => self.idle_on_own_core(place),
                 _ => self.idle,
             };
-            ThreadPlan { name, roles, idle, core: self.cores.get(place).copied() }
-        };
-        threads.into_iter().enumerate().map(plan).collect()
+            thread.core = self.cores.get(place).copied();
+        }
+        threads
     }
 
     /// The thread for a peer that joins while the node runs. `place` is the number of threads before it.
@@ -126,7 +132,7 @@ impl ThreadSettings {
     }
 
     /// The cores for all threads without a core of their own: those of `allowed` on which no pinned thread spins, if there are any.
-    pub(super) fn find_other_cores(&self, threads: &[ThreadPlan], allowed: CpuSet) -> CpuSet {
+    pub(super) fn choose_other_cores(&self, threads: &[ThreadPlan], allowed: CpuSet) -> CpuSet {
         let pinned = threads.iter().filter_map(|thread| Some((thread.idle, thread.core?)));
         let of_late_peers = self.cores.iter().skip(threads.len()).map(|core| (self.idle, *core));
         let mut others = allowed;
@@ -263,7 +269,7 @@ mod tests {
     fn other_threads_avoid_spinning_cores() {
         let others = |cores: &[usize], allowed: &[usize]| {
             let settings = spinning(ThreadingMode::Shared, cores.to_vec());
-            settings.find_other_cores(&settings.plan_threads(&PEERS, false), cpu_set(allowed))
+            settings.choose_other_cores(&settings.plan_threads(&PEERS, false), cpu_set(allowed))
         };
         assert_eq!(others(&[1], &[0, 1]), cpu_set(&[0]));
         assert_eq!(others(&[1, 2, 3, 4], &[0, 1, 2, 3, 4]), cpu_set(&[0, 3]), "the reader parks");

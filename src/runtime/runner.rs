@@ -2,6 +2,9 @@
 //!
 //! A turn runs only the agents that have input, or that had work in the last turn. If one of them sends to an earlier one, the
 //! turn has another pass. So an acknowledgement leaves in the turn of its commit.
+//!
+//! Input alone is not enough, because deadlines and shared flags notify no agent. So all agents also run at a deadline, before the
+//! thread sleeps, and each millisecond while it is awake.
 
 use std::io;
 use std::time::Duration;
@@ -36,7 +39,7 @@ struct AgentSlot {
     agent: Box<dyn Agent + Send>,
     /// Its socket events since its last turn.
     readiness: Vec<Readiness>,
-    /// Its rings notify this.
+    /// The agent's rings notify this handle.
     wake: WakeHandle,
     /// An agent that had work may have more, without new input.
     has_worked: bool,
@@ -216,8 +219,8 @@ impl Run<'_> {
         let runner = &mut *self.runner;
         runner.now_ns = OsClock.now_ns();
         let has_waited = runner.idle.idle_ns(runner.now_ns) >= WAIT_MIN_NS;
-        let mut has_worked =
-            runner.run_agents(if runner.now_ns >= runner.all_due_ns { Pass::All } else { first });
+        let pass = if runner.now_ns >= runner.all_due_ns { Pass::All } else { first };
+        let mut has_worked = runner.run_agents(pass);
         self.has_ended |= (self.should_end)(has_waited);
         for _ in 1..PASSES_MAX {
             if self.has_ended || !runner.has_notified_agent() || runner.control.is_stopped() {

@@ -1,7 +1,10 @@
 //! The thread of a service, or of the tables. Unlike the threads of agents, it may hang or end without ending the node. It isn't pinned.
+//!
+//! Most clusters have no tables, so their thread starts only at its first wake-up. After a restart of the node's threads, a new
+//! thread first waits for the earlier thread. So two state machines of one service never run together.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -14,7 +17,8 @@ use super::clock::OsClock;
 use crate::agent::rings::control::{CommitTail, Control, Fatal};
 use crate::agent::rings::wake::{Sleeper, WakeHandle, sleep};
 use crate::agent::service::{
-    BatcherServiceRings, Marker, ReaderServiceRings, ServiceLimits, ServicePlan, ServiceRunner, service_rings,
+    AllServiceRings, BatcherServiceRings, Marker, Markers, ReaderServiceRings, ServiceLimits, ServicePlan,
+    ServiceRunner, service_rings,
 };
 use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
@@ -35,8 +39,18 @@ pub struct ServiceThread {
     thread: Arc<Mutex<Option<Started>>>,
 }
 
-/// A thread, and a way to wake it that starts none.
-type Started = (JoinHandle<()>, Unparker);
+struct Started {
+    thread: JoinHandle<()>,
+    /// Wakes the thread. Unlike the service's [`WakeHandle`], it never starts a thread.
+    unparker: Unparker,
+}
+
+/// The ends of a service's rings that the agents get.
+pub(super) struct AgentEnds {
+    pub name: String,
+    pub of_batcher: BatcherServiceRings,
+    pub of_reader: ReaderServiceRings,
+}
 
 impl ServiceThread {
     /// `marker` is the file that shows at which event a process has ended.
@@ -44,15 +58,16 @@ impl ServiceThread {
         Self { plan, marker, thread: Arc::default() }
     }
 
-    /// `wakes` are those of the batcher and the reader. Returns their ends of the rings.
+    /// The handles wake the batcher and the reader. Returns their ends of the rings.
     pub(super) fn start(
         &self,
         node: NodeId,
-        [batcher, reader]: [WakeHandle; 2],
+        batcher: WakeHandle,
+        reader: WakeHandle,
         commit_tail: CommitTail,
         control: Control,
         cores: Option<CpuSet>,
-    ) -> io::Result<((String, BatcherServiceRings), ReaderServiceRings)> {
+    ) -> io::Result<AgentEnds> {
         let parker = Parker::new();
         let unparker = parker.unparker().clone();
         let for_end = parker.unparker().clone();
@@ -62,7 +77,9 @@ impl ServiceThread {
             at_first_wake.lock().take().into_iter().for_each(|begin| begin());
             unparker.unpark();
         });
-        let (of_batcher, of_reader, rings) = service_rings([batcher, reader, wake.clone()], commit_tail);
+        let AllServiceRings { of_batcher, of_reader, of_runner } =
+            service_rings(batcher, reader, wake.clone(), commit_tail);
+
         let plan = self.plan.clone();
         let path = self.marker.clone();
         let earlier = self.thread.lock().take();
@@ -72,19 +89,14 @@ impl ServiceThread {
             // A pinned thread may have started this one.
             let _ = cores.map(|cores| sched_setaffinity(None, &cores));
             // Both state machines may share something with the program.
-            if let Some((thread, unparker)) = earlier {
+            if let Some(Started { thread, unparker }) = earlier {
                 unparker.unpark();
                 drop(thread.join());
             }
-            let markers = Marker::open(&path).unwrap_or_else(|error| {
-                tracing::warn!(
-                    "cannot use {}: {error}; if the service aborts the process, it will do that after each restart",
-                    path.display()
-                );
-                Default::default()
-            });
+            let markers = open_markers(&path);
             let limits = ServiceLimits::default();
-            let runner = ServiceRunner::new(plan, node, limits, rings, (markers, run_save), control.clone());
+            let runner =
+                ServiceRunner::new(plan, node, limits, of_runner, markers, run_save, control.clone());
             let mut thread = Loop { runner, waiter: Waiter { parker, wake }, control };
             while !thread.control.is_stopped() {
                 if !thread.look() {
@@ -92,26 +104,29 @@ impl ServiceThread {
                 }
             }
         };
+
         if self.plan.kind == ServiceKind::Program {
-            *self.thread.lock() = Some((spawn("service", run)?, for_end));
+            *self.thread.lock() = Some(Started { thread: spawn("service", run)?, unparker: for_end });
         } else {
             // Most clusters have no tables. The batcher wakes them first when they have begun.
             let thread = Arc::clone(&self.thread);
             *begin.lock() =
                 Some(Box::new(move || match (!own_control.is_stopped()).then(|| spawn("tables", run)) {
-                    Some(Ok(started)) => *thread.lock() = Some((started, for_end)),
+                    Some(Ok(started)) => {
+                        *thread.lock() = Some(Started { thread: started, unparker: for_end })
+                    }
                     Some(Err(error)) => own_control
                         .fail(Fatal::Unknown(format!("cannot start the thread of the tables: {error}"))),
                     None => {}
                 }));
             first_wake.announce_sleep();
         }
-        Ok(((self.plan.name.clone(), of_batcher), of_reader))
+        Ok(AgentEnds { name: self.plan.name.clone(), of_batcher, of_reader })
     }
 
     /// Call this after the node's threads have ended.
     pub fn wait_for_end(&self) {
-        let Some((thread, unparker)) = self.thread.lock().take() else { return };
+        let Some(Started { thread, unparker }) = self.thread.lock().take() else { return };
         unparker.unpark();
         let started = Instant::now();
         while !thread.is_finished() && started.elapsed() < STOP_LIMIT {
@@ -124,6 +139,16 @@ impl ServiceThread {
             );
         }
     }
+}
+
+fn open_markers(path: &Path) -> Markers {
+    Marker::open(path).unwrap_or_else(|error| {
+        tracing::warn!(
+            "cannot use {}: {error}; if the service aborts the process, it will do that after each restart",
+            path.display()
+        );
+        Default::default()
+    })
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {

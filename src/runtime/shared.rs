@@ -1,5 +1,8 @@
-//! The threads `node` and `log-writer` in `shared` mode. `node` writes entries itself where that is faster than a hand-over
-//! (decision 0024). [`Takeover`] keeps the node alive if the disk hangs.
+//! The threads `node` and `log-writer` in `shared` mode. Both can use the log writer.
+//!
+//! Passing an entry to `log-writer` costs two wake-ups, and a write to the page cache is shorter than one. So `node` writes entries
+//! itself where that is faster (decision 0024). It can't always do that, because its other agents wait during a write.
+//! [`InlinePolicy`] says when `node` may write, and [`Takeover`] keeps the node alive if the disk hangs.
 
 use std::sync::Arc;
 
@@ -32,7 +35,7 @@ struct InlinePolicy {
 }
 
 impl InlinePolicy {
-    fn new(durability: Durability, [node, writer]: [IdleStrategy; 2]) -> Self {
+    fn new(durability: Durability, node: IdleStrategy, writer: IdleStrategy) -> Self {
         let is_memory = durability == Durability::Memory;
         let writer_parks = writer == IdleStrategy::Park;
         let spins_alone = node != IdleStrategy::Park && writer_parks;
@@ -45,16 +48,25 @@ impl InlinePolicy {
     }
 }
 
+/// One of the two threads.
+pub(super) struct SharingThread<T> {
+    /// The thread's usual work: the runner of `node`, or the log writer.
+    pub work: T,
+    pub wake: WakeHandle,
+    pub idle: IdleStrategy,
+}
+
 /// Returns the body of `node`, and the agent of `log-writer`. `commands` is notified of the batcher's commands, and wakes
-/// nobody. `idle` are the strategies of the two threads.
+/// nobody.
 pub(super) fn share_writer<D: Disk + 'static>(
-    node: (Runner, WakeHandle),
-    writer: (LogWriter<D, OsClock>, WakeHandle),
-    (commands, idle): (WakeHandle, [IdleStrategy; 2]),
+    node: SharingThread<Runner>,
+    writer: SharingThread<LogWriter<D, OsClock>>,
+    commands: WakeHandle,
     counters: &Counters,
 ) -> (impl FnOnce() + Send + use<D>, impl Agent + Send + use<D>) {
-    let policy = InlinePolicy::new(writer.0.durability(), idle);
-    let shared = Arc::new(Takeover::new(node, writer, idle[0] == IdleStrategy::Spin));
+    let policy = InlinePolicy::new(writer.work.durability(), node.idle, writer.idle);
+    let is_spinning = node.idle == IdleStrategy::Spin;
+    let shared = Arc::new(Takeover::new((node.work, node.wake), (writer.work, writer.wake), is_spinning));
     let takeovers = counters.register("log_writer_takeovers");
     let agent = WriterThread { shared: Arc::clone(&shared), takeovers, deadline_ns: None, is_stalled: false };
     (move || run_node(&shared, &commands, policy), agent)

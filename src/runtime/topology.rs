@@ -1,4 +1,7 @@
 //! Creates the rings and threads of a node, and assigns the agents to the threads. [`super::placement`] says which threads there are.
+//!
+//! A ring needs the handle that wakes its receiver, and an agent needs its rings. So a start has this order: a runner for each
+//! thread, the rings, the agents, and then the threads. When one of these threads ends, it stops all others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,12 +16,12 @@ use super::heap::reserve_heap;
 use super::placement::{NODE, NoSuchCore, ThreadPlan, check_cores, log_threads, pin_to, shorten_time_slice};
 use super::runner::Runner;
 use super::service::ServiceThread;
-use super::shared::share_writer;
+use super::shared::{SharingThread, share_writer};
 use super::syncs::create_syncer;
 use crate::agent::Agent;
 use crate::agent::ack_receiver::AckReceiver;
 use crate::agent::batcher::{Batcher, BatcherSettings, BatcherStart, Pins};
-use crate::agent::conductor::{AddPeer, Conductor, ConductorSettings};
+use crate::agent::conductor::{AddPeer, Conductor, ConductorSettings, Ports};
 use crate::agent::connections::greeter::ServerInfo;
 use crate::agent::delivery::{Delivery, DeliveryLimits};
 use crate::agent::dispatcher::{Dispatcher, DispatcherLimits};
@@ -103,14 +106,26 @@ struct Threads {
 /// The code of a thread.
 type Body = Box<dyn FnOnce() + Send>;
 
+/// A thread that has not started yet.
+struct PendingThread {
+    thread: ThreadPlan,
+    runner: Runner,
+}
+
+struct AgentPlace {
+    /// The index in [`Plan::threads`].
+    thread: usize,
+    /// Notifies the agent.
+    wake: WakeHandle,
+}
+
 struct Plan {
-    threads: Vec<(ThreadPlan, Runner)>,
+    threads: Vec<PendingThread>,
     /// Only in `shared` mode, where `node` decides which thread takes the commands for the log writer.
     commands: Option<WakeHandle>,
     /// The thread `node`, once it shares the log writer. It has left `threads` then.
     node: Option<(ThreadPlan, Body)>,
-    /// The thread of each agent, and the handle that notifies the agent.
-    place: BTreeMap<AgentRole, (usize, WakeHandle)>,
+    place: BTreeMap<AgentRole, AgentPlace>,
     wakes: Vec<WakeHandle>,
 }
 
@@ -131,25 +146,27 @@ impl Plan {
     }
 
     fn add_thread(&mut self, thread: ThreadPlan, runner: Runner) {
-        let place = |role: &AgentRole| (*role, (self.threads.len(), runner.wake().for_one_consumer()));
-        self.place.extend(thread.roles.iter().map(place));
+        for role in &thread.roles {
+            let wake = runner.wake().for_one_consumer();
+            self.place.insert(*role, AgentPlace { thread: self.threads.len(), wake });
+        }
         self.wakes.push(runner.wake().clone());
-        self.threads.push((thread, runner));
+        self.threads.push(PendingThread { thread, runner });
     }
 
     fn wake_handle(&self, role: AgentRole) -> WakeHandle {
         match &self.commands {
             Some(commands) if role == AgentRole::LogWriter => commands.clone(),
-            _ => self.place[&role].1.clone(),
+            _ => self.place[&role].wake.clone(),
         }
     }
 
     fn runner(&mut self, role: AgentRole) -> &mut Runner {
-        &mut self.threads[self.place[&role].0].1
+        &mut self.threads[self.place[&role].thread].runner
     }
 
     fn add_agent(&mut self, role: AgentRole, agent: impl Agent + Send + 'static) {
-        let wake = self.place[&role].1.clone();
+        let wake = self.place[&role].wake.clone();
         self.runner(role).add_agent(Box::new(agent), wake);
     }
 
@@ -158,13 +175,12 @@ impl Plan {
         let Some(commands) = self.commands.take() else {
             return self.add_agent(AgentRole::LogWriter, writer);
         };
-        let (thread, node) = self.threads.remove(0);
-        let (writer_thread, log_writer) = &mut self.threads[0];
-        let wake_node = node.wake().clone();
-        let wake = self.place[&AgentRole::LogWriter].1.clone();
-        let idle = [thread.idle, writer_thread.idle];
-        let (node, agent) =
-            share_writer((node, wake_node), (writer, wake.clone()), (commands, idle), counters);
+        let PendingThread { thread, runner } = self.threads.remove(0);
+        let PendingThread { thread: writer_thread, runner: log_writer } = &mut self.threads[0];
+        let wake = self.place[&AgentRole::LogWriter].wake.clone();
+        let node = SharingThread { wake: runner.wake().clone(), work: runner, idle: thread.idle };
+        let writer = SharingThread { wake: wake.clone(), work: writer, idle: writer_thread.idle };
+        let (node, agent) = share_writer(node, writer, commands, counters);
         log_writer.add_agent(Box::new(agent), wake);
         self.node = Some((thread, Box::new(node)));
     }
@@ -178,8 +194,8 @@ impl NodeThreads {
     ) -> Result<Self, StartError> {
         let threading = parts.threading.clone();
         let peers = parts.conductor.peers();
-        let nodes = (&peers[..], parts.conductor.access.is_secure());
-        Self::start_with::<D>(&threading, nodes, control, |plan, rings, threads, counters| {
+        let is_secure = parts.conductor.access.is_secure();
+        Self::start_with::<D>(&threading, &peers, is_secure, control, |plan, rings, threads, counters| {
             place_agents(plan, parts, rings, threads, counters)
         })
     }
@@ -192,20 +208,20 @@ impl NodeThreads {
     ) -> Result<Self, StartError> {
         let threading = parts.threading.clone();
         let peers = parts.conductor.peers();
-        let nodes = (&peers[..], parts.conductor.access.is_secure());
-        Self::start_with::<D>(&threading, nodes, control, |plan, rings, threads, counters| {
+        let is_secure = parts.conductor.access.is_secure();
+        Self::start_with::<D>(&threading, &peers, is_secure, control, |plan, rings, threads, counters| {
             place_repair_agents(plan, parts, rings, threads, counters)
         })
     }
 
     fn start_with<D: Disk + 'static>(
         threading: &ThreadSettings,
-        (peers, is_secure): (&[NodeId], bool),
+        peers: &[NodeId],
+        is_secure: bool,
         control: Control,
         place: impl FnOnce(&mut Plan, NodeRings<MioStream, D::File>, &Threads, &Counters) -> io::Result<()>,
     ) -> Result<Self, StartError> {
-        let allowed =
-            (!threading.cores.is_empty()).then(|| check_cores(&threading.cores)).transpose()?.transpose()?;
+        let allowed = if threading.cores.is_empty() { None } else { Some(check_cores(&threading.cores)??) };
         let planned = threading.plan_threads(peers, is_secure);
         log_threads(&planned);
         let counters = Counters::new();
@@ -213,7 +229,7 @@ impl NodeThreads {
             control,
             settings: threading.clone(),
             count: planned.len(),
-            other_cores: allowed.map(|allowed| threading.find_other_cores(&planned, allowed)),
+            other_cores: allowed.map(|allowed| threading.choose_other_cores(&planned, allowed)),
             wakes: Arc::default(),
             running: Arc::default(),
         };
@@ -266,7 +282,7 @@ impl Threads {
 
     fn start(&self, plan: Plan) -> io::Result<()> {
         self.wakes.lock().extend(plan.wakes);
-        let others = plan.threads.into_iter().map(|(thread, mut runner)| {
+        let others = plan.threads.into_iter().map(|PendingThread { thread, mut runner }| {
             let body: Body = Box::new(move || {
                 runner.run_until(&mut |_| false);
             });
@@ -316,17 +332,16 @@ impl Threads {
         }
     }
 
-    /// Starts the two agents of peers that join later, in one thread for each peer. `wakes` are those of the batcher and of
-    /// the conductor.
+    /// Starts the two agents of peers that join later, in one thread for each peer. The handles wake the batcher and the conductor.
     fn add_peers(
         &self,
         group: GroupId,
-        wakes: [WakeHandle; 2],
+        batcher: WakeHandle,
+        conductor: WakeHandle,
         mut new_peers: RingSender<BatcherPeerRings>,
         counters: Counters,
     ) -> AddPeer<MioStream> {
         let threads = self.clone();
-        let [batcher, conductor] = wakes;
         let mut places = self.count..self.count + PEERS_MAX;
         Box::new(move |peer| {
             let place = places.next().ok_or_else(|| io::Error::other("too many nodes have joined"))?;
@@ -379,7 +394,10 @@ struct CommonParts {
 }
 
 /// The rings of the two agents that use the disk.
-type DiskRings<F> = (LogWriterRings<F>, ReaderRings<F>);
+struct DiskRings<F> {
+    writer: LogWriterRings<F>,
+    reader: ReaderRings<F>,
+}
 
 /// Adds the agents that every node has. `core` adds the batcher or the repair agent. Returns the rings of the log writer
 /// and the reader.
@@ -389,7 +407,8 @@ fn place_common_agents<D: Disk + 'static>(
     plan: &mut Plan,
     common: CommonParts,
     rings: NodeRings<MioStream, D::File>,
-    (threads, counters): (&Threads, &Counters),
+    threads: &Threads,
+    counters: &Counters,
     core: impl FnOnce(&mut Plan, BatcherRings),
 ) -> io::Result<DiskRings<D::File>> {
     let CommonParts { conductor, pins, listeners } = common;
@@ -400,6 +419,7 @@ fn place_common_agents<D: Disk + 'static>(
         durability: conductor.configuration.durability,
         access: conductor.access.clone(),
     };
+
     for receiver in rings.receivers {
         place_receiver(plan, group, receiver, counters)?;
     }
@@ -414,16 +434,18 @@ fn place_common_agents<D: Disk + 'static>(
     let net = plan.runner(AgentRole::Delivery).create_network()?;
     let delivery = Delivery::new(net, server_info, DeliveryLimits::default(), rings.delivery, counters);
     plan.add_agent(AgentRole::Delivery, delivery);
+
     let mut net = plan.runner(AgentRole::Conductor).create_network()?;
     net.set_credentials(conductor.access.credentials());
-    let ports = (listeners.peer, listeners.client);
-    let wakes = [AgentRole::Batcher, AgentRole::Conductor].map(|role| plan.wake_handle(role));
-    let add_peer = threads.add_peers(group, wakes, rings.new_peers, counters.clone());
+    let ports = Ports { peer: listeners.peer, client: listeners.client };
+    let wake_batcher = plan.wake_handle(AgentRole::Batcher);
+    let wake_conductor = plan.wake_handle(AgentRole::Conductor);
+    let add_peer = threads.add_peers(group, wake_batcher, wake_conductor, rings.new_peers, counters.clone());
     let control = threads.control.clone();
     let conductor = Conductor::new(net, conductor, ports, pins, rings.conductor, control, counters)?;
     let conductor = conductor.with_new_peers(add_peer).with_shared_memory(listeners.shared_memory_bytes);
     plan.add_agent(AgentRole::Conductor, conductor);
-    Ok((rings.log_writer, rings.reader))
+    Ok(DiskRings { writer: rings.log_writer, reader: rings.reader })
 }
 
 fn place_agents<D: Disk + Clone + 'static>(
@@ -436,27 +458,29 @@ fn place_agents<D: Disk + Clone + 'static>(
     let NodeParts { conductor, pins, listeners, batcher, start, .. } = parts;
     let control = &threads.control;
     let common = CommonParts { conductor, pins, listeners };
-    let wakes = [AgentRole::Batcher, AgentRole::Reader].map(|role| plan.wake_handle(role));
     let commit_tail = rings.batcher.commit_tail.clone();
     let mut services = [None, None];
     let mut reads = [None, None];
     for (place, service) in parts.services.iter().enumerate() {
-        let start = |it: &ServiceThread| {
-            it.start(
-                batcher.node_id,
-                wakes.clone(),
-                commit_tail.clone(),
-                control.clone(),
-                threads.other_cores,
-            )
-        };
-        (services[place], reads[place]) = service.as_ref().map(start).transpose()?.unzip();
+        let Some(service) = service else { continue };
+        let ends = service.start(
+            batcher.node_id,
+            plan.wake_handle(AgentRole::Batcher),
+            plan.wake_handle(AgentRole::Reader),
+            commit_tail.clone(),
+            control.clone(),
+            threads.other_cores,
+        )?;
+        services[place] = Some((ends.name, ends.of_batcher));
+        reads[place] = Some(ends.of_reader);
     }
-    let (writer, reader) =
-        place_common_agents::<D>(plan, common, rings, (threads, counters), |plan, rings| {
+
+    let DiskRings { writer, reader } =
+        place_common_agents::<D>(plan, common, rings, threads, counters, |plan, rings| {
             let batcher = Batcher::new(batcher, start, OsClock, rings, control.clone(), counters);
             plan.add_agent(AgentRole::Batcher, batcher.with_services(services));
         })?;
+
     let mut store = parts.store;
     let durability = parts.durability;
     let mut limits = ListLimits::default();
@@ -467,8 +491,9 @@ fn place_agents<D: Disk + Clone + 'static>(
     let (disk, dir) = store.place();
     let archive =
         Archive::new(disk, &dir, ArchiveLimits { step_bytes: limits.step_bytes, ..ArchiveLimits::default() });
-    let lists = (store.topic_lists(limits), archive);
+    let lists = store.topic_lists(limits);
     let writer = LogWriter::new(store, durability, OsClock, writer, control.clone(), counters);
+
     let mut runner = Runner::new(IdleStrategy::Park, false, control.clone())?;
     let wake = runner.wake().for_one_consumer();
     let (run_sync, syncer) = create_syncer(wake.clone(), durability == Durability::Memory);
@@ -476,10 +501,8 @@ fn place_agents<D: Disk + Clone + 'static>(
         runner.add_agent(Box::new(syncer), wake);
         plan.add_thread(ThreadPlan::unpinned("sync"), runner);
     }
-    plan.add_agent(
-        AgentRole::Reader,
-        Reader::new(lists, run_sync, OsClock, reader, control.clone(), counters).with_services(reads),
-    );
+    let reader = Reader::new(lists, archive, run_sync, OsClock, reader, control.clone(), counters);
+    plan.add_agent(AgentRole::Reader, reader.with_services(reads));
     plan.add_log_writer(writer, counters);
     Ok(())
 }
@@ -498,5 +521,5 @@ fn place_repair_agents<D: Disk + 'static>(
         let repair = RepairAgent::new(repair, log_repair, rings, control.clone(), counters);
         plan.add_agent(AgentRole::Batcher, repair);
     };
-    place_common_agents::<D>(plan, common, rings, (threads, counters), place).map(|_| ())
+    place_common_agents::<D>(plan, common, rings, threads, counters, place).map(|_| ())
 }

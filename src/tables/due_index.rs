@@ -1,4 +1,8 @@
 //! The due times of rows, in the order of each clock. `batcher/tables/timers.rs` describes the whole way of a timer.
+//!
+//! Scanning all rows for due ones would take too long, and a time in each row would cost memory in tables without timers. So the
+//! times have an index of their own. One map finds the time by the row's offset, so that a put or a delete can cancel it. Another
+//! map for each clock has the rows by time. Nothing here deletes a row: the leader writes the delete into the log.
 
 use std::borrow::Borrow;
 use std::ops::Bound;
@@ -86,13 +90,13 @@ impl<'a> Found<'a> {
 
 /// Rows without a time cost nothing here. A clone shares all memory.
 #[derive(Clone, Default)]
-pub(super) struct DueRows {
+pub(super) struct DueIndex {
     by_offset: Map<u64, RowTime>,
     /// For each clock.
     by_time: [Map<DuePlace, DueRow>; 2],
 }
 
-impl DueRows {
+impl DueIndex {
     pub const fn len(&self) -> usize {
         self.by_offset.len()
     }

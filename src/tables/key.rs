@@ -1,4 +1,4 @@
-//! The key of a row.
+//! The key of a row. It is ordered like its bytes, and a short key needs no allocation.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -12,7 +12,7 @@ pub(super) type Bytes = Arc<[u8]>;
 /// Short keys are inside the map's nodes. So a search reads no other memory, which would take most of its time.
 #[derive(Clone)]
 pub(super) enum Key {
-    Short(u8, [u8; SHORT_KEY_BYTES]),
+    Short { length: u8, bytes: [u8; SHORT_KEY_BYTES] },
     Long(Bytes),
 }
 
@@ -21,14 +21,14 @@ impl From<&[u8]> for Key {
         let mut bytes = [0; SHORT_KEY_BYTES];
         let Some(start) = bytes.get_mut(..key.len()) else { return Self::Long(key.into()) };
         start.copy_from_slice(key);
-        Self::Short(key.len() as u8, bytes)
+        Self::Short { length: key.len() as u8, bytes }
     }
 }
 
 impl Borrow<[u8]> for Key {
     fn borrow(&self) -> &[u8] {
         match self {
-            Self::Short(length, bytes) => &bytes[..usize::from(*length)],
+            Self::Short { length, bytes } => &bytes[..usize::from(*length)],
             Self::Long(bytes) => bytes,
         }
     }
@@ -39,7 +39,9 @@ impl Ord for Key {
         // The zeros after a short key keep the order.
         let head = |bytes: &[u8; SHORT_KEY_BYTES]| bytes.first_chunk().copied().map(u128::from_be_bytes);
         match (self, other) {
-            (Self::Short(_, one), Self::Short(_, other)) if head(one) != head(other) => {
+            (Self::Short { bytes: one, .. }, Self::Short { bytes: other, .. })
+                if head(one) != head(other) =>
+            {
                 head(one).cmp(&head(other))
             }
             _ => <[u8]>::cmp(self.borrow(), other.borrow()),

@@ -1,6 +1,9 @@
 //! An ordered map whose clones share their memory: a B-tree that copies a shared node before it changes it (decision 0028).
 //!
 //! Each node except the root is at least half full, so the memory follows the number of entries, whichever of them are removed.
+//!
+//! A snapshot needs the rows of one moment while new events change them. Cloning a `BTreeMap` would stop the tables and double
+//! their memory. Here a clone copies one pointer, and a change copies only the shared nodes on its path.
 
 use std::borrow::Borrow;
 use std::hint::select_unpredictable;
@@ -23,16 +26,22 @@ enum Node<K, V> {
     Branch(Children<K, V>),
 }
 
-/// Each child has a key that is above all keys of the children before it, and above none of its own. Searches ignore the first one.
-type Children<K, V> = Vec<(K, Arc<Node<K, V>>)>;
+/// Each child has a key that is above all keys of the children before it, and above none of its own. Searches ignore the first key.
+#[derive(Clone)]
+struct Child<K, V> {
+    key: K,
+    node: Arc<Node<K, V>>,
+}
 
-/// It compares the same keys as a [`Search`], which may have loaded them.
+type Children<K, V> = Vec<Child<K, V>>;
+
+/// The place of the child that can have `key`. This compares the same keys as a [`Search`], which may have loaded them.
 fn find_child<K: Borrow<Q>, V, Q: Ord + ?Sized>(children: &Children<K, V>, key: &Q) -> usize {
     let mut first = 0;
     let mut count = children.len();
     while count > 1 {
         let half = count / 2;
-        let (middle_key, _) = &children[first + half];
+        let middle_key = &children[first + half].key;
         first += select_unpredictable(middle_key.borrow() <= key, half, 0);
         count -= half;
     }
@@ -58,11 +67,11 @@ fn remove_at<T>(list: &mut Vec<T>, at: usize) -> T {
     list.remove(at)
 }
 
-/// Returns the second half, and its first key.
-fn halve<K: Clone, T>(list: &mut Vec<(K, T)>) -> (K, Vec<(K, T)>) {
+/// Removes and returns the second half.
+fn halve<T>(list: &mut Vec<T>) -> Vec<T> {
     let second = list.split_off(list.len() / 2);
     list.shrink_to_fit();
-    (second[0].0.clone(), second)
+    second
 }
 
 fn join<T>(first: &mut Vec<T>, second: Vec<T>) {
@@ -79,20 +88,21 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
     }
 
     fn split_if_full(children: &mut Children<K, V>, at: usize) {
-        if children[at].1.len() <= ENTRIES_MAX {
+        if children[at].node.len() <= ENTRIES_MAX {
             return;
         }
-        let (key, second) = match Arc::make_mut(&mut children[at].1) {
+        let second = match Arc::make_mut(&mut children[at].node) {
             Self::Leaf(entries) => {
-                let (key, second) = halve(entries);
-                (key, Self::Leaf(second))
+                let second = halve(entries);
+                let (first_key, _) = &second[0];
+                Child { key: first_key.clone(), node: Arc::new(Self::Leaf(second)) }
             }
             Self::Branch(children) => {
-                let (key, second) = halve(children);
-                (key, Self::Branch(second))
+                let second = halve(children);
+                Child { key: second[0].key.clone(), node: Arc::new(Self::Branch(second)) }
             }
         };
-        insert_at(children, at + 1, (key, Arc::new(second)));
+        insert_at(children, at + 1, second);
     }
 
     fn insert(&mut self, key: K, value: V) {
@@ -103,7 +113,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
             }
             Self::Branch(children) => {
                 let at = find_child(children, &key);
-                Arc::make_mut(&mut children[at].1).insert(key, value);
+                Arc::make_mut(&mut children[at].node).insert(key, value);
                 Self::split_if_full(children, at);
             }
         }
@@ -118,11 +128,12 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
             Self::Branch(children) => children,
         };
         let at = find_child(children, key);
-        let removed = Arc::make_mut(&mut children[at].1).remove(key);
-        if children[at].1.len() < ENTRIES_MAX / 2 {
+        let removed = Arc::make_mut(&mut children[at].node).remove(key);
+        if children[at].node.len() < ENTRIES_MAX / 2 {
+            // Joins the child with a neighbour, and splits the result again if it is too large.
             let first = at.min(children.len() - 2);
-            let second = Arc::unwrap_or_clone(remove_at(children, first + 1).1);
-            match (Arc::make_mut(&mut children[first].1), second) {
+            let second = Arc::unwrap_or_clone(remove_at(children, first + 1).node);
+            match (Arc::make_mut(&mut children[first].node), second) {
                 (Self::Leaf(first), Self::Leaf(second)) => join(first, second),
                 (Self::Branch(first), Self::Branch(second)) => join(first, second),
                 _ => unreachable!("all leaves have the same depth"),
@@ -157,7 +168,7 @@ impl<K: Ord + Clone, V: Clone> Search<'_, K, V> {
         let middle = self.first + self.count / 2;
         match self.node {
             Node::Leaf(entries) => &entries[middle].0,
-            Node::Branch(children) => &children[middle].0,
+            Node::Branch(children) => &children[middle].key,
         }
     }
 
@@ -179,7 +190,7 @@ impl<K: Ord + Clone, V: Clone> Search<'_, K, V> {
                 false
             }
             Node::Branch(children) => {
-                let (_, child) = &children[self.first];
+                let child = &children[self.first].node;
                 prefetch_shared(child);
                 self.node = child;
                 true
@@ -207,7 +218,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         loop {
             match node {
                 Node::Leaf(entries) => return find_entry(entries, key).ok().map(|at| &entries[at].1),
-                Node::Branch(children) => node = &children[find_child(children, key)].1,
+                Node::Branch(children) => node = &children[find_child(children, key)].node,
             }
         }
     }
@@ -222,7 +233,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
                 Node::Leaf(entries) => return find_entry(entries, key).ok().map(|at| &mut entries[at].1),
                 Node::Branch(children) => {
                     let at = find_child(children, key);
-                    node = &mut children[at].1;
+                    node = &mut children[at].node;
                 }
             }
         }
@@ -253,7 +264,9 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         root.insert(key, value);
         self.len += 1;
         if let Some(key) = unused_key.filter(|_| root.len() > ENTRIES_MAX) {
-            let mut children = vec![(key, Arc::new(std::mem::replace(root, Node::Leaf(Vec::new()))))];
+            // The tree grows by one level. The first child needs a key, although searches ignore that key.
+            let old_root = std::mem::replace(root, Node::Leaf(Vec::new()));
+            let mut children = vec![Child { key, node: Arc::new(old_root) }];
             Node::split_if_full(&mut children, 0);
             *root = Node::Branch(children);
         }
@@ -266,9 +279,9 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         let removed = Arc::make_mut(&mut self.root).remove(key)?;
         self.len -= 1;
         if let Node::Branch(children) = &*self.root
-            && let [(_, only)] = &children[..]
+            && let [only] = &children[..]
         {
-            self.root = Arc::clone(only);
+            self.root = Arc::clone(&only.node);
         }
         Some(removed)
     }
@@ -310,10 +323,10 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     }
 }
 
-fn next_child<'a, K, T>(branches: &mut Vec<std::slice::Iter<'a, (K, Arc<T>)>>) -> Option<&'a T> {
+fn next_child<'a, K, V>(branches: &mut Vec<std::slice::Iter<'a, Child<K, V>>>) -> Option<&'a Node<K, V>> {
     loop {
         match branches.last_mut()?.next() {
-            Some((_, child)) => return Some(child),
+            Some(child) => return Some(&child.node),
             None => drop(branches.pop()),
         }
     }

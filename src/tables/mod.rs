@@ -1,4 +1,10 @@
-//! The tables: a state machine that keeps the last value of each key (decision 0028).
+//! The tables: a key-value store in memory, computed from the events that put or delete rows (decision 0028).
+//!
+//! Every node must have the same rows at the same offset. So only applied events and snapshots change the rows, and this module
+//! reads no clock. Even a row that is due stays until the leader's delete arrives through the log. A row's version is the offset of
+//! its put.
+//!
+//! Copying all rows for a snapshot would delay the next events. So clones of [`Tables`] share their memory (see `map`).
 
 mod due_index;
 mod key;
@@ -13,7 +19,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use self::due_index::{DueRow, DueRows, Found};
+use self::due_index::{DueIndex, DueRow, Found};
 use self::key::{Bytes, Key};
 use self::map::Map;
 use crate::base::bytes::ByteReader;
@@ -34,7 +40,7 @@ use crate::stream::TopicFilter;
 
 /// The first byte of a saved state.
 const STATE_VERSION: u8 = 1;
-/// That of a state in which rows have due times. Release 0.3.1 can't load it.
+/// The first byte of a state in which rows have due times. Release 0.3.1 can't load it.
 const TIMED_STATE_VERSION: u8 = 2;
 /// The maximum number of rows that the leader deletes for one commit.
 const DUE_ROWS_MAX: usize = 1024;
@@ -45,11 +51,26 @@ const FREED_BYTES_MIN: u64 = 8 << 20;
 /// Smaller tables stay in the processor's cache.
 const PREFETCH_BYTES_MIN: u64 = 1 << 20;
 
+/// The size of all tables together.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TotalSize {
+    pub rows: u64,
+    /// The bytes that count for `tables.bytes_max`.
+    pub bytes: u64,
+}
+
+#[derive(Clone)]
+struct Row {
+    /// The offset of the put, which is the version of the row.
+    offset: u64,
+    value: Bytes,
+}
+
 #[derive(Clone)]
 struct Table {
     name: Bytes,
     /// The offset and the value of each key. A clone shares them, so a save copies only what changes meanwhile.
-    rows: Map<Key, (u64, Bytes)>,
+    rows: Map<Key, Row>,
     bytes: u64,
 }
 
@@ -79,13 +100,13 @@ impl Table {
     fn change(&mut self, key: Key, value: Option<&[u8]>, offset: u64) -> Option<u64> {
         let size = |value: &[u8]| size_of_row(key.borrow(), value);
         let Some(value) = value else {
-            let (version, old) = self.rows.remove(&key)?;
+            let Row { offset: version, value: old } = self.rows.remove(&key)?;
             self.bytes -= size(&old);
             return Some(version);
         };
         self.bytes += size(value);
-        let Some((version, old)) = self.rows.get_mut(&key) else {
-            self.rows.insert(key, (offset, value.into()));
+        let Some(Row { offset: version, value: old }) = self.rows.get_mut(&key) else {
+            self.rows.insert(key, Row { offset, value: value.into() });
             return None;
         };
         self.bytes -= size(old);
@@ -99,7 +120,7 @@ impl Table {
 
     fn rows_from<'a>(&'a self, first: Bound<&'a [u8]>) -> impl Iterator<Item = RowRef<'a>> {
         let rows = self.rows.iter_from(first);
-        rows.map(|(key, (offset, value))| RowRef { offset: *offset, key: key.borrow(), value })
+        rows.map(|(key, Row { offset, value })| RowRef { offset: *offset, key: key.borrow(), value })
     }
 }
 
@@ -107,7 +128,7 @@ impl Table {
 #[derive(Clone, Default)]
 pub struct Tables {
     tables: Map<Bytes, Table>,
-    due: DueRows,
+    due: DueIndex,
     rows: u64,
     bytes: u64,
     /// The largest size since the last compaction.
@@ -122,6 +143,7 @@ impl Tables {
         self.change(row, offset);
         if let Some(mut time) = row.time.and_then(|_| row.time_of(producer)) {
             if time.clock == DueClock::Log {
+                // The event has a duration, which counts from the log time of its entry.
                 time.ns = time.ns.saturating_add(log_time_ns);
             }
             let event = find_delayed(event);
@@ -168,13 +190,13 @@ impl Tables {
             let key = event.attributes.get(KEY_ATTRIBUTE)?;
             Some((&self.tables.get(event.topic.as_bytes())?.rows, Key::from(key)))
         });
-        Map::prefetch_entries(searches, |(_, value)| prefetch_shared(value));
+        Map::prefetch_entries(searches, |row| prefetch_shared(&row.value));
     }
 
     /// Gives a row its due time. Returns `None` if there is no such row, or if it has a time.
     fn set_time(&mut self, name: &[u8], key: &[u8], time: RowTime, event: Option<Bytes>) -> Option<()> {
         let table = self.tables.get_mut(name)?;
-        let (offset, _) = table.rows.get(key).filter(|(offset, _)| self.due.find(*offset).is_none())?;
+        let Row { offset, .. } = table.rows.get(key).filter(|row| self.due.find(row.offset).is_none())?;
         let row = DueRow { table: Arc::clone(&table.name), key: key.into(), event };
         table.bytes += row.size();
         self.bytes += row.size();
@@ -187,7 +209,7 @@ impl Tables {
     pub fn is_grown_by(&self, event: &EventView<'_>) -> bool {
         let Some((row, value)) = event.row().and_then(|row| Some((row, row.value?))) else { return false };
         let old = self.tables.get(row.table.as_bytes()).and_then(|table| table.rows.get(row.key));
-        let Some((offset, old)) = old else { return true };
+        let Some(Row { offset, value: old }) = old else { return true };
         let event_bytes = || find_delayed(event).map_or(0, |event| event.len() as u64);
         let time_bytes = row.time.map_or(0, |_| TIME_OVERHEAD_BYTES + event_bytes());
         let old_time_bytes = self.due.find(*offset).map_or(0, |found| found.row.size());
@@ -195,13 +217,13 @@ impl Tables {
     }
 
     /// The approximate size of the saved state of tables with this [size](Self::size).
-    pub const fn estimate_saved_bytes((rows, bytes): (u64, u64)) -> u64 {
+    pub const fn estimate_saved_bytes(TotalSize { rows, bytes }: TotalSize) -> u64 {
         bytes.saturating_sub(rows * (ROW_OVERHEAD_BYTES - Record::HEAD_BYTES as u64))
     }
 
     /// The rows and bytes of all tables.
-    pub const fn size(&self) -> (u64, u64) {
-        (self.rows, self.bytes)
+    pub const fn size(&self) -> TotalSize {
+        TotalSize { rows: self.rows, bytes: self.bytes }
     }
 
     /// The number of rows with a due time.
@@ -215,7 +237,7 @@ impl Tables {
     }
 
     fn find_row<'a>(&'a self, table: &[u8], key: &'a [u8]) -> Option<RowRef<'a>> {
-        let (offset, value) = self.tables.get(table)?.rows.get(key)?;
+        let Row { offset, value } = self.tables.get(table)?.rows.get(key)?;
         Some(RowRef { offset: *offset, key, value })
     }
 
@@ -348,6 +370,7 @@ impl Tables {
         if !matches!(version, [STATE_VERSION | TIMED_STATE_VERSION]) {
             return Err(io::Error::other("a newer release has saved it"));
         }
+
         while let Record { name: name @ [_, ..], number: count, .. } = read_record(state, &mut name)? {
             if !str::from_utf8(name).is_ok_and(|name| validate_topic(name).is_ok()) {
                 return Err(io::Error::other("the name of a table is not valid"));
@@ -357,6 +380,7 @@ impl Tables {
                 self.set(name, row.key, Some(row.value), row.offset);
             }
         }
+
         while version == [TIMED_STATE_VERSION]
             && let record @ Record { name: [_, ..], .. } = read_record(state, &mut buffer)?
         {
@@ -413,6 +437,7 @@ impl Tables {
             self.set_time(&row.table, row.key.borrow(), time, row.event.as_deref().map(Bytes::from));
         }
         assert_eq!(self.size(), old.size(), "a compaction keeps all rows");
+        assert_eq!(self.due.len(), old.due.len(), "a compaction keeps all timers");
         drop(old);
         release_free_memory();
     }
@@ -422,7 +447,7 @@ impl Tables {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{ClientRead, ClockTimes, ReadKind, Tables, TopicFilter};
+    use super::{ClientRead, ClockTimes, ReadKind, Tables, TopicFilter, TotalSize};
     use crate::base::ids::Sequence;
     use crate::base::prng::Prng;
     use crate::entry::{
@@ -480,7 +505,7 @@ mod tests {
         for key in model.keys() {
             tables.change(RowChange::new("t", key, None), 0);
         }
-        assert_eq!(tables.size(), (0, 0));
+        assert_eq!(tables.size(), TotalSize::default());
     }
 
     /// Calls `then` with the put or delete of the producer `p`.
@@ -557,7 +582,7 @@ mod tests {
         }
         state.clear();
         tables.write_snapshot(&mut state).unwrap();
-        assert_eq!((state[0], tables.due_rows(), tables.size().0), (1, 0, 1));
+        assert_eq!((state[0], tables.due_rows(), tables.size().rows), (1, 0, 1));
     }
 
     #[test]

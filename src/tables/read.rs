@@ -1,4 +1,4 @@
-//! A client's read of the tables.
+//! A client's read of the tables. It owns its bytes, because it travels from the batcher to the thread of the tables.
 
 use crate::protocol::client::{ReadKind, TableRead};
 use crate::stream::TopicFilter;

@@ -3,7 +3,7 @@
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::connections::access::LimitedClient;
-use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
+use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, IdLengths, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
 use crate::base::limits::ID_BYTES_MAX;
@@ -170,7 +170,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader refuses a frame whose ids have these lengths.
-    fn obstacle_to_ids(&self, (least, most): (usize, usize)) -> Option<(PublishErrorCode, String)> {
+    fn obstacle_to_ids(&self, IdLengths { least, most }: IdLengths) -> Option<(PublishErrorCode, String)> {
         if least == 0 || most > ID_BYTES_MAX {
             return Some((PublishErrorCode::Malformed, format!("an id must have 1 to {ID_BYTES_MAX} bytes")));
         }

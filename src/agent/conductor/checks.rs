@@ -1,15 +1,36 @@
-//! Checks of the hellos of peers and clients.
+//! Decides whether the hello of a peer or a client is accepted, and words the refusal. The conductor's state doesn't change here.
+//!
+//! A node id is not enough to accept a peer: a node with a reformatted data directory has forgotten its votes and entries. So the
+//! peer must also have the incarnation that the configuration names, or else the *pinned* one, which connected first.
 
 use super::ConductorSettings;
 use crate::agent::batcher::{Pins, recovery_advice};
 use crate::agent::rings::commands::PeerIdentity;
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
+use crate::base::tls::Certificate;
 use crate::entry::Member;
 use crate::protocol::client::{ClientHello, Purpose};
 use crate::protocol::frame::{Agreed, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, negotiate};
 use crate::protocol::peer::{KnownPeer, PeerExpectation, PeerHello};
 
-pub(super) type Refusal = (RefuseCode, String);
+/// Why a connection is refused. The other end gets both parts.
+pub(super) struct Refusal {
+    pub code: RefuseCode,
+    pub text: String,
+}
+
+impl Refusal {
+    pub const fn new(code: RefuseCode, text: String) -> Self {
+        Self { code, text }
+    }
+}
+
+/// The facts for the reply to an accepted client.
+#[derive(Clone, Copy)]
+pub(super) struct Accepted {
+    pub cluster_id: ClusterId,
+    pub agreed: Agreed,
+}
 
 pub(super) fn check_peer(
     settings: &ConductorSettings,
@@ -27,7 +48,7 @@ pub(super) fn check_peer(
     };
     let known = known_peer(settings, pins, hello.from);
     let known = match known {
-        // Without its address, this node could not reply to it.
+        // This node could not reply to a peer whose address is unknown.
         _ if !can_reply => KnownPeer::Unknown,
         _ if may_lead(settings, hello.from, PeerIdentity::of(hello), known) => {
             KnownPeer::Pinned(hello.incarnation)
@@ -37,7 +58,7 @@ pub(super) fn check_peer(
     expectation.check(hello, known).map_err(|code| {
         let text = refusal_text(settings, hello, code);
         debug_assert!(text.len() <= TEXT_BYTES_MAX, "the end of this text would be lost: {text}");
-        (code, text)
+        Refusal::new(code, text)
     })
 }
 
@@ -130,11 +151,12 @@ pub(super) fn check_incarnation(
                 "node {peer}'s data directory was reformatted (incarnation {incarnation}, expected {known}); {}",
                 recovery_advice(&settings.configuration, peer)
             );
-            Err((RefuseCode::IncarnationMismatch, text))
+            Err(Refusal::new(RefuseCode::IncarnationMismatch, text))
         }
-        KnownPeer::Unknown => {
-            Err((RefuseCode::UnknownMember, format!("node {peer} is not a member of this cluster")))
-        }
+        KnownPeer::Unknown => Err(Refusal::new(
+            RefuseCode::UnknownMember,
+            format!("node {peer} is not a member of this cluster"),
+        )),
         _ => Ok(()),
     }
 }
@@ -142,7 +164,20 @@ pub(super) fn check_incarnation(
 pub(super) fn rollback_refusal(peer: NodeId) -> Refusal {
     let text =
         format!("node {peer}'s data directory was rolled back: it is older than at the last connection");
-    (RefuseCode::RolledBack, text)
+    Refusal::new(RefuseCode::RolledBack, text)
+}
+
+/// Checks that the certificate allows the purpose. The refusal has an old code, because releases without TLS know no newer codes.
+pub(super) fn check_permission(
+    settings: &ConductorSettings,
+    certificate: Option<&Certificate>,
+    hello: &ClientHello<'_>,
+) -> Result<(), Refusal> {
+    let refuse = |text: String| Refusal::new(RefuseCode::ProtocolRange, text);
+    match settings.access.check_client(certificate).map_err(refuse)? {
+        Some(limited) => limited.check_purpose(hello.purpose).map_err(refuse),
+        None => Ok(()),
+    }
 }
 
 /// Returns the cluster's id for the reply. Control connections get the id in the data directory, which all nodes know at any
@@ -151,7 +186,7 @@ pub(super) fn check_client(
     settings: &ConductorSettings,
     id_for_clients: Option<ClusterId>,
     hello: &ClientHello<'_>,
-) -> Result<(ClusterId, Agreed), Refusal> {
+) -> Result<Accepted, Refusal> {
     let own = match hello.purpose {
         Purpose::Control => settings.cluster_id,
         Purpose::Publisher | Purpose::Subscriber => {
@@ -159,15 +194,18 @@ pub(super) fn check_client(
             let is_member = settings.committed.iter().any(|member| member.node_id == settings.node_id);
             id_for_clients.filter(|_| is_member).ok_or_else(|| {
                 let text = "this node is no member of its cluster, or not yet, or it runs on a copy; `tercet status` shows why";
-                (RefuseCode::NotReady, text.to_owned())
+                Refusal::new(RefuseCode::NotReady, text.to_owned())
             })?
         }
     };
     if hello.cluster_id != ClusterId(0) && hello.cluster_id != own {
-        return Err((RefuseCode::WrongCluster, format!("this node belongs to cluster {own}")));
+        return Err(Refusal::new(RefuseCode::WrongCluster, format!("this node belongs to cluster {own}")));
     }
     let agreed = negotiate(ProtocolOffer::OURS, hello.offer).ok_or_else(|| {
-        (RefuseCode::ProtocolRange, "no protocol version in common; upgrade the client".to_owned())
+        Refusal::new(
+            RefuseCode::ProtocolRange,
+            "no protocol version in common; upgrade the client".to_owned(),
+        )
     })?;
-    Ok((own, agreed))
+    Ok(Accepted { cluster_id: own, agreed })
 }

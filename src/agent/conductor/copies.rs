@@ -20,13 +20,14 @@ use crate::base::ids::StartId;
 use crate::log::Pin;
 use crate::protocol::frame::PROCESS_TAG_SHIFT;
 
+/// A start that dials for this long while another start stays connected is a copy.
 /// A stream to a dead machine breaks sooner: a node sends something every second, and waits 3 s for the acknowledgement.
-const PROOF_NS: u64 = 5 * NS_PER_S;
+const COPY_AFTER_NS: u64 = 5 * NS_PER_S;
 /// A process notices a closed stream and dials again within this time. A send timeout takes longer.
 const REDIAL_NS: u64 = 5 * NS_PER_S / 2;
 /// Replacements that last this long are not old dials from the listen queue of a node that was frozen.
 const CONTEST_NS: u64 = NS_PER_S / 2;
-/// Older ones are forgotten, and reported again if they return.
+/// Older refused starts are forgotten, and reported again if they return.
 const RIVALS_MAX: usize = 64;
 
 /// One process of a peer. A start that no peer has accepted is used again, so a copy can have the start of its original.
@@ -115,7 +116,7 @@ impl Replacements {
 pub(super) enum Rivalry {
     /// The connected start may have lost its power or its network.
     Undecided,
-    /// The connected start has outlasted the doubt just now.
+    /// The connected start has just stayed alive for long enough, so the dialling start is a copy.
     NewCopy,
     KnownCopy,
 }
@@ -142,7 +143,7 @@ impl Rivals {
         if rival.is_copy {
             return Rivalry::KnownCopy;
         }
-        rival.is_copy = now_ns >= rival.first_dial_ns + PROOF_NS;
+        rival.is_copy = now_ns >= rival.first_dial_ns + COPY_AFTER_NS;
         if rival.is_copy { Rivalry::NewCopy } else { Rivalry::Undecided }
     }
 
@@ -154,7 +155,7 @@ impl Rivals {
 
 #[cfg(test)]
 mod tests {
-    use super::{CONTEST_NS, PROOF_NS, REDIAL_NS, Replacements, Rivalry, Rivals, StartId};
+    use super::{CONTEST_NS, COPY_AFTER_NS, REDIAL_NS, Replacements, Rivalry, Rivals, StartId};
 
     #[test]
     fn only_lasting_replacements_show_a_clone() {
@@ -168,11 +169,11 @@ mod tests {
         let [copy, restart] = [1, 2].map(|nonce| StartId { count: 2, nonce });
         let mut rivals = Rivals::default();
         assert_eq!(rivals.judge(copy, 0), Rivalry::Undecided);
-        assert_eq!(rivals.judge(copy, PROOF_NS - 1), Rivalry::Undecided);
-        assert_eq!(rivals.judge(copy, PROOF_NS), Rivalry::NewCopy);
-        assert_eq!(rivals.judge(restart, PROOF_NS), Rivalry::Undecided);
+        assert_eq!(rivals.judge(copy, COPY_AFTER_NS - 1), Rivalry::Undecided);
+        assert_eq!(rivals.judge(copy, COPY_AFTER_NS), Rivalry::NewCopy);
+        assert_eq!(rivals.judge(restart, COPY_AFTER_NS), Rivalry::Undecided);
         rivals.forget_undecided();
-        assert_eq!(rivals.judge(restart, 2 * PROOF_NS), Rivalry::Undecided);
-        assert_eq!(rivals.judge(copy, 2 * PROOF_NS), Rivalry::KnownCopy);
+        assert_eq!(rivals.judge(restart, 2 * COPY_AFTER_NS), Rivalry::Undecided);
+        assert_eq!(rivals.judge(copy, 2 * COPY_AFTER_NS), Rivalry::KnownCopy);
     }
 }

@@ -1,4 +1,7 @@
-//! Dials peers, with backoff.
+//! Dials peers, with backoff, and notices when a peer's process is down. A [`Dial`] has the conductor's state for one peer.
+//!
+//! Waiting for the election timeout would make each failover slow. But a closed connection alone can be a fault of the network. So
+//! the batcher is notified only when both streams have closed and the peer's machine has refused a new dial.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -161,12 +164,14 @@ impl Dial {
         }
     }
 
-    /// Whether the streams from the peer and to it must close, because the node no longer accepts the peer's CA.
-    pub(super) fn are_forbidden(&self, access: &Access) -> [bool; 2] {
-        let is_forbidden = |stream: &Option<OpenStream>| {
-            stream.as_ref().is_some_and(|stream| !access.allows_peer(&stream.connection, self.peer))
-        };
-        [is_forbidden(&self.inbound), is_forbidden(&self.outbound)]
+    /// Whether the stream from the peer must close, because the node no longer accepts the peer's CA.
+    pub(super) fn is_inbound_forbidden(&self, access: &Access) -> bool {
+        self.inbound.as_ref().is_some_and(|stream| !access.allows_peer(&stream.connection, self.peer))
+    }
+
+    /// Whether the stream to the peer must close for that reason.
+    pub(super) fn is_outbound_forbidden(&self, access: &Access) -> bool {
+        self.outbound.as_ref().is_some_and(|stream| !access.allows_peer(&stream.connection, self.peer))
     }
 
     pub(super) const fn dial_was_refused(&mut self) {
@@ -174,7 +179,7 @@ impl Dial {
     }
 
     /// True once for each loss, if the peer's process is certainly down.
-    pub(super) const fn take_down(&mut self) -> bool {
+    pub(super) const fn take_down_report(&mut self) -> bool {
         let Evidence { lost, refused, inbound } = self.evidence;
         let gone = lost && refused && !inbound;
         if gone {
@@ -247,6 +252,7 @@ impl<N: Net> Conductor<N> {
                 work += self.check_address(place, address);
                 continue;
             }
+
             let peer = dial.peer;
             let Some(address) = dial.resolver.next_address() else {
                 dial.state = State::Waiting { until_ns: self.now_ns + LOOKUP_CHECK_NS };
@@ -274,6 +280,7 @@ impl<N: Net> Conductor<N> {
                     continue;
                 }
             };
+
             self.counters.dials.increment();
             let uses_tls = self.settings.access.is_secure() && !std::mem::take(&mut dial.is_plaintext);
             let name = uses_tls.then(|| node_name(peer));
@@ -351,7 +358,7 @@ impl<N: Net> Conductor<N> {
         self.warn_dial_failed(peer, error_kind, &text);
     }
 
-    /// Logs why a peer is unreachable or refuses this node, at most once a minute. A line to a second site can be broken for
+    /// Logs why a peer is unreachable or refuses this node, at most once a minute. The WAN link to a second site can be broken for
     /// long, so each reason is logged only once there.
     pub(super) fn warn_dial_failed(&mut self, peer: NodeId, error: DialError, text: &str) {
         // May get lost: the next dial sends it again.
@@ -359,13 +366,14 @@ impl<N: Net> Conductor<N> {
         let ConductorSettings { configuration, node_id, .. } = &self.settings;
         let is_far = configuration.is_standby(peer) || configuration.is_standby(*node_id);
         let now_ns = self.now_ns;
-        if let Some(dial) = self.dial_of(peer)
-            && if is_far {
-                dial.outage_warnings.should_log(text, 0)
-            } else {
-                dial.warnings.should_log(text, now_ns)
-            }
-        {
+        let Some(dial) = self.dial_of(peer) else { return };
+        let should_log = if is_far {
+            // With a constant time, a warning never expires.
+            dial.outage_warnings.should_log(text, 0)
+        } else {
+            dial.warnings.should_log(text, now_ns)
+        };
+        if should_log {
             tracing::warn!("cannot connect to node {peer} at {}: {text}", dial.resolver.address());
         }
     }
@@ -373,7 +381,7 @@ impl<N: Net> Conductor<N> {
     pub(super) fn report_down_peers(&mut self) -> usize {
         let mut work = 0;
         for dial in &mut self.dials {
-            if dial.take_down() {
+            if dial.take_down_report() {
                 work += 1;
                 // May get lost: the election timer will notice too.
                 let _ = self.rings.to_batcher.push(ConductorRequest::PeerDown(dial.peer));
@@ -454,16 +462,16 @@ mod tests {
             if seen & inbound_closed != 0 {
                 dial.inbound_closed(1);
             }
-            assert_eq!(dial.take_down(), seen == 7, "{seen:03b}");
-            assert!(!dial.take_down(), "reported once");
+            assert_eq!(dial.take_down_report(), seen == 7, "{seen:03b}");
+            assert!(!dial.take_down_report(), "reported once");
         }
         let mut dial = fresh();
         dial.dial_was_refused();
         dial.lost(0);
         dial.inbound_closed(1);
-        assert!(!dial.take_down(), "a refusal from before the loss proves nothing");
+        assert!(!dial.take_down_report(), "a refusal from before the loss proves nothing");
         dial.dial_was_refused();
         dial.connected(OpenStream::default());
-        assert!(!dial.take_down(), "it listens again");
+        assert!(!dial.take_down_report(), "it listens again");
     }
 }

@@ -1,20 +1,24 @@
-//! The handshakes of new connections.
+//! The handshakes of new connections, from the first byte until another agent gets the socket.
+//!
+//! A slow or silent connection must not delay the others. So each handshake is a state machine ([`Stage`]) with a deadline, and no
+//! step blocks. This file changes the conductor's handshakes and dials. Only the batcher decides about a new incarnation or start.
 
 use std::io::{Error, ErrorKind};
 
 use super::checks::{
-    Refusal, check_client, check_incarnation, check_peer, known_peer, may_lead, rollback_refusal,
+    Accepted, Refusal, check_client, check_incarnation, check_peer, check_permission, known_peer, may_lead,
+    rollback_refusal,
 };
 use super::copies::{OpenStream, Process, Rivalry, SecondSource, are_rivals};
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
-use crate::agent::connections::connection::Connection;
+use crate::agent::connections::connection::{Connection, InboxSize};
 use crate::agent::rings::commands::{
     ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
 };
-use crate::base::ids::{ClusterId, Incarnation, NodeId};
+use crate::base::ids::{Incarnation, NodeId};
 use crate::base::net::{Net, NetStream, Readiness, Token};
-use crate::base::tls::{Certificate, TlsError};
-use crate::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
+use crate::base::tls::TlsError;
+use crate::protocol::client::{ClientHelloReply, ClientMessage, Purpose, ServerMessage};
 use crate::protocol::frame::{
     Agreed, FEATURE_COPIES, HELLO_FRAME_BYTES_MAX, ProtocolError, REQUEST_SHARED_MEMORY, REQUEST_STARTS,
     RefuseCode, split_frame_within,
@@ -109,8 +113,9 @@ pub(super) struct Handshake<S> {
 
 impl<S: NetStream> Handshake<S> {
     pub(super) fn new(stream: S, stage: Stage, deadline_ns: u64) -> Self {
+        let size = InboxSize { usual_bytes: HELLO_FRAME_BYTES_MAX, limit_bytes: HELLO_FRAME_BYTES_MAX };
         // The system reports when a new connection is writable.
-        let mut connection = Connection::new(stream, (HELLO_FRAME_BYTES_MAX, HELLO_FRAME_BYTES_MAX), &[]);
+        let mut connection = Connection::new(stream, size, &[]);
         let is_open = !matches!(stage, Stage::Connecting { .. });
         connection.readable = is_open;
         connection.writable = is_open;
@@ -125,7 +130,7 @@ impl<S: NetStream> Handshake<S> {
         }
     }
 
-    /// Whether nothing is lost if it is closed now.
+    /// Whether nothing is lost if the connection is closed now.
     pub(super) const fn is_useless(&self) -> bool {
         !self.has_sent || matches!(self.stage, Stage::AwaitClose(_))
     }
@@ -140,7 +145,7 @@ impl<S: NetStream> Handshake<S> {
 
 enum Hello {
     /// Contains the cluster's id for the reply.
-    Client { purpose: Purpose, accepted: (ClusterId, Agreed), wants_starts: bool, wants_shared_memory: bool },
+    Client { purpose: Purpose, accepted: Accepted, wants_starts: bool, wants_shared_memory: bool },
     /// From a peer. The batcher may still have to decide about its incarnation.
     Peer(Stage),
 }
@@ -240,20 +245,20 @@ impl<N: Net> Conductor<N> {
             }
             Err(error) => return self.fail_handshake(handshake, &error),
         }
-        let s = &self.settings;
-        let mut offer = s.offer();
-        offer.features = s.add_process_tag(offer.features);
+        let settings = &self.settings;
+        let mut offer = settings.offer();
+        offer.features = settings.add_process_tag(offer.features);
         let hello = PeerHello {
             offer,
-            cluster_id: s.cluster_id,
-            from: s.node_id,
+            cluster_id: settings.cluster_id,
+            from: settings.node_id,
             to: peer,
-            incarnation: s.incarnation,
-            start: s.start,
-            group: s.group,
-            durability: s.configuration.durability,
-            cluster_version: s.configuration.cluster_version,
-            configuration_index: s.configuration_index,
+            incarnation: settings.incarnation,
+            start: settings.start,
+            group: settings.group,
+            durability: settings.configuration.durability,
+            cluster_version: settings.configuration.cluster_version,
+            configuration_index: settings.configuration_index,
         };
         connection.outbox.push_with(|out| hello.encode(out));
         if connection.write().is_err() {
@@ -269,7 +274,7 @@ impl<N: Net> Conductor<N> {
             Ok(result) => result.closed,
             Err(error) => return self.fail_handshake(handshake, &error),
         };
-        let malformed = |text: String| Outcome::Refuse((RefuseCode::Malformed, text));
+        let malformed = |text: String| Outcome::Refuse(Refusal::new(RefuseCode::Malformed, text));
         match connection.complete_frame_bytes(HELLO_FRAME_BYTES_MAX) {
             Ok(Some(_)) => self.handle_frame(handshake),
             Ok(None) if closed => self.fail_handshake(handshake, &ErrorKind::ConnectionReset.into()),
@@ -282,7 +287,7 @@ impl<N: Net> Conductor<N> {
         match (handshake.stage.dialled(), TlsError::of(error)) {
             (Some(peer), _) => self.note_dial_error(peer, error),
             (None, Some(reason)) => {
-                return Outcome::Refuse((RefuseCode::Malformed, format!("it {reason}")));
+                return Outcome::Refuse(Refusal::new(RefuseCode::Malformed, format!("it {reason}")));
             }
             (None, None) => {}
         }
@@ -309,7 +314,7 @@ impl<N: Net> Conductor<N> {
         handshake: &mut Handshake<N::Stream>,
         connection: &mut Connection<N::Stream>,
     ) -> Result<Hello, Outcome> {
-        let malformed = |text: String| Outcome::Refuse((RefuseCode::Malformed, text));
+        let malformed = |text: String| Outcome::Refuse(Refusal::new(RefuseCode::Malformed, text));
         let unread = connection.inbox.unread();
         let (frame, consumed) = match split_frame_within(unread, HELLO_FRAME_BYTES_MAX) {
             Ok(Some(split)) => split,
@@ -320,20 +325,21 @@ impl<N: Net> Conductor<N> {
         if !matches!(handshake.stage, Stage::AwaitPeerHello)
             && let Err(error) = frame.check_group(self.settings.group)
         {
-            return Err(Outcome::Refuse((RefuseCode::UnknownGroup, error.to_string())));
+            return Err(Outcome::Refuse(Refusal::new(RefuseCode::UnknownGroup, error.to_string())));
         }
         let hello = if matches!(handshake.stage, Stage::AwaitClientHello) {
             match ClientMessage::decode(frame) {
-                Ok(ClientMessage::Hello(hello)) => self
-                    .check_permission(connection.stream.certificate(), &hello)
-                    .and_then(|()| check_client(&self.settings, self.id_for_clients, &hello))
-                    .map(|accepted| Hello::Client {
-                        purpose: hello.purpose,
-                        accepted,
-                        wants_starts: hello.offer.features & REQUEST_STARTS != 0,
-                        wants_shared_memory: hello.offer.features & REQUEST_SHARED_MEMORY != 0,
-                    })
-                    .map_err(Outcome::Refuse),
+                Ok(ClientMessage::Hello(hello)) => {
+                    check_permission(&self.settings, connection.stream.certificate(), &hello)
+                        .and_then(|()| check_client(&self.settings, self.id_for_clients, &hello))
+                        .map(|accepted| Hello::Client {
+                            purpose: hello.purpose,
+                            accepted,
+                            wants_starts: hello.offer.features & REQUEST_STARTS != 0,
+                            wants_shared_memory: hello.offer.features & REQUEST_SHARED_MEMORY != 0,
+                        })
+                        .map_err(Outcome::Refuse)
+                }
                 Ok(_) => Err(malformed("expected a hello as the first frame".to_owned())),
                 Err(error) => Err(malformed(error.to_string())),
             }
@@ -362,26 +368,14 @@ impl<N: Net> Conductor<N> {
         hello
     }
 
-    /// Clients and nodes without TLS know only old codes.
-    fn check_permission(
-        &self,
-        certificate: Option<&Certificate>,
-        hello: &ClientHello<'_>,
-    ) -> Result<(), Refusal> {
-        let client = self.settings.access.check_client(certificate);
-        let checked =
-            client.and_then(|client| client.map_or(Ok(()), |client| client.check_purpose(hello.purpose)));
-        checked.map_err(|text| (RefuseCode::ProtocolRange, text))
-    }
-
     fn check_hello(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<Stage, Outcome> {
         let allowed = self.settings.access.check_peer(stream.certificate(), hello.from);
-        allowed.map_err(|text| Outcome::Refuse((RefuseCode::ProtocolRange, text)))?;
+        allowed.map_err(|text| Outcome::Refuse(Refusal::new(RefuseCode::ProtocolRange, text)))?;
         let can_reply = self.dials.iter().any(|dial| dial.peer == hello.from);
         let agreed = match check_peer(&self.settings, &self.pins, can_reply, hello) {
             Ok(agreed) => agreed,
             Err(refusal) => {
-                if refusal.0 == RefuseCode::IncarnationMismatch {
+                if refusal.code == RefuseCode::IncarnationMismatch {
                     self.note_refused(hello.from, hello.incarnation);
                 }
                 return Err(Outcome::Refuse(refusal));
@@ -404,7 +398,7 @@ impl<N: Net> Conductor<N> {
         match dial.rivals.judge(start, self.now_ns) {
             Rivalry::Undecided => {
                 let text = format!("it is still connected to another process of node {peer}");
-                return Err((RefuseCode::NotReady, text));
+                return Err(Refusal::new(RefuseCode::NotReady, text));
             }
             Rivalry::NewCopy => {
                 tracing::warn!(
@@ -419,7 +413,8 @@ impl<N: Net> Conductor<N> {
         }
         let knows_code = hello.offer.features & FEATURE_COPIES != 0;
         let code = if knows_code { RefuseCode::Copy } else { RefuseCode::NotReady };
-        Err((code, format!("this is a copy of node {peer}, which runs at {}", dial.outbound_label())))
+        let text = format!("this is a copy of node {peer}, which runs at {}", dial.outbound_label());
+        Err(Refusal::new(code, text))
     }
 
     /// A clone of a running machine would take the place of the original's stream.
@@ -447,7 +442,7 @@ impl<N: Net> Conductor<N> {
         if self.recent_warnings.should_log(&text, self.now_ns) {
             tracing::warn!("{text}");
         }
-        if is_clone { Err((RefuseCode::NotReady, text)) } else { Ok(()) }
+        if is_clone { Err(Refusal::new(RefuseCode::NotReady, text)) } else { Ok(()) }
     }
 
     fn check_reply(&mut self, peer: NodeId, reply: &PeerHelloReply<'_>) -> Result<Stage, Outcome> {
@@ -468,7 +463,7 @@ impl<N: Net> Conductor<N> {
                         identity,
                         has_rival: are_rivals(inbound, Process::of(identity)),
                     }),
-                    Err((code, text)) => {
+                    Err(Refusal { code, text }) => {
                         if code == RefuseCode::IncarnationMismatch {
                             self.note_refused(peer, *incarnation);
                         }
@@ -495,7 +490,7 @@ impl<N: Net> Conductor<N> {
                     RefuseCode::WrongCluster => Some(ConductorRequest::OtherCluster(peer)),
                     _ => None,
                 };
-                // The batcher keeps a doubt only beside a refused dial, so that comes first.
+                // The batcher keeps `DoubtedBy` only beside a refused dial, so the refusal is reported first.
                 let outcome = self.dial_refused(peer, &format!("node {peer} refuses this node: {text}"));
                 // May get lost: the next dial sends it again.
                 let _ = request.map(|request| self.rings.to_batcher.push(request));
@@ -605,7 +600,7 @@ impl<N: Net> Conductor<N> {
             return self.forward_peer(handshake);
         }
         if are_rivals(dial.outbound_process(), process) {
-            // Its next hello gets the reason.
+            // The peer gets the reason in the reply to its next hello.
             return Outcome::Over;
         }
         if let Some(connection) =
@@ -681,18 +676,18 @@ impl<N: Net> Conductor<N> {
         &mut self,
         handshake: &mut Handshake<N::Stream>,
         purpose: Purpose,
-        (cluster_id, agreed): (ClusterId, Agreed),
+        Accepted { cluster_id, agreed }: Accepted,
     ) -> Outcome {
         let extra = if purpose == Purpose::Control { ConductorSettings::CONTROL_CONNECTIONS } else { 0 };
         let descriptor = handshake.connection.as_ref().map_or(0, |connection| connection.stream.descriptor());
         if descriptor >= self.settings.client_descriptors.saturating_add(extra) {
             let text = "too many open files: the node needs the rest for its log and the other nodes. Close connections \
                         or raise the node's limit of open files";
-            return Outcome::Refuse((RefuseCode::TooManyConnections, text.to_owned()));
+            return Outcome::Refuse(Refusal::new(RefuseCode::TooManyConnections, text.to_owned()));
         }
         if !self.rings.gauge.try_enter(self.settings.connections_limit + extra) {
             let text = "too many client connections; close some or raise limits.connections_max".to_owned();
-            return Outcome::Refuse((RefuseCode::TooManyConnections, text));
+            return Outcome::Refuse(Refusal::new(RefuseCode::TooManyConnections, text));
         }
         let Some((stream, leftover)) = self.take_socket(handshake) else { return Outcome::Over };
         self.settings.access.log_use(&stream);
@@ -728,7 +723,7 @@ impl<N: Net> Conductor<N> {
         Some((connection.stream, leftover))
     }
 
-    fn refuse(&mut self, mut handshake: Handshake<N::Stream>, (code, text): &Refusal) -> usize {
+    fn refuse(&mut self, mut handshake: Handshake<N::Stream>, Refusal { code, text }: &Refusal) -> usize {
         self.counters.refused.increment();
         match code {
             RefuseCode::Malformed => self.counters.malformed.increment(),

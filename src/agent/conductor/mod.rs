@@ -111,10 +111,31 @@ enum Port {
     Client,
 }
 
+/// The bound listeners of a node.
+pub struct Ports<L> {
+    pub peer: L,
+    pub client: L,
+}
+
+impl<L> Ports<L> {
+    const fn get_mut(&mut self, port: Port) -> &mut L {
+        match port {
+            Port::Peer => &mut self.peer,
+            Port::Client => &mut self.client,
+        }
+    }
+}
+
+struct Listener<L> {
+    socket: L,
+    /// Connections may wait. Readiness is edge-triggered, so this stays set until an accept fails.
+    is_ready: bool,
+}
+
 pub struct Conductor<N: Net> {
     net: N,
     settings: ConductorSettings,
-    listeners: [(N::Listener, bool); 2],
+    listeners: Ports<Listener<N::Listener>>,
     handshakes: Vec<Option<Handshake<N::Stream>>>,
     dials: Vec<Dial>,
     /// Addresses that peers have told, of members that this node's log does not name yet.
@@ -138,7 +159,13 @@ pub struct Conductor<N: Net> {
 
 /// Texts of the last minute's warnings. Dials repeat twice a second, their warnings should not.
 #[derive(Clone, Debug, Default)]
-struct RecentWarnings(VecDeque<(String, u64)>);
+struct RecentWarnings(VecDeque<Warning>);
+
+#[derive(Clone, Debug)]
+struct Warning {
+    text: String,
+    logged_ns: u64,
+}
 
 impl RecentWarnings {
     const KEPT_MAX: usize = 16;
@@ -146,14 +173,14 @@ impl RecentWarnings {
 
     /// True if `text` was not logged within a minute. Then stores it.
     fn should_log(&mut self, text: &str, now_ns: u64) -> bool {
-        self.0.retain(|(_, at_ns)| now_ns.saturating_sub(*at_ns) < Self::AGAIN_AFTER_NS);
-        if self.0.iter().any(|(told, _)| told == text) {
+        self.0.retain(|warning| now_ns.saturating_sub(warning.logged_ns) < Self::AGAIN_AFTER_NS);
+        if self.0.iter().any(|warning| warning.text == text) {
             return false;
         }
         if self.0.len() == Self::KEPT_MAX {
             self.0.pop_front();
         }
-        self.0.push_back((text.to_owned(), now_ns));
+        self.0.push_back(Warning { text: text.to_owned(), logged_ns: now_ns });
         true
     }
 }
@@ -168,8 +195,8 @@ impl<N: Net> Agent for Conductor<N> {
         let mut work = self.take_notices();
         for event in readiness {
             match event.token {
-                PEER_LISTENER => self.listeners[0].1 = true,
-                CLIENT_LISTENER => self.listeners[1].1 = true,
+                PEER_LISTENER => self.listeners.peer.is_ready = true,
+                CLIENT_LISTENER => self.listeners.client.is_ready = true,
                 Token(token) => {
                     let slot = (token - FIRST_HANDSHAKE) as usize;
                     if let Some(handshake) = self.handshakes.get_mut(slot).and_then(Option::as_mut) {
@@ -180,9 +207,10 @@ impl<N: Net> Agent for Conductor<N> {
         }
         if self.accept_again_ns.is_some_and(|at| at <= now_ns) {
             self.accept_again_ns = None;
-            self.listeners[0].1 = true;
-            self.listeners[1].1 = true;
+            self.listeners.peer.is_ready = true;
+            self.listeners.client.is_ready = true;
         }
+
         work += self.accept(Port::Peer) + self.accept(Port::Client);
         work += self.close_forbidden_streams();
         work += self.dial_due();
@@ -204,21 +232,24 @@ impl<N: Net> Agent for Conductor<N> {
 }
 
 impl<N: Net> Conductor<N> {
-    /// The listeners (peer port, client port) are already bound, so a port in use is known before anything starts.
+    /// The listeners are already bound, so a port in use is known before anything starts.
     pub fn new(
         mut net: N,
         settings: ConductorSettings,
-        (mut peer_listener, mut client_listener): (N::Listener, N::Listener),
+        mut ports: Ports<N::Listener>,
         pins: Pins,
         rings: ConductorRings<N::Stream>,
         control: Control,
         counters: &Counters,
     ) -> std::io::Result<Self> {
-        net.register_listener(&mut peer_listener, PEER_LISTENER)?;
-        net.register_listener(&mut client_listener, CLIENT_LISTENER)?;
+        net.register_listener(&mut ports.peer, PEER_LISTENER)?;
+        net.register_listener(&mut ports.client, CLIENT_LISTENER)?;
         let mut conductor = Self {
             net,
-            listeners: [(peer_listener, true), (client_listener, true)],
+            listeners: Ports {
+                peer: Listener { socket: ports.peer, is_ready: true },
+                client: Listener { socket: ports.client, is_ready: true },
+            },
             handshakes: Vec::new(),
             dials: Vec::new(),
             learned: BTreeMap::new(),
@@ -272,10 +303,11 @@ impl<N: Net> Conductor<N> {
                 }
             }
         }
+
         for rings in &mut self.rings.peers {
             let dial = self.dials.iter_mut().find(|dial| dial.peer == rings.peer);
             let Some(dial) = dial else { continue };
-            for closed in &mut rings.closed {
+            for closed in [&mut rings.from_sender, &mut rings.from_receiver] {
                 while let Some(closed) = closed.pop() {
                     work += 1;
                     match closed {
@@ -290,17 +322,16 @@ impl<N: Net> Conductor<N> {
 
     /// Accepts a bounded number of connections. If some are left, the port's flag stays set.
     fn accept(&mut self, port: Port) -> usize {
-        let place = port as usize;
         let mut work = 0;
-        while self.listeners[place].1 && work < ACCEPT_LIMIT && self.make_space(port) {
-            match self.net.accept(&mut self.listeners[place].0) {
+        while self.listeners.get_mut(port).is_ready && work < ACCEPT_LIMIT && self.make_space(port) {
+            match self.net.accept(&mut self.listeners.get_mut(port).socket) {
                 Ok((stream, _address)) => {
                     work += 1;
                     self.counters.accepted.increment();
                     self.begin_inbound(port, stream);
                 }
                 Err(error) => {
-                    self.listeners[place].1 = false;
+                    self.listeners.get_mut(port).is_ready = false;
                     if error.kind() != std::io::ErrorKind::WouldBlock {
                         // Probably no descriptors are left. The edge is consumed, so try again soon.
                         let text = format!("cannot accept a connection: {error}");
@@ -326,6 +357,7 @@ impl<N: Net> Conductor<N> {
         if waiting().count() < self.settings.handshakes_limit {
             return true;
         }
+
         let useless = waiting().filter(|handshake| handshake.is_useless());
         let Some((deadline_ns, slot)) = useless.map(|one| (one.deadline_ns, one.slot)).min() else {
             return false;

@@ -1,4 +1,7 @@
 //! The peers to which this node connects: the members of the cluster, and nodes with a later configuration.
+//!
+//! Members change while the node runs, so the settings file is not enough. Addresses come from that file, then from the log, then
+//! from peers. This file updates the conductor's dials and the addresses for clients, and starts the agents of a new peer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,6 +25,13 @@ use crate::protocol::peer::{PeerAddress, PeerAddresses, PeerHelloReply};
 
 /// Starts the sender and the ack receiver of a peer that joins while the node runs.
 pub type AddPeer<S> = Box<dyn FnMut(NodeId) -> io::Result<ConductorPeerRings<S>> + Send>;
+
+/// Owns the texts that a [`PeerAddress`] borrows.
+struct AddressTexts {
+    node_id: NodeId,
+    client: String,
+    peer: String,
+}
 
 impl ConductorSettings {
     /// The protocol versions and features that this node offers. An operator can withhold newer cluster versions.
@@ -81,6 +91,7 @@ impl<N: Net> Conductor<N> {
                 None => self.dials.push(Dial::new(*node, &address.peer, &known)),
             }
         }
+
         let configuration = &self.settings.configuration;
         for dial in &mut self.dials {
             let was_member = dial.is_member;
@@ -92,6 +103,7 @@ impl<N: Net> Conductor<N> {
                 let _ = rings.to_receiver.push(None);
             }
         }
+
         let members = configuration.members().map(|member| member.node_id);
         let client = |node_id: NodeId| {
             let address = addresses.get(&node_id)?.client.to_string();
@@ -112,9 +124,14 @@ impl<N: Net> Conductor<N> {
         let mut is_done = true;
         for rings in &mut self.rings.peers {
             let Some(dial) = self.dials.iter().find(|dial| dial.peer == rings.peer) else { continue };
-            let [inbound, outbound] = dial.are_forbidden(access);
-            is_done &= !inbound || rings.to_receiver.push(None).is_ok();
-            is_done &= !outbound || rings.to_sender.push(None).is_ok();
+            let closes_inbound = dial.is_inbound_forbidden(access);
+            let closes_outbound = dial.is_outbound_forbidden(access);
+            if closes_inbound {
+                is_done &= rings.to_receiver.push(None).is_ok();
+            }
+            if closes_outbound {
+                is_done &= rings.to_sender.push(None).is_ok();
+            }
         }
         self.close_forbidden_invitations();
         if is_done {
@@ -130,13 +147,18 @@ impl<N: Net> Conductor<N> {
         let is_behind = peer.configuration_index < settings.configuration_index;
         if is_behind && agreed.features & FEATURE_CLUSTER_VERSION_2 != 0 {
             let known = settings.addresses();
-            let address = |member: &Member| Some((member.node_id, known.get(&member.node_id)?));
-            let text = |(node, address): (NodeId, &MemberAddresses)| {
-                (node, address.client.to_string(), address.peer.to_string())
+            let to_texts = |member: &Member| {
+                let addresses = known.get(&member.node_id)?;
+                let client = addresses.client.to_string();
+                let peer = addresses.peer.to_string();
+                Some(AddressTexts { node_id: member.node_id, client, peer })
             };
-            let texts: Vec<_> = settings.configuration.members().filter_map(address).map(text).collect();
-            let members =
-                texts.iter().map(|(node, client, peer)| PeerAddress { node_id: *node, client, peer });
+            let texts: Vec<_> = settings.configuration.members().filter_map(to_texts).collect();
+            let members = texts.iter().map(|text| PeerAddress {
+                node_id: text.node_id,
+                client: &text.client,
+                peer: &text.peer,
+            });
             PeerAddresses { members: members.collect() }.encode(settings.group, &mut frames);
         }
         let accept = PeerHelloReply::Accept {

@@ -1,4 +1,10 @@
 //! Who may use this node: everybody, or with `[security]` only those with a certificate of the cluster.
+//!
+//! A check in the handshake alone would fail, because the clients file and the CAs can change while connections are open. A check
+//! of the shared rules for each message would need a lock. So each connection has a copy of its permissions ([`User`]), and
+//! [`Access`] counts the changes. After a change, the agents close the connections that it concerns.
+//!
+//! [`Access`] also remembers the connections without TLS for the status, and which uses and refusals it has logged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,8 +36,8 @@ pub struct LimitedClient {
 }
 
 impl LimitedClient {
-    /// What the client may not do, for a message that it may not send.
-    fn find_missing(&self, needed: Permission<'_>) -> Option<String> {
+    /// The text of the refusal if the client lacks this permission.
+    fn explain_refusal(&self, needed: Permission<'_>) -> Option<String> {
         let may = &self.permissions;
         let is_output = matches!(needed, Permission::PublishOutputs(_));
         let use_name = |kind, name| {
@@ -56,7 +62,7 @@ impl LimitedClient {
                         attributes
                             .get(ID_ATTRIBUTE)
                             .filter(|_| !is_output)
-                            .and_then(|id| self.find_foreign_id(id))
+                            .and_then(|id| self.explain_foreign_id(id))
                     },
                 );
             }
@@ -68,16 +74,16 @@ impl LimitedClient {
             Permission::ReadTable(table) => (self.may_read(table), format!("read the table '{table}'")),
             Permission::PublishIf(publish) => {
                 let table = publish.events().next()?.ok()?.topic;
-                let missing = self.find_missing(Permission::Publish(publish));
-                return missing.or_else(|| self.find_missing(Permission::ReadTable(table)));
+                let missing = self.explain_refusal(Permission::Publish(publish));
+                return missing.or_else(|| self.explain_refusal(Permission::ReadTable(table)));
             }
             Permission::Administer => (false, "administer the cluster".to_owned()),
         };
         (!is_allowed).then(|| self.refuse(&action))
     }
 
-    /// With the id of another client, it could suppress or find that client's event.
-    fn find_foreign_id(&self, id: &[u8]) -> Option<String> {
+    /// Refuses the event id of another client. With that id, this client could suppress or find that client's event.
+    fn explain_foreign_id(&self, id: &[u8]) -> Option<String> {
         let owner = id.split(|byte| *byte == b'/').next().and_then(|owner| str::from_utf8(owner).ok());
         // A consumer's name covers its partitions, but these own no ids.
         let is_own = owner.is_some_and(|owner| self.may_use(owner) && split_partition(owner).is_none());
@@ -89,7 +95,7 @@ impl LimitedClient {
         format!("'{}' may not {action}; change the clients file of the nodes", self.name)
     }
 
-    /// Whether it may use the producer or consumer with this name.
+    /// Whether the client may use the producer or consumer with this name.
     pub fn may_use(&self, producer: &str) -> bool {
         self.permissions.may_use(&self.name, producer)
     }
@@ -121,7 +127,7 @@ impl LimitedClient {
     /// Whether a connection for this purpose has any use.
     ///
     /// # Errors
-    /// It hasn't, for this reason.
+    /// The client may do nothing on such a connection. The text says why.
     pub fn check_purpose(&self, purpose: Purpose) -> Result<(), String> {
         match purpose {
             Purpose::Subscriber if self.permissions.read.is_empty() => Err(self.refuse("read events")),
@@ -153,6 +159,31 @@ impl PlaintextUser {
     }
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CertificateUse {
+    fingerprint: String,
+    host: String,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RefusalKey {
+    host: String,
+    text: String,
+}
+
+struct LoggedRefusal {
+    /// The number of equal refusals since `logged_at`.
+    repeated: u64,
+    logged_at: Instant,
+}
+
+/// A connection without TLS, and the last time at which it was open.
+#[derive(Clone)]
+struct PlaintextUse {
+    address: String,
+    unix_seconds: u64,
+}
+
 struct Rules {
     credentials: SharedCredentials,
     allows_plaintext: bool,
@@ -160,10 +191,10 @@ struct Rules {
     changes: AtomicU64,
     plaintext: Mutex<[PlaintextUsers; 2]>,
     /// Certificates and the machines that have used them.
-    seen: Mutex<BTreeSet<(String, String)>>,
+    seen: Mutex<BTreeSet<CertificateUse>>,
     /// How often each refusal of a machine was repeated, and when it was logged.
-    refusals: Mutex<BTreeMap<(String, String), (u64, Instant)>>,
-    /// When a client was last refused because there are none, as Unix time in seconds.
+    refusals: Mutex<BTreeMap<RefusalKey, LoggedRefusal>>,
+    /// When a client was last refused because the clients file is empty, as Unix time in seconds.
     locked_out_at: AtomicU64,
 }
 
@@ -181,8 +212,8 @@ impl Rules {
 struct PlaintextUsers {
     /// Their addresses.
     connected: Vec<String>,
-    /// The last one that has closed its connection, and when.
-    last: Option<(String, u64)>,
+    /// The last connection that has closed.
+    last: Option<PlaintextUse>,
 }
 
 /// A connection without TLS on a node with certificates.
@@ -196,7 +227,8 @@ struct PlaintextConnection {
 
 impl PlaintextConnection {
     fn note(&mut self) {
-        if !std::mem::replace(&mut self.is_noted, true) {
+        if !self.is_noted {
+            self.is_noted = true;
             self.rules.plaintext.lock()[self.user as usize].connected.push(self.address.clone());
         }
     }
@@ -211,7 +243,8 @@ impl Drop for PlaintextConnection {
         if let Some(place) = users.connected.iter().position(|address| *address == self.address) {
             users.connected.swap_remove(place);
         }
-        users.last = Some((std::mem::take(&mut self.address), unix_seconds()));
+        let address = std::mem::take(&mut self.address);
+        users.last = Some(PlaintextUse { address, unix_seconds: unix_seconds() });
     }
 }
 
@@ -240,7 +273,7 @@ impl User {
     /// Why the client may not send this message.
     pub(in super::super) fn check(&mut self, needed: Permission<'_>) -> Result<(), String> {
         if let Some(limited) = &self.limited {
-            return limited.find_missing(needed).map_or(Ok(()), Err);
+            return limited.explain_refusal(needed).map_or(Ok(()), Err);
         }
         if needed != Permission::None {
             self.plaintext.iter_mut().for_each(PlaintextConnection::note);
@@ -254,7 +287,7 @@ impl User {
     }
 
     /// Logs what somebody changes in the cluster.
-    pub(super) fn log_act(&self, message: &ClientMessage<'_>) {
+    pub(super) fn log_admin_request(&self, message: &ClientMessage<'_>) {
         let act = match message {
             ClientMessage::DeleteProducer { name, .. } => format!("deletion of producer '{name}'"),
             ClientMessage::DeleteConsumer { name, .. } => format!("deletion of consumer '{name}'"),
@@ -366,7 +399,7 @@ impl Access {
     /// The owner of this certificate on the client port; `None`: it may do everything. Without a certificate, it doesn't use TLS.
     ///
     /// # Errors
-    /// Nothing, for this reason.
+    /// The client may not connect. The text says why.
     pub fn check_client(
         &self,
         certificate: Option<&Certificate>,
@@ -443,7 +476,9 @@ impl Access {
         if seen.len() >= SEEN_MAX {
             seen.clear();
         }
-        if seen.insert((certificate.fingerprint.clone(), host_of(&label).to_owned())) {
+        let fingerprint = certificate.fingerprint.clone();
+        let is_first_use = seen.insert(CertificateUse { fingerprint, host: host_of(&label).to_owned() });
+        if is_first_use {
             tracing::info!("first connection from {label}");
         }
     }
@@ -451,11 +486,13 @@ impl Access {
     /// Logs a refusal. Equal ones of a machine appear once a minute, with their number.
     pub(in super::super) fn log_refusal(&self, user: &User, text: &str) {
         let Some(rules) = &self.0 else { return };
-        let key = (host_of(&user.label).to_owned(), text.to_owned());
+        let key = RefusalKey { host: host_of(&user.label).to_owned(), text: text.to_owned() };
         let mut refusals = rules.refusals.lock();
         match refusals.get_mut(&key) {
-            Some((repeated, logged_at)) if logged_at.elapsed() < REFUSAL_INTERVAL => *repeated += 1,
-            Some((repeated, logged_at)) => {
+            Some(LoggedRefusal { repeated, logged_at }) if logged_at.elapsed() < REFUSAL_INTERVAL => {
+                *repeated += 1
+            }
+            Some(LoggedRefusal { repeated, logged_at }) => {
                 tracing::warn!(
                     "refused {} requests, the last one from {}: {text}",
                     *repeated + 1,
@@ -469,7 +506,7 @@ impl Access {
                 if refusals.len() >= SEEN_MAX {
                     refusals.clear();
                 }
-                refusals.insert(key, (0, Instant::now()));
+                refusals.insert(key, LoggedRefusal { repeated: 0, logged_at: Instant::now() });
             }
         }
     }
@@ -505,8 +542,10 @@ impl Access {
         let users = rules.plaintext.lock();
         let last = |user: PlaintextUser| {
             let PlaintextUsers { connected, last } = &users[user as usize];
-            let connected = connected.last().map(|address| (address.clone(), unix_seconds()));
-            let (address, at) = connected.or_else(|| last.clone())?;
+            let connected = connected
+                .last()
+                .map(|address| PlaintextUse { address: address.clone(), unix_seconds: unix_seconds() });
+            let PlaintextUse { address, unix_seconds: at } = connected.or_else(|| last.clone())?;
             Some((format!("{}.{address}", user.counter()), at))
         };
         [PlaintextUser::Client, PlaintextUser::Peer].into_iter().filter_map(last).collect()

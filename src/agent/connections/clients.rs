@@ -1,4 +1,7 @@
 //! The table of client connections, of which the dispatcher and delivery each have one.
+//!
+//! A client's slot is also its token in the poll. Slots are reused, so a [`ConnectionId`] adds a generation: a late reply must not
+//! reach the next client in that slot. The table owns the sockets, and lowers the node's count of connections when it closes one.
 
 use super::access::User;
 use super::connection::Connection;
@@ -118,7 +121,7 @@ impl<N: Net, T: Default> Clients<N, T> {
             .collect()
     }
 
-    /// Queues a goodbye for a client that has broken the protocol. It gets it only if the socket takes it at once.
+    /// Queues a goodbye for a client that has broken the protocol. The goodbye is lost unless the socket takes it at once.
     pub fn refuse(&self, client: &mut Client<N::Stream, T>, reason: &str) {
         let what = if client.purpose == Purpose::Subscriber { "subscriber" } else { "client" };
         tracing::warn!("closed the connection of {what} {}: {reason}", client.connection.stream.peer_label());

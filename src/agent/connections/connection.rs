@@ -18,6 +18,14 @@ pub struct ReadResult {
     pub closed: bool,
 }
 
+/// The size of the buffer for received bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct InboxSize {
+    pub usual_bytes: usize,
+    /// For a large frame, the buffer grows up to this size.
+    pub limit_bytes: usize,
+}
+
 pub struct Connection<S> {
     pub stream: S,
     /// Received bytes that are not yet consumed.
@@ -34,10 +42,9 @@ pub struct Connection<S> {
 }
 
 impl<S: NetStream> Connection<S> {
-    /// `leftover` are bytes that were already read from the socket. The inbox has `usual_bytes` and grows up to
-    /// `limit_bytes` for a large frame.
-    pub fn new(stream: S, (usual_bytes, limit_bytes): (usize, usize), leftover: &[u8]) -> Self {
-        let mut inbox = InBuffer::new(usual_bytes, limit_bytes);
+    /// `leftover` are bytes that were already read from the socket.
+    pub fn new(stream: S, size: InboxSize, leftover: &[u8]) -> Self {
+        let mut inbox = InBuffer::new(size.usual_bytes, size.limit_bytes);
         let _ = inbox.reserve(leftover.len());
         let mut source = leftover;
         let _ = inbox.read_from(&mut source, leftover.len(), ReadUntil::WouldBlock);
@@ -125,7 +132,7 @@ impl<S: NetStream> Connection<S> {
 /// The one stream of a peer's agent. A new stream from the conductor replaces the old one.
 pub(in super::super) struct PeerStream<N: Net> {
     net: N,
-    inbox_bytes: (usize, usize),
+    inbox_size: InboxSize,
     pub connection: Option<Connection<N::Stream>>,
     /// The stream closed and the conductor does not know it yet.
     pub is_lost: bool,
@@ -140,12 +147,11 @@ pub(in super::super) struct PeerStream<N: Net> {
 impl<N: Net> PeerStream<N> {
     const TOKEN: Token = Token(0);
 
-    /// `inbox_bytes`: usual and largest size of the inbox.
-    pub const fn new(net: N, inbox_bytes: (usize, usize)) -> Self {
+    pub const fn new(net: N, inbox_size: InboxSize) -> Self {
         let start = StartId { count: 0, nonce: 0 };
         Self {
             net,
-            inbox_bytes,
+            inbox_size,
             connection: None,
             is_lost: false,
             count: 0,
@@ -166,7 +172,7 @@ impl<N: Net> PeerStream<N> {
             stream.shutdown();
             return false;
         }
-        self.connection = Some(Connection::new(stream, self.inbox_bytes, &new.leftover).with_short_reads());
+        self.connection = Some(Connection::new(stream, self.inbox_size, &new.leftover).with_short_reads());
         true
     }
 

@@ -1,11 +1,14 @@
 //! How the dispatcher and delivery receive clients: the reply to the hello, and messages about a new leader.
+//!
+//! Both agents also decode each message of a client here, so no message can bypass the check of its permissions. A greeter changes
+//! only the connection that it is given, and its own notes of the leader and of changed permissions.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::access::{Access, User};
-use super::connection::Connection;
+use super::connection::{Connection, InboxSize};
 use crate::agent::rings::commands::NewClient;
 use crate::base::ids::{GroupId, NodeId, Sequence, Term};
 use crate::base::limits::{EVENT_BYTES_MAX, FRAME_BYTES_MAX};
@@ -18,7 +21,7 @@ use crate::protocol::client::{
 use crate::protocol::frame::Frame;
 
 /// Many clients send little. For the others, the inbox grows.
-const CLIENT_INBOX_BYTES: (usize, usize) = (16 << 10, FRAME_BYTES_MAX);
+const CLIENT_INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 16 << 10, limit_bytes: FRAME_BYTES_MAX };
 
 /// The client addresses of the cluster's nodes. The conductor changes them with the configuration. Replies to clients contain
 /// them, but not those on the data path.
@@ -112,7 +115,9 @@ impl ClientGreeter {
     /// True once after each change of the allowed clients.
     pub fn has_access_changed(&mut self) -> bool {
         let changes = self.server_info.access.changes();
-        std::mem::replace(&mut self.access_changes, changes) != changes
+        let has_changed = changes != self.access_changes;
+        self.access_changes = changes;
+        has_changed
     }
 
     pub const fn node_id(&self) -> NodeId {
@@ -157,7 +162,7 @@ impl ClientGreeter {
         });
         // Publishers delete their own names, too.
         if refusal.is_none() && purpose == Purpose::Control {
-            user.log_act(&message);
+            user.log_admin_request(&message);
         }
         Ok(Some(Received { message, frame, frame_bytes: consumed, refusal }))
     }
@@ -206,12 +211,12 @@ impl ClientGreeter {
         new: NewClient<N::Stream>,
     ) -> Option<(Connection<N::Stream>, User)> {
         let user = self.server_info.access.accept(new.purpose, &new.stream);
-        let mut connection =
-            Connection::new(new.stream, CLIENT_INBOX_BYTES, &new.leftover).with_short_reads();
+        let mut connection = Connection::new(new.stream, CLIENT_INBOX_SIZE, &new.leftover).with_short_reads();
         let Some(user) = user.filter(|_| net.register(&mut connection.stream, token).is_ok()) else {
             connection.stream.shutdown();
             return None;
         };
+
         let addresses = self.addresses.0.lock().clone();
         let members = addresses
             .iter()

@@ -3,6 +3,9 @@
 //!
 //! A subscriber never gets an uncommitted entry. The batcher sends entries after their commit, and reads of the log
 //! end at the published commit index (PITFALLS 29).
+//!
+//! A queue for each subscriber would grow without limit while that subscriber is slow. So a subscription is only a position, and
+//! gets entries when it has credit and its socket has space. Delivery changes its connections and its window, and never the log.
 
 mod reads;
 mod start;
@@ -22,8 +25,8 @@ use crate::metrics::{Counters, names};
 use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
 use crate::stream::TopicFilter;
 
-use self::reads::{Asker, Reads};
-use self::start::{BAD_FILTER, Request, below_log_start, find_start};
+use self::reads::{Asker, OpenRead, Reads};
+use self::start::{BAD_FILTER, Request, below_log_start, first_complete_offset};
 use self::subscription::{Subscription, Target, queue_frames};
 use self::window::Window;
 
@@ -77,8 +80,13 @@ type Subscriber<S> = Client<S, Reading>;
 #[derive(Default)]
 struct Reading {
     subscriptions: Vec<Subscription>,
-    /// Its request for terms, and the newest one that it has got.
-    terms: Option<(u64, Option<Term>)>,
+    terms: Option<TermsRequest>,
+}
+
+/// A client's request for the terms of the log. Each new term gets another answer.
+struct TermsRequest {
+    request_id: u64,
+    newest_sent: Option<Term>,
 }
 
 pub struct Delivery<N: Net> {
@@ -94,7 +102,7 @@ pub struct Delivery<N: Net> {
     seen_commit: u64,
     deadline_ns: Option<u64>,
     /// A subscriber needs another turn, and no event will announce it.
-    again: bool,
+    needs_turn: bool,
     counters: DeliveryCounters,
 }
 
@@ -114,13 +122,15 @@ impl<N: Net> Agent for Delivery<N> {
         for event in readiness {
             self.clients.note(event);
         }
+
         let commit = self.rings.commit_tail.commit_index();
-        let timer = self.deadline_ns.is_some_and(|at| at <= now_ns);
-        let again = std::mem::take(&mut self.again);
-        if work + cold + readiness.len() == 0 && commit == self.seen_commit && !timer && !again {
+        let is_due = self.deadline_ns.is_some_and(|at| at <= now_ns);
+        let needs_turn = std::mem::take(&mut self.needs_turn);
+        if work + cold + readiness.len() == 0 && commit == self.seen_commit && !is_due && !needs_turn {
             self.window.trim_ahead();
             return 0;
         }
+
         self.seen_commit = commit;
         self.deadline_ns = None;
         let first = self.first.take().unwrap_or(0);
@@ -157,7 +167,7 @@ impl<N: Net> Delivery<N> {
             reads: Reads::default(),
             seen_commit: 0,
             deadline_ns: None,
-            again: false,
+            needs_turn: false,
             counters: DeliveryCounters::new(counters),
         }
     }
@@ -196,14 +206,14 @@ impl<N: Net> Delivery<N> {
     fn serve(&mut self, slot: u32, now_ns: u64) -> usize {
         let Some(mut subscriber) = self.clients.take(slot) else { return 0 };
         let mut work = 0;
-        let mut over = false;
+        let mut must_close = false;
         let outbox_limit = self.limits.outbox_bytes_limit;
         match subscriber.connection.read(self.limits.read_budget) {
             Ok(result) => {
                 work += result.bytes;
-                over |= result.closed;
+                must_close |= result.closed;
             }
-            Err(_) => over = true,
+            Err(_) => must_close = true,
         }
         if !subscriber.is_closing
             && let Err(reason) = self.handle_frames(&mut subscriber, now_ns)
@@ -214,18 +224,20 @@ impl<N: Net> Delivery<N> {
         if !subscriber.is_closing {
             work += self.queue_entries(&mut subscriber, now_ns);
         }
+
         let was_full = subscriber.connection.outbox.len_bytes() >= outbox_limit;
         match subscriber.connection.write() {
             Ok(bytes) => work += bytes,
-            Err(_) => over = true,
+            Err(_) => must_close = true,
         }
-        if over || subscriber.is_closing || self.is_too_slow(&subscriber) {
+
+        if must_close || subscriber.is_closing || self.is_too_slow(&subscriber) {
             self.close(subscriber);
             return 1;
         }
         // The socket took everything, so no event will announce that it is writable.
         let has_capacity = subscriber.connection.outbox.len_bytes() < outbox_limit;
-        self.again |= has_capacity && (subscriber.connection.readable || was_full);
+        self.needs_turn |= has_capacity && (subscriber.connection.readable || was_full);
         self.clients.put_back(subscriber);
         usize::from(work > 0)
     }
@@ -254,19 +266,9 @@ impl<N: Net> Delivery<N> {
                 connection.outbox.push_bytes(&frame);
                 continue;
             }
+
             let mut answers = Vec::new();
             let answer = match message {
-                ClientMessage::Ping { request_id } => Some(ServerMessage::Pong { request_id }),
-                ClientMessage::CommitQuery { request_id, leader_required: false } => {
-                    let Target { commit: commit_index, last_offset, .. } = self.target(now_ns);
-                    let answer = CommitAnswer::Committed { commit_index, last_offset, from_leader: false };
-                    Some(ServerMessage::CommitReply { request_id, answer })
-                }
-                ClientMessage::CommitQuery { request_id, .. } | ClientMessage::StatusQuery { request_id } => {
-                    let code = RequestErrorCode::WrongPurpose;
-                    let text = "this request needs a control connection";
-                    Some(ServerMessage::RequestError { request_id, code, text })
-                }
                 ClientMessage::SubscribeCredit { subscription, bytes } => {
                     if let Some(found) =
                         subscriber.state.subscriptions.iter_mut().find(|s| s.id == subscription)
@@ -287,15 +289,15 @@ impl<N: Net> Delivery<N> {
                     None
                 }
                 ClientMessage::ListTerms { request_id } => {
-                    subscriber.state.terms = Some((request_id, None));
+                    subscriber.state.terms = Some(TermsRequest { request_id, newest_sent: None });
                     None
                 }
                 ClientMessage::Topics { request_id, offset, filter } => match TopicFilter::parse_list(filter)
                 {
                     Some(filter) => {
-                        let asker = (subscriber.id, Asker::Topics(request_id));
+                        let read = OpenRead { connection: subscriber.id, asker: Asker::Topics(request_id) };
                         let wanted = Wanted::Topics(user.limited().cloned());
-                        if self.request_read(asker, wanted, &filter, offset, now_ns).is_none() {
+                        if self.request_read(read, wanted, &filter, offset, now_ns).is_none() {
                             // The frame stays for a later turn.
                             break;
                         }
@@ -306,9 +308,9 @@ impl<N: Net> Delivery<N> {
                         Some(ServerMessage::RequestError { request_id, code, text: BAD_FILTER })
                     }
                 },
-                // Subscribers may send no others.
-                _ => None,
+                _ => self.answer_query(&message, now_ns),
             };
+
             answer.iter().for_each(|answer| answer.encode(self.clients.greeter().group(), &mut answers));
             if !answers.is_empty() {
                 self.queue_terms(subscriber);
@@ -317,6 +319,25 @@ impl<N: Net> Delivery<N> {
             subscriber.connection.inbox.consume(frame_bytes);
         }
         Ok(())
+    }
+
+    /// Answers a request that changes no state.
+    fn answer_query(&self, message: &ClientMessage<'_>, now_ns: u64) -> Option<ServerMessage<'static>> {
+        match *message {
+            ClientMessage::Ping { request_id } => Some(ServerMessage::Pong { request_id }),
+            ClientMessage::CommitQuery { request_id, leader_required: false } => {
+                let Target { commit: commit_index, last_offset, .. } = self.target(now_ns);
+                let answer = CommitAnswer::Committed { commit_index, last_offset, from_leader: false };
+                Some(ServerMessage::CommitReply { request_id, answer })
+            }
+            ClientMessage::CommitQuery { request_id, .. } | ClientMessage::StatusQuery { request_id } => {
+                let code = RequestErrorCode::WrongPurpose;
+                let text = "this request needs a control connection";
+                Some(ServerMessage::RequestError { request_id, code, text })
+            }
+            // Subscribers may send no other messages.
+            _ => None,
+        }
     }
 
     fn log_start(&self) -> Offset {
@@ -342,9 +363,10 @@ impl<N: Net> Delivery<N> {
 
     /// Call this after the commit index was read. Then the client knows the term of each index that it gets.
     fn queue_terms(&self, subscriber: &mut Subscriber<N::Stream>) {
-        let Some((request_id, sent)) = &mut subscriber.state.terms else { return };
+        let Some(TermsRequest { request_id, newest_sent }) = &mut subscriber.state.terms else { return };
         let newest = self.rings.terms.newest();
-        if sent.replace(newest) != Some(newest) {
+        if *newest_sent != Some(newest) {
+            *newest_sent = Some(newest);
             let terms = ServerMessage::Terms { request_id: *request_id, terms: self.rings.terms.list() };
             subscriber.connection.outbox.push_with(|out| terms.encode(self.clients.greeter().group(), out));
         }
@@ -355,26 +377,28 @@ impl<N: Net> Delivery<N> {
         let target = self.target(now_ns);
         self.queue_terms(subscriber);
         let outbox = &mut subscriber.connection.outbox;
+
         // With another filter, the reader decides whether a deleted event matches.
-        let find_first = |it: &Subscription| {
-            find_start(&self.rings.archive_rules, it.filter(), it.next_offset(), target.log_start)
+        let first_complete = |it: &Subscription| {
+            first_complete_offset(&self.rings.archive_rules, it.filter(), it.next_offset(), target.log_start)
         };
         let is_trimmed = |it: &mut Subscription| {
             it.next_offset() < target.log_start
                 && *it.filter() == TopicFilter::All
                 && !it.passes_timers
-                && it.next_offset() < find_first(it)
+                && it.next_offset() < first_complete(it)
         };
         for subscription in subscriber.state.subscriptions.extract_if(.., is_trimmed) {
-            let error = below_log_start(subscription.id, find_first(&subscription));
+            let error = below_log_start(subscription.id, first_complete(&subscription));
             for message in subscription.last_progress().into_iter().chain([error]) {
                 outbox.push_with(|out| message.encode(target.group, out));
             }
         }
+
         let DeliveryLimits { outbox_bytes_limit, frame_bytes_limit, .. } = self.limits;
         for subscription in &mut subscriber.state.subscriptions {
             if self.turn_bytes == 0 {
-                self.again = true;
+                self.needs_turn = true;
                 return work + 1;
             }
             let queued = queue_frames(
@@ -388,7 +412,7 @@ impl<N: Net> Delivery<N> {
             );
             if self.turn_bytes == 0 {
                 self.first = Some(subscriber.id.slot + 1);
-                self.again = true;
+                self.needs_turn = true;
                 work += 1;
             }
             self.counters.entries_delivered.add(queued.delivered);
@@ -397,14 +421,15 @@ impl<N: Net> Delivery<N> {
                 self.set_deadline(wake_ns);
             }
             if queued.is_cold {
-                let asker = (subscriber.id, Asker::Subscription(subscription.id));
+                let read =
+                    OpenRead { connection: subscriber.id, asker: Asker::Subscription(subscription.id) };
                 let filter = subscription.filter();
                 let offset = subscription.next_offset();
                 let wanted = Wanted::Entries {
                     passing: subscription.passing,
                     passes_timers: subscription.passes_timers,
                 };
-                subscription.cold = self.request_read(asker, wanted, filter, offset, now_ns);
+                subscription.cold = self.request_read(read, wanted, filter, offset, now_ns);
                 work += usize::from(subscription.cold.is_some());
             }
             if outbox.len_bytes() >= outbox_bytes_limit {

@@ -1,9 +1,12 @@
 //! Delivery's requests to the reader, and their answers.
+//!
+//! Delivery must not wait for the disk, so the reader does the *cold reads*: those of events that are not in the window. Meanwhile,
+//! a subscription can move on or end. So each answer is matched by its key, and then fills or ends its subscription.
 
 use std::collections::BTreeMap;
 
 use super::Delivery;
-use super::start::{below_log_start, find_start};
+use super::start::{below_log_start, first_complete_offset};
 use crate::agent::rings::commands::{
     ColdReadError, ColdReadReply, ColdReadRequest, ConnectionId, Found, Wanted,
 };
@@ -25,10 +28,17 @@ pub(super) enum Asker {
     Topics(u64),
 }
 
+/// Where the answer of a read goes.
+#[derive(Clone, Copy)]
+pub(super) struct OpenRead {
+    pub connection: ConnectionId,
+    pub asker: Asker,
+}
+
 /// The open reads, by their keys.
 #[derive(Default)]
 pub(super) struct Reads {
-    open: BTreeMap<u64, (ConnectionId, Asker)>,
+    open: BTreeMap<u64, OpenRead>,
     last_key: u64,
 }
 
@@ -36,7 +46,7 @@ impl<N: Net> Delivery<N> {
     /// Returns the key of the read. `None`: try again in a later turn.
     pub(super) fn request_read(
         &mut self,
-        (connection, asker): (ConnectionId, Asker),
+        read: OpenRead,
         wanted: Wanted,
         filter: &TopicFilter,
         offset: Offset,
@@ -50,11 +60,11 @@ impl<N: Net> Delivery<N> {
         let bytes_max = self.limits.cold_read_bytes;
         if self.reads.open.len() >= self.limits.cold_reads_limit {
             // Otherwise long searches would keep all reads for themselves.
-            self.first.get_or_insert(connection.slot);
+            self.first.get_or_insert(read.connection.slot);
         } else if is_stored {
             let request = ColdReadRequest { key, wanted, filter: filter.clone(), offset, upto, bytes_max };
             if self.rings.to_reader.push(request).is_ok() {
-                self.reads.open.insert(key, (connection, asker));
+                self.reads.open.insert(key, read);
                 self.reads.last_key = key;
                 self.counters.cold_reads.increment();
                 return Some(key);
@@ -71,10 +81,10 @@ impl<N: Net> Delivery<N> {
             if let Err(error @ (ColdReadError::Corrupt(_) | ColdReadError::Failed(_))) = &reply.found {
                 tracing::error!("cannot read the log for a subscriber: {error}");
             }
-            match self.reads.open.remove(&reply.key) {
-                Some((connection, Asker::Subscription(id))) => self.take_entries(connection, id, reply),
-                Some((connection, Asker::Topics(id))) => self.take_topics(connection, id, &reply),
-                None => {}
+            let Some(OpenRead { connection, asker }) = self.reads.open.remove(&reply.key) else { continue };
+            match asker {
+                Asker::Subscription(id) => self.take_entries(connection, id, reply),
+                Asker::Topics(id) => self.take_topics(connection, id, &reply),
             }
         }
         work
@@ -91,6 +101,7 @@ impl<N: Net> Delivery<N> {
         };
         let subscription = &mut subscriber.state.subscriptions[place];
         subscription.cold = None;
+
         // The window may have served the subscription meanwhile.
         let is_trimmed = reply.offset == subscription.next_offset() && reply.offset < log_start;
         // These rules are at least as new as those of the reader.
@@ -107,8 +118,12 @@ impl<N: Net> Delivery<N> {
             Ok(found) => return subscription.set_fetched(found),
             Err(ColdReadError::Trimmed) if is_trimmed => {
                 // The search may have passed events before it met the deleted one.
-                let start =
-                    find_start(&self.rings.archive_rules, subscription.filter(), reply.offset, log_start);
+                let start = first_complete_offset(
+                    &self.rings.archive_rules,
+                    subscription.filter(),
+                    reply.offset,
+                    log_start,
+                );
                 below_log_start(id, if start > reply.offset { start } else { log_start })
             }
             Err(ColdReadError::Trimmed) => return,
@@ -119,6 +134,7 @@ impl<N: Net> Delivery<N> {
                 ServerMessage::SubscriptionError(SubscriptionError { subscription: id, code, text })
             }
         };
+
         // The read may end before the missing event.
         for message in subscription.last_progress().into_iter().chain([error]) {
             subscriber.connection.outbox.push_with(|out| message.encode(group, out));

@@ -1,4 +1,7 @@
 //! Where a subscription starts, and whether the node accepts it.
+//!
+//! The log's start alone can't decide that. The archive may have older events, and the deleted events may not match the filter. If
+//! the archive's rules leave this open, the subscription is added unconfirmed, and the reader's search decides.
 
 use super::Delivery;
 use super::subscription::Subscription;
@@ -70,19 +73,20 @@ impl<N: Net> Delivery<N> {
         let Some(filter) = TopicFilter::parse_list(filter) else {
             return refuse(SubscriptionErrorCode::BadFilter, BAD_FILTER);
         };
+
         let target = self.target(now_ns);
         let rules = &self.rings.archive_rules;
         // A reader of all topics takes each jump for a loss, so it passes nothing.
         let is_filtered = filter != TopicFilter::All;
         let mut passing = request.passing.filter(|_| is_filtered).unwrap_or(Passing::NONE);
         let mut start = match from {
-            SubscribeFrom::Earliest => find_start(rules, &filter, Offset::ZERO, target.log_start),
+            SubscribeFrom::Earliest => first_complete_offset(rules, &filter, Offset::ZERO, target.log_start),
             SubscribeFrom::Latest => target.last_offset.next(),
             SubscribeFrom::Offset(offset) => offset.max(Offset(1)),
         };
-        let mut first_offset = find_start(rules, &filter, start, target.log_start);
+        let mut first_offset = first_complete_offset(rules, &filter, start, target.log_start);
         if from == SubscribeFrom::Earliest && request.passing.is_some() {
-            let stored = find_stored(rules, &filter, target.log_start);
+            let stored = describe_stored(rules, &filter, target.log_start);
             if is_filtered {
                 start = stored.first;
                 first_offset = stored.first;
@@ -90,6 +94,7 @@ impl<N: Net> Delivery<N> {
             }
             ServerMessage::Stored { subscription: id, stored: Box::new(stored) }.encode(target.group, out);
         }
+
         let may_pass = || !rules.get().find_passable(&filter.to_string(), start, passing).is_empty();
         let is_deleted = start < first_offset && !may_pass();
         if is_deleted && !is_filtered && !request.passes_timers {
@@ -109,7 +114,7 @@ impl<N: Net> Delivery<N> {
 }
 
 /// The first offset from this one on at which the archive or the log has all events of a filter.
-pub(super) fn find_start(
+pub(super) fn first_complete_offset(
     rules: &CommittedRules,
     filter: &TopicFilter,
     offset: Offset,
@@ -121,7 +126,7 @@ pub(super) fn find_start(
     rules.get().find_start(&filter.to_string(), offset).min(log_start)
 }
 
-fn find_stored(rules: &CommittedRules, filter: &TopicFilter, log_start: Offset) -> Stored {
+fn describe_stored(rules: &CommittedRules, filter: &TopicFilter, log_start: Offset) -> Stored {
     if rules.index() == LogIndex::ZERO {
         return Stored { first: log_start, ..Stored::default() };
     }

@@ -1,4 +1,8 @@
 //! One subscription: its position and the entries to send next.
+//!
+//! Events come from the reader's last answer, or else from the window. Most clients get whole entries, which need no copy. Others,
+//! such as clients that may not read all topics, get copies of the matching events. A subscriber of a rare topic would not learn
+//! how far the log was searched, so it also gets `progress` messages. This file changes only the subscription and its outbox.
 
 use std::collections::VecDeque;
 
@@ -13,8 +17,30 @@ use crate::stream::{Cursor, TopicFilter};
 
 /// At the end of the log, `progress` follows the last frame after this time.
 const PROGRESS_AFTER_FRAME_NS: u64 = 10 * NS_PER_MS;
-/// While only other events arrive, it is sent at most this often, because each one wakes the client.
+/// While only other events arrive, `progress` is sent at most this often, because each message wakes the client.
 const PROGRESS_INTERVAL_NS: u64 = 100 * NS_PER_MS;
+
+/// Matching events from the archive.
+#[derive(Default)]
+struct ArchivedEvents {
+    /// Encoded as in the message `events`.
+    runs: Vec<u8>,
+    /// The offset at which the reader has begun.
+    first_offset: Offset,
+}
+
+/// The end of the part of the log that the reader has searched.
+struct SearchEnd {
+    last_index: LogIndex,
+    next_offset: Offset,
+}
+
+/// An entry and its last event.
+#[derive(Clone, Copy)]
+struct EntryEnd {
+    index: LogIndex,
+    last_offset: Offset,
+}
 
 /// A subscription's state.
 ///
@@ -24,11 +50,11 @@ pub(super) struct Subscription {
     pub id: u32,
     cursor: Cursor,
     pub passing: Passing,
-    /// It follows the rows of a table. If it missed an erased delete, it would keep that row for ever.
+    /// The client follows the rows of a table. If it missed an erased delete, it would keep that row for ever.
     pub is_watcher: bool,
-    /// It belongs to a consumer of all topics, which needs no rows of timers.
+    /// The client is a consumer of all topics, which needs no rows of timers.
     pub passes_timers: bool,
-    /// It gets whole entries. Otherwise it gets only the matching events.
+    /// The client gets whole entries. Otherwise it gets only the matching events.
     pub gets_entries: bool,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
     pub credit_bytes: i64,
@@ -36,15 +62,15 @@ pub(super) struct Subscription {
     pub cold: Option<u64>,
     /// Entries from the reader.
     fetched: VecDeque<Entry>,
-    /// Or matching events from the archive, and the offset at which the reader has begun.
-    archived: (Vec<u8>, Offset),
-    /// The reader has found no others up to this entry, and before this event.
-    searched_to: Option<(LogIndex, Offset)>,
+    /// The reader returns either entries or these events.
+    archived: ArchivedEvents,
+    /// The reader has found no other matching events up to here.
+    searched_to: Option<SearchEnd>,
     /// Its start, until `subscribed` is sent. That waits while the reader searches deleted events, so that the client gets either
     /// a subscription or the error.
     unconfirmed: Option<Offset>,
     /// The last entry that was filtered, and its last event.
-    filtered_to: (LogIndex, Offset),
+    filtered_to: EntryEnd,
     /// The client knows that everything up to this event was filtered.
     reported_offset: Offset,
     /// When the last frame was queued. A new subscription starts with a value that lets `progress` follow at once.
@@ -87,7 +113,7 @@ impl Subscription {
             fetched: VecDeque::new(),
             archived: Default::default(),
             searched_to: None,
-            filtered_to: (LogIndex::ZERO, Offset::ZERO),
+            filtered_to: EntryEnd { index: LogIndex::ZERO, last_offset: Offset::ZERO },
             reported_offset: Offset::ZERO,
             reported_at_ns: now_ns.saturating_sub(PROGRESS_AFTER_FRAME_NS),
             progress_pause_ns: PROGRESS_AFTER_FRAME_NS,
@@ -105,12 +131,12 @@ impl Subscription {
     /// Takes the reader's answer.
     pub(super) fn set_fetched(&mut self, found: Found) {
         // The archive can end within an entry that the log's files still have. Only the first entry may begin before the cursor.
-        let has_moved = self.filtered_to.1 > Offset::ZERO;
+        let has_moved = self.filtered_to.last_offset > Offset::ZERO;
         let is_partly_sent = |entry: &Entry| has_moved && entry.header().base_offset < self.next_offset();
         self.gets_entries &= !found.entries.first().is_some_and(is_partly_sent);
-        self.searched_to = Some((found.last_index, found.next_offset));
+        self.searched_to = Some(SearchEnd { last_index: found.last_index, next_offset: found.next_offset });
         self.fetched = found.entries.into();
-        self.archived = (found.runs, found.first_offset);
+        self.archived = ArchivedEvents { runs: found.runs, first_offset: found.first_offset };
         // A reader of all topics takes a jump between entries for a loss, but the archive lacks erased events.
         self.gets_entries &= *self.filter() != TopicFilter::All
             || found.last_index > LogIndex::ZERO
@@ -119,8 +145,10 @@ impl Subscription {
 
     /// Frees the memory that a slow subscriber would hold. The entries are read again later.
     pub(super) fn drop_fetched(&mut self) {
-        if !self.fetched.is_empty() || !self.archived.0.is_empty() {
-            (self.fetched, self.archived, self.searched_to) = Default::default();
+        if !self.fetched.is_empty() || !self.archived.runs.is_empty() {
+            self.fetched = VecDeque::new();
+            self.archived = ArchivedEvents::default();
+            self.searched_to = None;
         }
     }
 
@@ -129,7 +157,7 @@ impl Subscription {
         let is_new = next_offset > self.cursor.next_offset();
         self.cursor.advance_to(next_offset);
         if is_new {
-            self.filtered_to = (index, next_offset.prev());
+            self.filtered_to = EntryEnd { index, last_offset: next_offset.prev() };
         }
         is_new
     }
@@ -145,7 +173,7 @@ impl Subscription {
 
     /// The message `progress`, to send before an error. `None`: the subscription has not moved.
     pub(super) fn last_progress(&self) -> Option<ServerMessage<'static>> {
-        let (commit_index, last_offset) = self.filtered_to;
+        let EntryEnd { index: commit_index, last_offset } = self.filtered_to;
         let has_moved = self.unconfirmed.is_none() && last_offset > Offset::ZERO;
         has_moved.then_some(ServerMessage::Progress { subscription: self.id, commit_index, last_offset })
     }
@@ -237,26 +265,7 @@ pub(super) fn queue_frames(
         && outbox.len_bytes() < outbox_limit
         && subscription.next_offset() <= target.last_offset
     {
-        // The window may have served the subscription since the reader has begun.
-        if !subscription.archived.0.is_empty() && subscription.archived.1 != subscription.next_offset() {
-            subscription.drop_fetched();
-        }
-        let mut gathered =
-            Gathered { events: std::mem::take(&mut subscription.archived.0), ..Gathered::default() };
-        while *turn_bytes > 0
-            && let Some(entry) = subscription.fetched.pop_front()
-        {
-            if !gathered.take(subscription, &entry, frame_limit) {
-                subscription.fetched.push_front(entry);
-                break;
-            }
-            *turn_bytes = turn_bytes.saturating_sub(entry.len_bytes());
-        }
-        if subscription.fetched.is_empty()
-            && let Some((index, next_offset)) = subscription.searched_to.take()
-        {
-            gathered.has_advanced |= subscription.advance(index, next_offset);
-        }
+        let mut gathered = gather_fetched(subscription, frame_limit, turn_bytes);
         if !gathered.has_advanced {
             // In a quiet log, the window would keep deleted events readable for ever.
             let offset = subscription.next_offset();
@@ -275,6 +284,7 @@ pub(super) fn queue_frames(
                 }
             }
         }
+
         let has_matches = !(gathered.entries.is_empty() && gathered.events.is_empty());
         if (has_matches || subscription.next_offset() >= target.log_start)
             && let Some(reply) = subscription.confirm(target)
@@ -284,9 +294,38 @@ pub(super) fn queue_frames(
         delivered += gathered.entries.len() as u64;
         queue_frame(subscription, gathered, outbox, target);
     }
+
     let can_report = outbox.len_bytes() < outbox_limit && subscription.unconfirmed.is_none();
     let wake_ns = can_report.then(|| queue_progress(subscription, outbox, target));
     Queued { delivered, is_cold, wake_ns }
+}
+
+/// Begins a frame with the rest of the reader's last answer. Reduces `turn_bytes`.
+#[inline]
+fn gather_fetched(subscription: &mut Subscription, frame_limit: usize, turn_bytes: &mut usize) -> Gathered {
+    // The window may have served the subscription since the reader has begun.
+    if !subscription.archived.runs.is_empty()
+        && subscription.archived.first_offset != subscription.next_offset()
+    {
+        subscription.drop_fetched();
+    }
+    let events = std::mem::take(&mut subscription.archived.runs);
+    let mut gathered = Gathered { events, ..Gathered::default() };
+    while *turn_bytes > 0
+        && let Some(entry) = subscription.fetched.pop_front()
+    {
+        if !gathered.take(subscription, &entry, frame_limit) {
+            subscription.fetched.push_front(entry);
+            break;
+        }
+        *turn_bytes = turn_bytes.saturating_sub(entry.len_bytes());
+    }
+    if subscription.fetched.is_empty()
+        && let Some(SearchEnd { last_index, next_offset }) = subscription.searched_to.take()
+    {
+        gathered.has_advanced |= subscription.advance(last_index, next_offset);
+    }
+    gathered
 }
 
 fn queue_frame(
@@ -333,9 +372,9 @@ fn queue_progress(subscription: &mut Subscription, outbox: &mut OutQueue<Entry>,
     let next_second_ns = |reported_at_ns: u64| (reported_at_ns / NS_PER_S + 1) * NS_PER_S;
     let is_at_end = subscription.next_offset() > target.last_offset;
     if is_at_end {
-        subscription.filtered_to = (target.commit, target.last_offset);
+        subscription.filtered_to = EntryEnd { index: target.commit, last_offset: target.last_offset };
     }
-    let (commit_index, last_offset) = subscription.filtered_to;
+    let EntryEnd { index: commit_index, last_offset } = subscription.filtered_to;
     let due_ns = if is_at_end && last_offset > subscription.reported_offset {
         subscription.reported_at_ns + subscription.progress_pause_ns
     } else {

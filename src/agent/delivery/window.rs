@@ -1,4 +1,6 @@
 //! The newest committed entries, contiguous by offset, bounded by bytes.
+//!
+//! All subscriptions share this window, so subscribers near the end of the log need no read of the files.
 
 use std::collections::VecDeque;
 

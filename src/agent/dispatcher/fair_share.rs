@@ -35,6 +35,18 @@ impl Uncommitted {
     }
 }
 
+/// The best measurements of one period.
+#[derive(Clone, Copy, Debug)]
+struct PeriodBest {
+    /// In bytes per second.
+    highest_rate: u64,
+    shortest_commit_ns: u64,
+}
+
+impl PeriodBest {
+    const NONE: Self = Self { highest_rate: 0, shortest_commit_ns: u64::MAX };
+}
+
 #[derive(Debug)]
 pub(super) struct FairShare {
     limit_min: u64,
@@ -47,9 +59,8 @@ pub(super) struct FairShare {
     /// Since when `committed_bytes` are counted.
     updated_ns: u64,
     committed_bytes: u64,
-    /// Bytes per second, and the time of a commit, in this period and the one before.
-    highest_rate: [u64; 2],
-    shortest_commit_ns: [u64; 2],
+    current: PeriodBest,
+    previous: PeriodBest,
     period: u64,
 }
 
@@ -63,8 +74,8 @@ impl FairShare {
             progress_ns: 0,
             updated_ns: 0,
             committed_bytes: 0,
-            highest_rate: [0; 2],
-            shortest_commit_ns: [u64::MAX; 2],
+            current: PeriodBest::NONE,
+            previous: PeriodBest::NONE,
             period: 0,
         }
     }
@@ -99,7 +110,7 @@ impl FairShare {
 
     /// An event was committed after this time.
     pub fn note_commit(&mut self, took_ns: u64) {
-        self.shortest_commit_ns[0] = self.shortest_commit_ns[0].min(took_ns);
+        self.current.shortest_commit_ns = self.current.shortest_commit_ns.min(took_ns);
     }
 
     /// Whether `client` has to wait for a commit before it sends more.
@@ -125,13 +136,14 @@ impl FairShare {
         self.publishers = clients.filter(|client| client.is_active(now_ns)).count() as u64;
         let elapsed_ns = u128::from((now_ns - self.updated_ns).max(1));
         let rate = u128::from(self.committed_bytes) * u128::from(NS_PER_S) / elapsed_ns;
-        self.highest_rate[0] = self.highest_rate[0].max(rate as u64);
+        self.current.highest_rate = self.current.highest_rate.max(rate as u64);
         self.updated_ns = now_ns;
         self.committed_bytes = 0;
+
         // A slow disk would lower its own limit again and again if its commits had to finish in a fixed time.
-        let shortest_ns = self.shortest_commit_ns[0].min(self.shortest_commit_ns[1]);
+        let shortest_ns = self.current.shortest_commit_ns.min(self.previous.shortest_commit_ns);
         let shared_ns = if shortest_ns == u64::MAX { SHARED_NS } else { SHARED_NS.max(2 * shortest_ns) };
-        let rate = self.highest_rate[0].max(self.highest_rate[1]);
+        let rate = self.current.highest_rate.max(self.previous.highest_rate);
         let limit = u128::from(rate) * u128::from(shared_ns) / u128::from(NS_PER_S);
         self.limit = self.limit_min.max(limit as u64);
     }
@@ -140,8 +152,8 @@ impl FairShare {
         let period = now_ns / PERIOD_NS;
         if period > self.period {
             let is_next = period == self.period + 1;
-            self.highest_rate = [0, if is_next { self.highest_rate[0] } else { 0 }];
-            self.shortest_commit_ns = [u64::MAX, if is_next { self.shortest_commit_ns[0] } else { u64::MAX }];
+            self.previous = if is_next { self.current } else { PeriodBest::NONE };
+            self.current = PeriodBest::NONE;
             self.period = period;
         }
     }

@@ -23,7 +23,9 @@ use super::connections::access::{LimitedClient, User};
 use super::connections::clients::Clients;
 use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
 use super::rings::DispatcherRings;
-use super::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, PublishFrame, Rows};
+use super::rings::commands::{
+    AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, IdLengths, PublishFrame, Rows,
+};
 use crate::base::ids::{GroupId, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
@@ -91,24 +93,24 @@ impl DispatcherCounters {
     }
 }
 
-type Client<S> = super::connections::clients::Client<S, Answers>;
+type Client<S> = super::connections::clients::Client<S, ClientState>;
 
 /// What the dispatcher keeps of a client.
 #[derive(Default)]
-struct Answers {
+struct ClientState {
     /// Acknowledgements for the next frame to this client.
     runs: Vec<AckRun>,
     /// Events received and not yet answered. Credits limit them.
     uncommitted: Uncommitted,
     /// The same for requests with outputs of a consumer. Each has one answer, so it counts as one event.
     outputs: Uncommitted,
-    /// It has sent positions of this consumer, or of these partitions. The newest ones count.
+    /// The latest consumers or partitions for which the client has sent positions.
     consumers: VecDeque<ProducerId>,
-    /// It asks for work, so it opens only what it is given.
+    /// The client asks for work, so it opens only what it is given.
     is_worker: bool,
 }
 
-impl Answers {
+impl ClientState {
     fn note_consumer(&mut self, consumer: ProducerId) {
         if !self.consumers.contains(&consumer) {
             self.consumers.truncate(PARTITIONS - 1);
@@ -118,7 +120,7 @@ impl Answers {
 }
 
 pub struct Dispatcher<N: Net> {
-    clients: Clients<N, Answers>,
+    clients: Clients<N, ClientState>,
     limits: DispatcherLimits,
     rings: DispatcherRings<N::Stream>,
     /// Clients with answers to write or bytes to read.
@@ -165,7 +167,7 @@ impl<N: Net> Agent for Dispatcher<N> {
         }
         work += self.retry_held_requests();
         work += self.serve_active();
-        // After the requests: if this node has paused, its workers were not silent.
+        // This follows the requests: if this node has paused, its workers were not silent.
         work + self.answer_workers()
     }
 
@@ -257,7 +259,7 @@ impl<N: Net> Dispatcher<N> {
                 self.send(connection, |group, out| ServerMessage::PublishError(error).encode(group, out));
             }
             BatcherReply::Message { connection, frame } => {
-                // If it answers a request without outputs, some bytes are released a little early.
+                // If the message answers a request without outputs, some bytes are released a little early.
                 self.release_outputs(connection, 1);
                 self.send(connection, |_, out| out.extend_from_slice(&frame));
             }
@@ -345,7 +347,7 @@ impl<N: Net> Dispatcher<N> {
 
     fn latency(&mut self, request_id: u64) -> ServerMessage<'static> {
         let histogram = |(key, times): (CounterKey, Vec<(u64, u64)>)| {
-            // Those of peers are only in `/metrics`.
+            // The histograms of peers are only in `/metrics`.
             let (name, None) = key else { return None };
             let times = times.into_iter().map(|(ns, count)| TimeCount { ns, count }).collect();
             Some(TimeHistogram { name, times })
@@ -397,11 +399,7 @@ impl<N: Net> Dispatcher<N> {
         slots.dedup();
         let mut work = 0;
         for slot in slots.drain(..) {
-            let (done, again) = self.serve(slot);
-            work += done;
-            if again {
-                self.active.push(slot);
-            }
+            work += self.serve(slot);
         }
         // Keeps the vector's memory.
         if self.active.is_empty() {
@@ -410,22 +408,22 @@ impl<N: Net> Dispatcher<N> {
         work
     }
 
-    /// One client's turn: read, handle frames, write. The flag is true if the client needs another turn without a new
-    /// event.
-    fn serve(&mut self, slot: u32) -> (usize, bool) {
-        let Some(mut client) = self.clients.take(slot) else { return (0, false) };
+    /// One client's turn: read, handle frames, write. A client that needs another turn without a new event stays active.
+    fn serve(&mut self, slot: u32) -> usize {
+        let Some(mut client) = self.clients.take(slot) else { return 0 };
         let mut work = 0;
-        let mut over = false;
+        let mut must_close = false;
         // A read would have to copy the frames that wait, if the batcher still uses the others.
         if !client.is_closing && self.may_read(&client) && !has_complete_frame(&mut client) {
             match client.connection.read(self.limits.read_budget) {
                 Ok(result) => {
                     work += result.bytes;
-                    over = result.closed;
+                    must_close = result.closed;
                 }
-                Err(_) => over = true,
+                Err(_) => must_close = true,
             }
         }
+
         let frames = if client.is_closing { Ok(0) } else { self.handle_frames(&mut client) };
         match frames {
             Ok(count) => work += count,
@@ -434,28 +432,32 @@ impl<N: Net> Dispatcher<N> {
                 self.clients.refuse(&mut client, &reason);
             }
         }
+
         flush_runs(&mut client, self.clients.greeter().group(), self.clients.greeter().durability());
         match client.connection.write() {
             Ok(bytes) => work += bytes,
-            Err(_) => over = true,
+            Err(_) => must_close = true,
         }
         if client.connection.outbox.len_bytes() > self.limits.outbox_bytes_limit {
             self.counters.clients_too_slow.increment();
-            over = true;
+            must_close = true;
         }
-        if over || client.is_closing {
+        if must_close || client.is_closing {
             self.close(client);
-            return (work + 1, false);
+            return work + 1;
         }
+
         let may_write = client.connection.writable && !client.connection.outbox.is_empty();
         let has_more = has_unread(&mut client);
         let is_full = has_more && self.is_full(&client);
         if is_full {
             self.full.push(slot);
         }
-        let again = may_write || (has_more && !is_full);
+        if may_write || (has_more && !is_full) {
+            self.active.push(slot);
+        }
         self.clients.put_back(client);
-        (usize::from(work > 0), again)
+        usize::from(work > 0)
     }
 
     fn is_full(&self, client: &Client<N::Stream>) -> bool {
@@ -477,17 +479,19 @@ impl<N: Net> Dispatcher<N> {
     fn close(&mut self, client: Client<N::Stream>) {
         let connection = client.id;
         let purpose = client.purpose;
-        let Answers { mut uncommitted, mut outputs, consumers, .. } = self.clients.close(client);
+        let ClientState { mut uncommitted, mut outputs, consumers, .. } = self.clients.close(client);
         self.shares.release(&mut uncommitted, u64::MAX, self.now_ns);
         self.shares.release(&mut outputs, u64::MAX, self.now_ns);
         self.wake_full_clients();
         self.workers.close(connection, self.now_ns);
-        // After its requests, and before those of the program that continues. No publisher is read while these are held.
+        // The batcher must get these notices after the client's requests, and before the requests of the program that continues.
+        // That order holds because no publisher is read while a request is held.
         self.held.extend(
             consumers.into_iter().map(|consumer| BatcherRequest::ConsumerClosed { connection, consumer }),
         );
-        self.held
-            .extend((purpose == Purpose::Publisher).then_some(BatcherRequest::PublisherClosed(connection)));
+        if purpose == Purpose::Publisher {
+            self.held.push_back(BatcherRequest::PublisherClosed(connection));
+        }
         self.retry_held_requests();
     }
 
@@ -554,7 +558,7 @@ impl<N: Net> Dispatcher<N> {
         &mut self,
         id: ConnectionId,
         user: &User,
-        Answers { uncommitted, is_worker, .. }: &mut Answers,
+        ClientState { uncommitted, is_worker, .. }: &mut ClientState,
         message: &ClientMessage<'_>,
         frame: Frame<'_>,
         received: Option<&SharedBytes>,
@@ -642,7 +646,7 @@ impl<N: Net> Dispatcher<N> {
         for _ in 0..publish.event_count {
             let event = check_event(&publish.bytes[at..])
                 .map_err(|error| format!("invalid event in a publish frame: {error}"))?;
-            // `LimitedClient` checks no event from such a one on, so accepting it would bypass the permissions.
+            // `LimitedClient` stops checking at such an event, so accepting the frame would bypass the permissions.
             if event.producer_slot() != 0 {
                 return Err("invalid event in a publish frame: its producer_slot is not zero".to_owned());
             }
@@ -653,8 +657,10 @@ impl<N: Net> Dispatcher<N> {
                 && let Some((event, _)) = next_checked(&publish.bytes[at..])
             {
                 if let Some(id) = event.attributes.get(ID_ATTRIBUTE) {
-                    let (least, most) = id_bytes.unwrap_or((id.len(), id.len()));
-                    id_bytes = Some((id.len().min(least), id.len().max(most)));
+                    let known = id_bytes.unwrap_or(IdLengths { least: id.len(), most: id.len() });
+                    let least = known.least.min(id.len());
+                    let most = known.most.max(id.len());
+                    id_bytes = Some(IdLengths { least, most });
                 }
                 rows = rows.max(Rows::of(&event));
             }
@@ -664,6 +670,7 @@ impl<N: Net> Dispatcher<N> {
         if at != publish.bytes.len() {
             return Err("invalid publish frame: extra bytes after the last event".to_owned());
         }
+
         self.counters.publish_frames.increment();
         self.publish_bytes += publish.bytes.len();
         let events = received.map_or_else(|| publish.bytes.to_vec().into(), |all| all.share(publish.bytes));

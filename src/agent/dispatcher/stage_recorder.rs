@@ -12,11 +12,19 @@ const NAMES: [&str; STAGES.len()] =
     ["stage_receive", "stage_batch", "stage_network", "stage_flush", "stage_acknowledge"];
 
 #[derive(Debug)]
+struct SlowEvent {
+    times: EventTimes,
+    acknowledged_ns: u64,
+}
+
+#[derive(Debug)]
 pub(super) struct StageRecorder {
     stages: [Histogram; STAGES.len()],
     total: Histogram,
-    /// The slowest events of this period and of the one before, each with the time of its acknowledgement.
-    slowest: [Vec<(EventTimes, u64)>; 2],
+    /// The slowest events of this period, the slowest first.
+    current: Vec<SlowEvent>,
+    /// The slowest events of the period before.
+    previous: Vec<SlowEvent>,
     period: u64,
 }
 
@@ -25,7 +33,8 @@ impl StageRecorder {
         Self {
             stages: NAMES.map(|name| counters.register_histogram(name)),
             total: counters.register_histogram("stage_total"),
-            slowest: Default::default(),
+            current: Vec::new(),
+            previous: Vec::new(),
             period: 0,
         }
     }
@@ -36,21 +45,21 @@ impl StageRecorder {
         self.stages.iter().zip(times.stages_ns).for_each(|(stage, ns)| stage.record_ns(ns));
         self.total.record_ns(times.total_ns());
         self.start_period(now_ns);
-        let slowest = &mut self.slowest[0];
-        let place = slowest.partition_point(|(other, _)| other.total_ns() >= times.total_ns());
+        let slowest = &mut self.current;
+        let place = slowest.partition_point(|other| other.times.total_ns() >= times.total_ns());
         if place < SLOWEST_MAX {
             slowest.truncate(SLOWEST_MAX - 1);
-            slowest.insert(place, (times, now_ns));
+            slowest.insert(place, SlowEvent { times, acknowledged_ns: now_ns });
         }
     }
 
     fn start_period(&mut self, now_ns: u64) {
         let period = now_ns / PERIOD_NS;
         if period > self.period {
-            self.slowest.swap(0, 1);
-            self.slowest[0].clear();
+            std::mem::swap(&mut self.current, &mut self.previous);
+            self.current.clear();
             if period > self.period + 1 {
-                self.slowest[1].clear();
+                self.previous.clear();
             }
             self.period = period;
         }
@@ -59,11 +68,11 @@ impl StageRecorder {
     /// The slowest events of the last one to two minutes, the slowest first.
     pub fn slowest(&mut self, now_ns: u64) -> Vec<EventTimes> {
         self.start_period(now_ns);
-        let age = |(times, at_ns): &(EventTimes, u64)| EventTimes {
-            age_ns: now_ns.saturating_sub(*at_ns),
+        let age = |SlowEvent { times, acknowledged_ns }: &SlowEvent| EventTimes {
+            age_ns: now_ns.saturating_sub(*acknowledged_ns),
             ..*times
         };
-        let mut slowest: Vec<EventTimes> = self.slowest.iter().flatten().map(age).collect();
+        let mut slowest: Vec<EventTimes> = self.current.iter().chain(&self.previous).map(age).collect();
         slowest.sort_by_key(|times| std::cmp::Reverse(times.total_ns()));
         slowest.truncate(SLOWEST_MAX);
         slowest

@@ -1,4 +1,10 @@
-//! The reader's work for the archive: it runs its steps, fetches what it lacks, and answers the batcher (decision 0033).
+//! The reader's work for the archive: it runs the archive's steps, fetches missing events from peers, and answers the batcher.
+//!
+//! Followers and subscribers wait for the same thread, so archiving a whole segment at once would stall them. A turn therefore
+//! takes one task and does at most one step, and syncs go to another thread. The batcher sends the ticks and carries the messages
+//! of peers.
+//!
+//! This file changes the [`ArchiveWork`], and through it the archive's files. It never changes the rules or the log.
 
 use super::old_times::OldTimes;
 use super::pace::Pace;
@@ -22,7 +28,15 @@ const TOPICS_STEPS_MAX: usize = 1024;
 /// The scrub reads this many blocks at a time.
 const SCRUB_BLOCKS: usize = 4;
 
-pub(super) struct Archiving<D: Disk> {
+/// A request that a peer has got.
+#[derive(Clone, Copy)]
+struct SentRequest {
+    request: PieceRequest,
+    retry_ns: u64,
+}
+
+/// The archive, and the schedule of the reader's work on it.
+pub(super) struct ArchiveWork<D: Disk> {
     pub archive: Archive<D>,
     /// The files fit the rules that this node knows, so they can be read and changed.
     pub is_ready: bool,
@@ -32,8 +46,7 @@ pub(super) struct Archiving<D: Disk> {
     /// When the next step may run. `None`: after the next tick.
     due_ns: Option<u64>,
     pace: Pace,
-    /// The request that a peer has got, and when it is repeated.
-    asked: Option<(PieceRequest, u64)>,
+    asked: Option<SentRequest>,
     /// Each failure moves on to the next peer.
     failed_requests: usize,
     /// Why the last step has failed.
@@ -42,7 +55,8 @@ pub(super) struct Archiving<D: Disk> {
     has_just_failed: bool,
     is_report_due: bool,
     /// The next event that the scrub reads, and when.
-    scrub: (Offset, u64),
+    scrub_offset: Offset,
+    scrub_due_ns: u64,
     /// What the log writer has removed from its own files.
     purged: Purged,
     /// The files were loaded for a log that begins at this index, or later.
@@ -51,7 +65,7 @@ pub(super) struct Archiving<D: Disk> {
     shrinking_to: Option<LogIndex>,
 }
 
-impl<D: Disk> Archiving<D> {
+impl<D: Disk> ArchiveWork<D> {
     /// `pause_ns` follows a step while the log is quiet.
     pub fn new(archive: Archive<D>, pause_ns: u64) -> Self {
         Self {
@@ -66,7 +80,8 @@ impl<D: Disk> Archiving<D> {
             failure: None,
             has_just_failed: false,
             is_report_due: false,
-            scrub: (Offset::ZERO, 0),
+            scrub_offset: Offset::ZERO,
+            scrub_due_ns: 0,
             purged: Purged::default(),
             log_start: LogIndex::ZERO,
             shrinking_to: None,
@@ -74,7 +89,7 @@ impl<D: Disk> Archiving<D> {
     }
 
     pub fn deadline_ns(&self) -> Option<u64> {
-        self.due_ns.into_iter().chain(self.is_ready.then_some(self.scrub.1)).min()
+        self.due_ns.into_iter().chain(self.is_ready.then_some(self.scrub_due_ns)).min()
     }
 
     /// The next step follows at once.
@@ -116,10 +131,8 @@ impl<D: Disk> Archiving<D> {
     }
 
     fn take_piece(&mut self, piece: &Piece) {
-        let Some((request, _)) = self.asked.take_if(|(request, _)| request.span.first == piece.span.first)
-        else {
-            return;
-        };
+        let answered = self.asked.take_if(|asked| asked.request.span.first == piece.span.first);
+        let Some(SentRequest { request, .. }) = answered else { return };
         match self.archive.take_piece(piece) {
             Step::Worked => self.due_ns = Some(0),
             Step::Failed(error) => self.note_failure(&error),
@@ -158,7 +171,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             self.archiving.restart(log_start);
             self.old_times = OldTimes::new(NEVER);
         }
-        let Archiving { archive, is_ready, is_caught_up, .. } = &mut self.archiving;
+        let ArchiveWork { archive, is_ready, is_caught_up, .. } = &mut self.archiving;
         if index == LogIndex::ZERO || (*is_ready && index == archive.rules().index) {
             return;
         }
@@ -200,17 +213,18 @@ impl<D: Disk, C: Clock> Reader<D, C> {
 
     /// Takes one task of the batcher, and does one step if that is due.
     pub(super) fn serve_archive(&mut self, now_ns: u64) -> usize {
-        let (news, tasks) = &mut self.rings.archive;
+        let rings = &mut self.rings.archive;
         // A turn sends at most an answer, a request and a report.
-        let task = (news.slots() >= 3).then(|| tasks.pop()).flatten();
+        let task = if rings.sender.slots() >= 3 { rings.receiver.pop() } else { None };
         let is_due = self.archiving.due_ns.is_some_and(|due_ns| now_ns >= due_ns);
         if task.is_none() && !is_due {
             return 0;
         }
-        if news.slots() < 3 {
+        if rings.sender.slots() < 3 {
             self.archiving.due_ns = Some(now_ns + SYNC_CHECK_NS);
             return 0;
         }
+
         // In this order: an index is readable only after the log writer has sent the changes before it.
         let tail = &self.rings.commit_tail;
         let committed = tail.readable_index().min(tail.commit_hint());
@@ -225,36 +239,42 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             self.archiving.hurry();
         }
         self.follow_rules();
+
         match task {
             Some(ArchiveTask::Ask(asker, query)) => {
                 let answer = self.answer(&query);
-                self.send_news(ArchiveNews::Answer(asker, answer));
+                self.send_archive_event(ArchiveNews::Answer(asker, answer));
             }
             Some(ArchiveTask::Piece(piece)) => self.archiving.take_piece(&piece),
             Some(ArchiveTask::CopyList { peer, end }) => {
                 let copy = self.lists.make_copy(end, &mut self.log, LogIndex(committed));
                 self.check(&copy);
                 if let Ok(Some(copy)) = copy {
-                    self.send_news(ArchiveNews::List(peer, Box::new(copy)));
+                    self.send_archive_event(ArchiveNews::List(peer, Box::new(copy)));
                 }
             }
             Some(ArchiveTask::List(copy)) => self.add_copied_list(&copy),
             Some(ArchiveTask::Tick { .. }) | None => {}
         }
-        if self.archiving.due_ns.take_if(|due_ns| now_ns >= *due_ns).is_some() && self.archiving.is_ready {
-            self.step_archive((LogIndex(committed), log_start), now_ns);
+
+        // The task may have made a step due.
+        let reached_deadline = self.archiving.due_ns.take_if(|due_ns| now_ns >= *due_ns);
+        if reached_deadline.is_some() && self.archiving.is_ready {
+            self.step_archive(LogIndex(committed), log_start, now_ns);
         }
-        if std::mem::take(&mut self.archiving.is_report_due) {
+        if self.archiving.is_report_due {
+            self.archiving.is_report_due = false;
             self.report_archive(log_start);
         }
         1
     }
 
-    fn send_news(&mut self, news: ArchiveNews) {
-        assert!(self.rings.archive.0.push(news).is_ok(), "the ring had a free slot");
+    fn send_archive_event(&mut self, event: ArchiveNews) {
+        let is_sent = self.rings.archive.sender.push(event).is_ok();
+        assert!(is_sent, "the ring had a free slot");
     }
 
-    fn step_archive(&mut self, (committed, start): (LogIndex, Offset), now_ns: u64) {
+    fn step_archive(&mut self, committed: LogIndex, start: Offset, now_ns: u64) {
         let Self { log, archiving, .. } = self;
         let first_stored = log.first_offset();
         let step = archiving.archive.check_proofs(log, committed, archiving.is_caught_up).and_then(|()| {
@@ -264,6 +284,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         });
         self.check(&step);
         let Ok(step) = step else { return };
+
         self.archiving.update_shrinking(&step);
         if matches!(step, Step::Stored | Step::Idle)
             && let Some(first_index) = self.log.first_index()
@@ -278,6 +299,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         if !matches!(step, Step::Worked | Step::Behind) {
             self.archiving.pace.rest();
         }
+
         let wait_ns = match step {
             Step::Worked => self.archiving.pace.finish_step(self.log.end_bytes(), false),
             Step::Behind => self.archiving.pace.finish_step(self.log.end_bytes(), true),
@@ -303,13 +325,13 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     fn fetch(&mut self, request: PieceRequest, now_ns: u64) -> u64 {
         let archiving = &mut self.archiving;
         match archiving.asked {
-            Some((asked, until_ns)) if asked == request && now_ns < until_ns => return IDLE_CHECK_NS,
-            Some((asked, _)) => archiving.failed_requests += usize::from(asked == request),
+            Some(asked) if asked.request == request && now_ns < asked.retry_ns => return IDLE_CHECK_NS,
+            Some(asked) => archiving.failed_requests += usize::from(asked.request == request),
             None => {}
         }
-        archiving.asked = Some((request, now_ns + RETRY_NS));
+        archiving.asked = Some(SentRequest { request, retry_ns: now_ns + RETRY_NS });
         let turn = archiving.failed_requests;
-        self.send_news(ArchiveNews::Fetch { request, turn });
+        self.send_archive_event(ArchiveNews::Fetch { request, turn });
         IDLE_CHECK_NS
     }
 
@@ -320,7 +342,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
 
     /// What this node has on its disk. It is clean of an erasure only when the log's recycled files are clean too.
     pub fn describe_archive(&self, log_start: Offset) -> Option<ArchiveReport> {
-        let Archiving { archive, is_ready, purged, .. } = &self.archiving;
+        let ArchiveWork { archive, is_ready, purged, .. } = &self.archiving;
         let mut report = archive.report(log_start, self.log.first_offset()).filter(|_| *is_ready)?;
         if let Some(since) = purged.find_unfinished(&archive.rules().erasures, report.first_stored) {
             report.clean_index = report.clean_index.min(since.prev());
@@ -330,13 +352,13 @@ impl<D: Disk, C: Clock> Reader<D, C> {
 
     fn report_archive(&mut self, log_start: Offset) {
         let report = self.describe_archive(log_start);
-        let Archiving { archive, log_time_ns, failure, .. } = &mut self.archiving;
+        let ArchiveWork { archive, log_time_ns, failure, .. } = &mut self.archiving;
         let aged = archive.find_aged(*log_time_ns);
         let failure = *failure;
         self.counters.archive_damage.set(archive.damage_count());
         self.counters.archive_unknown_files.set(archive.count_unknown_files());
         let has_just_failed = std::mem::take(&mut self.archiving.has_just_failed);
-        self.send_news(ArchiveNews::Report { report, aged, failure, has_just_failed });
+        self.send_archive_event(ArchiveNews::Report { report, aged, failure, has_just_failed });
     }
 
     /// The error says why the client should try again.
@@ -386,10 +408,10 @@ impl<D: Disk, C: Clock> Reader<D, C> {
 
     /// Reads the archive after each start and then every day, so that damage is repaired while the other nodes have intact copies.
     pub(super) fn scrub_archive(&mut self, now_ns: u64) -> usize {
-        if !self.archiving.is_ready || now_ns < self.archiving.scrub.1 {
+        if !self.archiving.is_ready || now_ns < self.archiving.scrub_due_ns {
             return 0;
         }
-        let mut next = Some(self.archiving.scrub.0);
+        let mut next = Some(self.archiving.scrub_offset);
         for _ in 0..SCRUB_BLOCKS {
             match next.map(|offset| self.archiving.archive.scrub(offset)) {
                 Some(Ok(later)) => next = later,
@@ -398,7 +420,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             }
         }
         let pause_ns = if next.is_some() { SCRUB_EVERY_NS } else { self.archive().limits().scrub_pause_ns };
-        self.archiving.scrub = (next.unwrap_or_default(), now_ns + pause_ns);
+        self.archiving.scrub_offset = next.unwrap_or_default();
+        self.archiving.scrub_due_ns = now_ns + pause_ns;
         1
     }
 

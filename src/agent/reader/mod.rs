@@ -1,6 +1,10 @@
 //! The reader: reads older entries from the files, for peers, subscribers and the service when they are far behind. A
 //! page fault or a bad sector stops this thread and never Raft (rule 9). In between, it writes the topic lists and the
 //! archive.
+//!
+//! All of these share one thread, so no request may run to its end. A search stops after a few milliseconds, and its answer says
+//! how far it got. Peers come first. Without other work, the reader *scrubs*: it reads old files to find damage. It never changes
+//! the log.
 
 mod archive;
 mod old_times;
@@ -11,7 +15,7 @@ mod waiting;
 
 use std::sync::Arc;
 
-use self::archive::Archiving;
+use self::archive::ArchiveWork;
 use self::old_times::OldTimes;
 use self::search::{Matches, Search};
 use self::waiting::Searched;
@@ -22,7 +26,7 @@ use super::rings::commands::{
     self, ArchiveNews, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest,
 };
 use super::rings::control::Control;
-use super::service::{ReadReply, ReadRequest, ReaderServiceRings, Wanted};
+use super::service::{ReadEntries, ReadReply, ReadRequest, ReaderServiceRings, Wanted};
 use crate::archive::Archive;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
@@ -58,7 +62,7 @@ counter_set!(ReaderCounters {
 pub struct Reader<D: Disk, C> {
     log: LogReader<D::File>,
     lists: TopicLists<D>,
-    archiving: Archiving<D>,
+    archiving: ArchiveWork<D>,
     old_times: OldTimes,
     matches: Matches,
     searched: Searched,
@@ -87,7 +91,7 @@ enum Scrub {
     /// The log writer has not sent the segments yet.
     Waiting,
     /// Reads from `next` to `last`.
-    Under {
+    Reading {
         next: LogIndex,
         last: LogIndex,
         at_ns: u64,
@@ -102,8 +106,11 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
 
     fn do_work(&mut self, now_ns: u64, _readiness: &[Readiness]) -> usize {
         let urgent = self.apply_segment_changes() + self.serve_peers();
-        let searched =
-            self.serve_delivery() + self.serve_service(0) + self.serve_service(1) + self.find_waiting();
+        let mut searched = self.serve_delivery();
+        for place in 0..self.services.len() {
+            searched += self.serve_service(place);
+        }
+        searched += self.serve_waiting_search();
         // Searches don't delay the lists. Without lists they would take even longer, and deletions would stop consumers.
         let work = searched + if urgent == 0 { self.write_lists(now_ns) } else { urgent };
         // Nothing delays the archive, because the trims wait for it.
@@ -117,7 +124,7 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
 
     fn next_deadline_ns(&self) -> Option<u64> {
         let scrub = match self.scrub {
-            Scrub::Under { at_ns, .. } => Some(at_ns),
+            Scrub::Reading { at_ns, .. } => Some(at_ns),
             Scrub::Waiting | Scrub::Done => None,
         };
         scrub
@@ -134,16 +141,17 @@ impl<D: Disk, C: Clock> Agent for Reader<D, C> {
             || self.cold.is_some()
             || has_request
             || self.wanted_list != self.lists.wanted()
-            || !self.rings.searches.1.is_empty()
-            || !self.rings.archive.1.is_empty()
+            || !self.rings.searches.receiver.is_empty()
+            || !self.rings.archive.receiver.is_empty()
     }
 }
 
 impl<D: Disk, C: Clock> Reader<D, C> {
-    /// It begins without segments. The log writer sends them.
+    /// The reader begins without segments. The log writer sends them.
     #[must_use]
     pub fn new(
-        (lists, archive): (TopicLists<D>, Archive<D>),
+        lists: TopicLists<D>,
+        archive: Archive<D>,
         run_sync: impl FnMut(Arc<SyncTask>) + Send + 'static,
         clock: C,
         rings: ReaderRings<D::File>,
@@ -152,7 +160,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     ) -> Self {
         Self {
             log: LogReader::new(),
-            archiving: Archiving::new(archive, lists.limits().pause_ns),
+            archiving: ArchiveWork::new(archive, lists.limits().pause_ns),
             lists,
             old_times: OldTimes::new(NEVER),
             matches: Matches::default(),
@@ -239,7 +247,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let pause_ns = match step {
             Ok(ListStep::Waiting) => COMMIT_CHECK_NS,
             Ok(ListStep::Failed(error)) => {
-                if !std::mem::replace(&mut self.is_failing, true) {
+                if !self.is_failing {
+                    self.is_failing = true;
                     tracing::warn!(
                         "{error}; until this node can write topic lists, it searches the log instead"
                     );
@@ -259,7 +268,9 @@ impl<D: Disk, C: Clock> Reader<D, C> {
 
     fn report_wanted_list(&mut self) -> usize {
         let wanted = self.lists.wanted();
-        if wanted == self.wanted_list || self.rings.archive.0.push(ArchiveNews::WantedList(wanted)).is_err() {
+        if wanted == self.wanted_list
+            || self.rings.archive.sender.push(ArchiveNews::WantedList(wanted)).is_err()
+        {
             return 0;
         }
         self.wanted_list = wanted;
@@ -283,7 +294,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     fn scrub(&mut self, now_ns: u64) -> usize {
         if matches!(self.scrub, Scrub::Waiting) && self.log.first_index().is_some() {
             self.scrub = match self.log.unread() {
-                Some(unread) => Scrub::Under {
+                Some(unread) => Scrub::Reading {
                     next: *unread.start(),
                     last: *unread.end(),
                     at_ns: now_ns + SCRUB_EVERY_NS,
@@ -291,7 +302,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
                 None => Scrub::Done,
             };
         }
-        let Scrub::Under { next, last, at_ns } = self.scrub else { return 0 };
+        let Scrub::Reading { next, last, at_ns } = self.scrub else { return 0 };
         if now_ns < at_ns {
             return 0;
         }
@@ -303,7 +314,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             Err(ReadError::Corrupt(_)) => None,
         };
         self.scrub = match next.filter(|next| *next <= last) {
-            Some(next) => Scrub::Under { next, last, at_ns: now_ns + SCRUB_EVERY_NS },
+            Some(next) => Scrub::Reading { next, last, at_ns: now_ns + SCRUB_EVERY_NS },
             None => Scrub::Done,
         };
         1
@@ -365,15 +376,18 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             true
         });
         self.check(&read);
-        let reply = ReadReply { request, found: read.map(|end| (entries, end)) };
+        let reply = ReadReply { request, found: read.map(|end| ReadEntries { entries, end }) };
         let sent = self.services[place].as_mut().map(|rings| rings.replies.push(reply).is_ok());
         assert_eq!(sent, Some(true), "the ring had a free slot");
         1
     }
 
-    fn find_waiting(&mut self) -> usize {
-        let (results, requests) = &mut self.rings.searches;
-        let Some(mut waiting) = (results.slots() > 0).then(|| requests.pop()).flatten() else { return 0 };
+    /// Finds the oldest waiting event of each consumer in the batcher's next request.
+    fn serve_waiting_search(&mut self) -> usize {
+        if self.rings.searches.sender.slots() == 0 {
+            return 0;
+        }
+        let Some(mut waiting) = self.rings.searches.receiver.pop() else { return 0 };
         let wanted = commands::Wanted::Entries { passing: Passing::NONE, passes_timers: false };
         let filter = TopicFilter::All;
         let upto = waiting.upto;
@@ -385,7 +399,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             search.find_waiting(&mut waiting, &mut searched, is_over)
         });
         self.searched = searched;
-        assert!(self.rings.searches.0.push(waiting).is_ok(), "the ring had a free slot");
+        let is_sent = self.rings.searches.sender.push(waiting).is_ok();
+        assert!(is_sent, "the ring had a free slot");
         1
     }
 

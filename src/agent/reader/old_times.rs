@@ -20,7 +20,7 @@ pub(super) struct OldTimes {
     /// The search ends with the first stored event of this span.
     recorded: Span,
     steps: ClockSteps,
-    /// When it continues. `None`: after the next question.
+    /// When the search continues. `None`: after the next question.
     pub due_ns: Option<u64>,
 }
 

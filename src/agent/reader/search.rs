@@ -1,5 +1,9 @@
 //! The reader's work for delivery: it finds the entries that match a filter, or counts the events of each topic. Both use the
 //! topic lists where they can, and the log elsewhere. Before the log's start, events come from the archive.
+//!
+//! Reading the whole log for a rare topic would take too long. A topic list has the first and the last event of each topic, so the
+//! search skips the rest. Lists outlive their segments, so they also show that a subscriber has missed no deleted event. A search
+//! runs in steps, and its answer can cover only a part of the log.
 
 use std::collections::VecDeque;
 
@@ -17,11 +21,22 @@ pub(super) const STEPS_MAX: usize = 64;
 const MATCHES_MAX: usize = 16;
 
 /// The first and the last event of a list that match a filter.
-pub(super) type Span = Option<(Offset, Offset)>;
+#[derive(Clone, Copy)]
+pub(super) struct MatchSpan {
+    pub first: Offset,
+    pub last: Offset,
+}
+
+struct CachedMatch {
+    list: ListHeader,
+    filter: TopicFilter,
+    /// `None`: no event of the list matches.
+    span: Option<MatchSpan>,
+}
 
 /// The latest results. A subscriber of a common topic needs the same one for each piece of a segment.
 #[derive(Default)]
-pub(super) struct Matches(VecDeque<(ListHeader, TopicFilter, Span)>);
+pub(super) struct Matches(VecDeque<CachedMatch>);
 
 /// The work on one request.
 pub(super) struct Search<'a, D: Disk> {
@@ -30,7 +45,7 @@ pub(super) struct Search<'a, D: Disk> {
     pub archive: &'a mut Archive<D>,
     /// The archive can be read.
     pub is_ready: bool,
-    /// What this search has found damaged in it.
+    /// Describes the damage that this search has found in the archive.
     pub damage: &'a mut Vec<String>,
     pub matches: &'a mut Matches,
     pub counters: &'a ReaderCounters,
@@ -64,6 +79,7 @@ impl<D: Disk> Search<'_, D> {
                 return Ok(found);
             }
         };
+
         let filter = &self.request.filter;
         let is_wanted = |topic: &str| {
             filter.matches(topic) && limited.as_ref().is_none_or(|client| client.may_read(topic))
@@ -113,6 +129,7 @@ impl<D: Disk> Search<'_, D> {
                 Err(error) => missing = Some(error),
             }
         }
+
         // A reader of all topics must first learn that it has passed erased events. It takes a jump to an entry for a loss.
         let has_passed_archive = found.entries.is_empty() && found.next_offset > found.first_offset;
         if !found.runs.is_empty() || (has_passed_archive && request.filter == TopicFilter::All) {
@@ -208,14 +225,15 @@ impl<D: Disk> Search<'_, D> {
         if let Some(list) = list.filter(|_| *filter != TopicFilter::All)
             && let Some(span) = self.find_span(&list, filter)?
         {
-            let Some(span) = span.filter(|(_, last)| *last >= first) else {
+            let Some(span) = span.filter(|span| span.last >= first) else {
                 self.counters.deleted_lists_skipped.add(u64::from(first < self.log.first_offset()));
                 found.skip(&list);
                 return Ok(true);
             };
-            first = first.max(span.0);
-            last = span.1;
+            first = first.max(span.first);
+            last = span.last;
         }
+
         let cursor = Cursor::new(first, filter.clone());
         let mut bytes: usize = found.entries.iter().map(Entry::len_bytes).sum();
         let has_more = self.read_piece(first, |entry| {
@@ -231,25 +249,28 @@ impl<D: Disk> Search<'_, D> {
         Ok(has_more && bytes < bytes_max / 2)
     }
 
-    /// `None`: the list can't be used.
+    /// `None`: the list can't be used. `Some(None)`: no event of the list matches.
     pub fn find_span(
         &mut self,
         list: &ListHeader,
         filter: &TopicFilter,
-    ) -> Result<Option<Span>, ColdReadError> {
-        if let Some((.., span)) = self.matches.0.iter().find(|known| (&known.0, &known.1) == (list, filter)) {
-            return Ok(Some(*span));
+    ) -> Result<Option<Option<MatchSpan>>, ColdReadError> {
+        let is_same = |known: &&CachedMatch| known.list == *list && known.filter == *filter;
+        if let Some(known) = self.matches.0.iter().find(is_same) {
+            return Ok(Some(known.span));
         }
-        let mut span: Span = None;
+        let mut span: Option<MatchSpan> = None;
         let is_read = self.read_list(list, |topic, row| {
             if filter.matches(topic) {
-                let (first, last) = span.unwrap_or((row.first_offset, row.last_offset));
-                span = Some((first.min(row.first_offset), last.max(row.last_offset)));
+                let known = span.unwrap_or(MatchSpan { first: row.first_offset, last: row.last_offset });
+                let first = known.first.min(row.first_offset);
+                let last = known.last.max(row.last_offset);
+                span = Some(MatchSpan { first, last });
             }
         })?;
         if is_read {
             self.matches.0.truncate(MATCHES_MAX - 1);
-            self.matches.0.push_front((*list, filter.clone(), span));
+            self.matches.0.push_front(CachedMatch { list: *list, filter: filter.clone(), span });
         }
         Ok(is_read.then_some(span))
     }
@@ -301,7 +322,7 @@ impl<D: Disk> Search<'_, D> {
     ) -> Result<bool, ColdReadError> {
         match self.lists.read(list, take) {
             Ok(()) => Ok(true),
-            // That would report deleted events, although the list may be readable soon.
+            // Reading the log instead would report deleted events, although the list may be readable soon.
             Err(ListError::Refused(error)) if list.first_offset < self.log.first_offset() => {
                 Err(ColdReadError::Failed(error.to_string()))
             }

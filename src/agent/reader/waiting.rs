@@ -1,4 +1,7 @@
 //! Finds the oldest event that waits for a consumer. All consumers of a request share one pass over the log.
+//!
+//! A consumer's position doesn't show whether it is behind: later events may have other topics, or be its own outputs. So the
+//! events must be searched. [`Searched`] remembers how far each search has come, and the next request continues there.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +18,24 @@ const REMEMBERED_MAX: usize = 4096;
 
 /// For each consumer: its filter and positions at the last search, and the first event that may wait.
 #[derive(Default)]
-pub(super) struct Searched(BTreeMap<String, (TopicFilter, Vec<Offset>, Offset)>);
+pub(super) struct Searched(BTreeMap<String, LastSearch>);
+
+struct LastSearch {
+    filter: TopicFilter,
+    positions: Vec<Offset>,
+    next: Offset,
+}
 
 impl Searched {
-    fn find_start(&self, SearchedConsumer { name, filter, positions, .. }: &SearchedConsumer) -> Offset {
+    fn resume_offset(&self, SearchedConsumer { name, filter, positions, .. }: &SearchedConsumer) -> Offset {
         // After a reset, or with another filter, earlier events can wait.
-        let known = self.0.get(name).filter(|(old_filter, old, _)| {
+        let known = self.0.get(name).filter(|LastSearch { filter: old_filter, positions: old, .. }| {
             old_filter == filter
                 && old.len() == positions.len()
                 && old.iter().zip(positions).all(|(old, new)| old <= new)
         });
         let lowest = positions.iter().min().copied().unwrap_or_default();
-        known.map_or(lowest, |(.., next)| lowest.max(*next))
+        known.map_or(lowest, |known| lowest.max(known.next))
     }
 }
 
@@ -56,8 +65,13 @@ impl<D: Disk> Search<'_, D> {
         }
         let consumers = search.consumers.iter_mut().filter(|consumer| consumer.result == Waiting::Searching);
         let mut scans: Vec<_> = consumers
-            .map(|consumer| Scan { next: searched.find_start(consumer), listed_to: Offset::ZERO, consumer })
+            .map(|consumer| Scan {
+                next: searched.resume_offset(consumer),
+                listed_to: Offset::ZERO,
+                consumer,
+            })
             .collect();
+
         let mut outcome = Ok(true);
         for step in 0..=STEPS_MAX {
             unfinished(&mut scans)
@@ -75,10 +89,11 @@ impl<D: Disk> Search<'_, D> {
                 outcome = if matches!(error, ColdReadError::Trimmed) { Ok(true) } else { outcome };
             }
         }
+
         for Scan { consumer, next, .. } in scans {
-            searched
-                .0
-                .insert(consumer.name.clone(), (consumer.filter.clone(), consumer.positions.clone(), next));
+            let filter = consumer.filter.clone();
+            let positions = consumer.positions.clone();
+            searched.0.insert(consumer.name.clone(), LastSearch { filter, positions, next });
         }
         outcome.map(drop)
     }
@@ -109,6 +124,7 @@ impl<D: Disk> Search<'_, D> {
                 return Ok(true);
             }
         }
+
         let log_start = self.log_start;
         self.read_piece(first, |entry| {
             scan_entry(entry, scans, log_start, log_time_ns);
@@ -141,11 +157,19 @@ impl<D: Disk> Search<'_, D> {
     }
 
     fn skip_by_list(&mut self, scan: &mut Scan<'_>, list: &ListHeader) -> Result<(), ColdReadError> {
-        (scan.next, scan.listed_to) = match self.find_span(list, &scan.consumer.filter)? {
-            Some(Some((first, last))) if last >= scan.next => (scan.next.max(first), last),
-            Some(_) => (list.next_offset, list.next_offset.prev()),
-            None => (scan.next, list.next_offset.prev()),
-        };
+        match self.find_span(list, &scan.consumer.filter)? {
+            Some(Some(span)) if span.last >= scan.next => {
+                scan.next = scan.next.max(span.first);
+                scan.listed_to = span.last;
+            }
+            // No further event of this list matches.
+            Some(_) => {
+                scan.next = list.next_offset;
+                scan.listed_to = list.next_offset.prev();
+            }
+            // The list can't be used, so its events must be read.
+            None => scan.listed_to = list.next_offset.prev(),
+        }
         Ok(())
     }
 }

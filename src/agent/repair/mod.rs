@@ -15,7 +15,7 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub use plan::{Inquiry, Missing, Verdict};
+pub use plan::{IndexRange, Inquiry, Missing, Verdict};
 
 use super::Agent;
 use super::batcher::Pins;
@@ -66,13 +66,20 @@ pub struct RepairSettings {
     pub version: &'static str,
 }
 
+/// The result of [`members_during_repair`].
+pub struct KnownMembers {
+    pub configuration: Configuration,
+    pub quorum: usize,
+}
+
 /// The members and their quorum, as far as a node knows them while its log is damaged. `first` is the configuration of a new
 /// cluster. The pins are the other voters. Before a new cluster has its first leader, some may be missing, but then no log has
 /// more than its first entry.
-pub fn members_during_repair(first: Configuration, pins: &Pins) -> (Configuration, usize) {
+pub fn members_during_repair(first: Configuration, pins: &Pins) -> KnownMembers {
     let voters = if pins.is_empty() { first.voters.len() } else { pins.len() + 1 };
     let pinned = pins.iter().map(|(node, pin)| Member { node_id: *node, incarnation: pin.incarnation });
-    (pinned.fold(first, |known, member| known.with_member(member, true)), voters / 2 + 1)
+    let configuration = pinned.fold(first, |known, member| known.with_member(member, true));
+    KnownMembers { configuration, quorum: voters / 2 + 1 }
 }
 
 counter_set!(RepairCounters {
@@ -83,6 +90,14 @@ counter_set!(RepairCounters {
     answers = "mending_answers",
 });
 
+/// Why the log cannot be repaired.
+struct Failure {
+    fatal: Fatal,
+    /// This node answers the other nodes until this time at most.
+    until_ns: u64,
+}
+
+/// The link to one peer.
 struct Port {
     rings: BatcherPeerRings,
     connected: bool,
@@ -126,8 +141,7 @@ pub struct RepairAgent<D: Disk> {
     logged_ns: u64,
     /// Answers that did not fit in the ring.
     replies: VecDeque<BatcherReply>,
-    /// Why the log cannot be repaired, and how long this node still answers others.
-    failure: Option<(Fatal, u64)>,
+    failure: Option<Failure>,
     /// Number of answers sent to each node, and the time of the last one.
     answered: BTreeMap<NodeId, u32>,
     answered_ns: u64,
@@ -255,12 +269,12 @@ impl<D: Disk> RepairAgent<D> {
                 // Raft messages are ignored. Only the pinned incarnation of a peer gets answers, and only its answers
                 // count.
                 let pin = self.settings.pins.get(&self.ports[place].rings.peer);
-                let counts = pin.is_some_and(|pin| pin.incarnation == received.incarnation);
+                let is_pinned = pin.is_some_and(|pin| pin.incarnation == received.incarnation);
                 match received.body {
-                    PeerMessageBody::Repair { message, entries } if counts => {
+                    PeerMessageBody::Repair { message, entries } if is_pinned => {
                         self.handle_message(place, message, entries)
                     }
-                    PeerMessageBody::Raft { message: Message::TailQuery { term, tail }, .. } if counts => {
+                    PeerMessageBody::Raft { message: Message::TailQuery { term, tail }, .. } if is_pinned => {
                         self.answer_tail_query(place, term, tail);
                     }
                     _ => {}
@@ -273,14 +287,14 @@ impl<D: Disk> RepairAgent<D> {
     fn handle_message(&mut self, place: usize, message: RepairMessage, entries: Vec<Entry>) {
         match message {
             RepairMessage::Fetch { question, first, last } => {
-                self.send_copies(place, question, (first, last))
+                self.send_copies(place, question, IndexRange { first, last })
             }
             RepairMessage::Fetched { question, first, last, state } => {
                 let peer = self.ports[place].rings.peer;
                 let Some(inquiry) = self.inquiry.as_mut().filter(|_| question == self.question) else {
                     return;
                 };
-                if inquiry.add_answer(peer, (first, last), state, entries) {
+                if inquiry.add_answer(peer, IndexRange { first, last }, state, entries) {
                     self.ports[place].retry_ns = self.now_ns;
                 }
             }
@@ -312,7 +326,7 @@ impl<D: Disk> RepairAgent<D> {
     }
 
     /// Sends this node's copies of entries that a peer has lost.
-    fn send_copies(&mut self, place: usize, question: u64, (first, last): (LogIndex, LogIndex)) {
+    fn send_copies(&mut self, place: usize, question: u64, IndexRange { first, last }: IndexRange) {
         let (last, state, entries) = match self.log.read(first, last, ANSWER_BYTES) {
             Ok(Held::Entries(mut entries)) => match clip_answer(&mut entries) {
                 Some(end) => (end, CopyState::Held, entries),
@@ -337,7 +351,7 @@ impl<D: Disk> RepairAgent<D> {
         let Some(inquiry) = &self.inquiry else { return 0 };
         let mut work = 0;
         for port in self.ports.iter_mut().filter(|port| port.connected && port.retry_ns <= self.now_ns) {
-            let Some((first, last)) = inquiry.question(port.rings.peer) else { continue };
+            let Some(IndexRange { first, last }) = inquiry.question(port.rings.peer) else { continue };
             let message = RepairMessage::Fetch { question: self.question, first, last };
             let command = SenderCommand::Repair { message, entries: Vec::new() };
             if port.rings.to_sender.push(command).is_ok() {
@@ -368,6 +382,7 @@ impl<D: Disk> RepairAgent<D> {
             self.question += 1;
             return 1;
         };
+
         let mut confirms_cut = false;
         match inquiry.verdict(self.log.can_widen(at)) {
             Verdict::Wait if !inquiry.is_exhausted() => return 0,
@@ -436,6 +451,7 @@ impl<D: Disk> RepairAgent<D> {
 
     /// Truncates the log before this run. Its entries were never committed.
     fn truncate_log(&mut self, prefix: &[Entry]) {
+        assert!(self.confirms_cut, "only a second round of answers may truncate the log");
         if !self.copies_found.is_empty() {
             // Writes the other runs of this file first. The next turn looks at this run again.
             return self.write_copies();
@@ -462,7 +478,7 @@ impl<D: Disk> RepairAgent<D> {
         let run = &self.log.runs()[self.copies_found.len()];
         let text = format!("{run}; {why}");
         tracing::error!("{text}");
-        self.failure = Some((Fatal::Divergence(text), self.now_ns + LINGER_NS));
+        self.failure = Some(Failure { fatal: Fatal::Divergence(text), until_ns: self.now_ns + LINGER_NS });
     }
 
     fn fail(&mut self, error: &LogError) {
@@ -477,7 +493,7 @@ impl<D: Disk> RepairAgent<D> {
 
     /// Ends with the error after all other nodes got two answers: they need them to reach the same conclusion.
     fn end_after_answers(&mut self) {
-        let Some((fatal, until_ns)) = &self.failure else { return };
+        let Some(Failure { fatal, until_ns }) = &self.failure else { return };
         let has_answers = |peer: &NodeId| self.answered.get(peer).is_some_and(|answers| *answers >= 2);
         let all_answered = self.ports.iter().all(|port| has_answers(&port.rings.peer));
         // A queued answer still has to be sent.

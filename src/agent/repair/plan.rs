@@ -16,20 +16,20 @@
 //!   will settle this among themselves.
 //! - [`Verdict::Cut`]: the missing entries were never committed, so the log is truncated there.
 //!
-//! A cut needs two rounds of questions, the second after the last answer of the first. The answers of one round are
-//! from different moments, so together they may describe a state that never existed.
-//!
-//! A node may have held an entry if its own copy is damaged. If it has another entry at that index, or its log ends
-//! earlier, it never acknowledged this entry, or it has truncated it. Only uncommitted entries are truncated.
-//!
-//! A cut keeps the copies that continue the log from the start of the run. They may be the lost entries, and may be
-//! committed.
+//! A cut needs a second round of questions, because the answers of one round may describe a state that never existed.
 
 use std::collections::BTreeMap;
 
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::Entry;
 use crate::protocol::peer::CopyState;
+
+/// The entries from `first` to `last`, both included.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IndexRange {
+    pub first: LogIndex,
+    pub last: LogIndex,
+}
 
 /// A run of lost entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +64,7 @@ struct Peer {
     id: NodeId,
     /// Everything before this index is answered.
     next: LogIndex,
-    damaged: Vec<(LogIndex, LogIndex)>,
+    damaged: Vec<IndexRange>,
     /// It held committed entries of the run until retention removed them.
     has_trimmed: bool,
     unsure_count: u32,
@@ -97,16 +97,16 @@ impl Inquiry {
     }
 
     /// The range to request from `peer` next. `None` if it has answered everything.
-    pub fn question(&self, peer: NodeId) -> Option<(LogIndex, LogIndex)> {
+    pub fn question(&self, peer: NodeId) -> Option<IndexRange> {
         let peer = self.peers.iter().find(|known| known.id == peer)?;
-        (peer.next <= self.missing.last).then_some((peer.next, self.missing.last))
+        (peer.next <= self.missing.last).then_some(IndexRange { first: peer.next, last: self.missing.last })
     }
 
     /// Adds an answer and returns true if it was expected and useful. Answers to older questions are ignored.
     pub fn add_answer(
         &mut self,
         peer: NodeId,
-        (first, last): (LogIndex, LogIndex),
+        IndexRange { first, last }: IndexRange,
         state: CopyState,
         entries: Vec<Entry>,
     ) -> bool {
@@ -123,7 +123,7 @@ impl Inquiry {
                 known.next = last.next();
             }
             CopyState::Damaged => {
-                known.damaged.push((first, last));
+                known.damaged.push(IndexRange { first, last });
                 known.next = last.next();
             }
             CopyState::Held => {
@@ -154,6 +154,7 @@ impl Inquiry {
         if self.peers.iter().any(|peer| peer.has_trimmed) {
             return Verdict::Trimmed;
         }
+        // A cut keeps the copies that continue the log. They may be the lost entries, and may be committed.
         let Some(prefix) = self.find_continuation() else { return Verdict::Retry };
         let missing = prefix.last().map_or(self.missing.first, |entry| entry.index().next());
         if missing <= self.missing.last && self.may_be_committed(missing) {
@@ -165,10 +166,12 @@ impl Inquiry {
         }
     }
 
-    /// Whether a quorum may have held this node's lost entry. Nodes that have an entry there now do not count.
+    /// Whether a quorum may have held this node's lost entry. Another node counts only if its own copy is damaged. If that node has
+    /// another entry there, or its log ends earlier, it never acknowledged this entry or has truncated it. Only uncommitted entries
+    /// are truncated.
     fn may_be_committed(&self, index: LogIndex) -> bool {
         let lost_too =
-            |peer: &&Peer| peer.damaged.iter().any(|(first, last)| (*first..=*last).contains(&index));
+            |peer: &&Peer| peer.damaged.iter().any(|range| (range.first..=range.last).contains(&index));
         1 + self.peers.iter().filter(lost_too).count() >= self.quorum
     }
 

@@ -1,4 +1,4 @@
-use super::plan::{Inquiry, Missing, Verdict};
+use super::plan::{IndexRange, Inquiry, Missing, Verdict};
 use crate::base::ids::{LogIndex, NodeId, Offset, Term};
 use crate::entry::{Entry, SealContext, encode_noop};
 use crate::protocol::peer::CopyState;
@@ -35,24 +35,29 @@ fn inquiry(missing: Missing) -> Inquiry {
 }
 
 fn answer(inquiry: &mut Inquiry, peer: u16, first: u64, last: u64, state: CopyState) {
-    let taken = inquiry.add_answer(NodeId(peer), (LogIndex(first), LogIndex(last)), state, Vec::new());
+    let taken = inquiry.add_answer(
+        NodeId(peer),
+        IndexRange { first: LogIndex(first), last: LogIndex(last) },
+        state,
+        Vec::new(),
+    );
     assert_eq!(taken, state != CopyState::Unsure);
 }
 
 fn send_entries(inquiry: &mut Inquiry, peer: u16, entries: &[Entry]) {
     let first = entries[0].index();
     let last = entries[entries.len() - 1].index();
-    assert!(inquiry.add_answer(NodeId(peer), (first, last), CopyState::Held, entries.to_vec()));
+    assert!(inquiry.add_answer(NodeId(peer), IndexRange { first, last }, CopyState::Held, entries.to_vec()));
 }
 
 #[test]
 fn one_intact_peer_is_enough() {
     let (log, missing) = lost();
     let mut inquiry = inquiry(missing);
-    assert_eq!(inquiry.question(NodeId(2)), Some((LogIndex(5), LogIndex(8))));
+    assert_eq!(inquiry.question(NodeId(2)), Some(IndexRange { first: LogIndex(5), last: LogIndex(8) }));
     send_entries(&mut inquiry, 2, &log[..3]);
     assert_eq!(inquiry.verdict(false), Verdict::Wait);
-    assert_eq!(inquiry.question(NodeId(2)), Some((LogIndex(8), LogIndex(8))));
+    assert_eq!(inquiry.question(NodeId(2)), Some(IndexRange { first: LogIndex(8), last: LogIndex(8) }));
     send_entries(&mut inquiry, 2, &log[3..]);
     assert_eq!(inquiry.question(NodeId(2)), None);
     assert_eq!(inquiry.verdict(true), Verdict::Solved(log), "one complete answer is enough");
@@ -101,7 +106,7 @@ fn possibly_committed_entry_is_never_cut() {
     assert_eq!(inquiry.verdict(false), Verdict::Wait);
     assert_eq!(
         inquiry.question(NodeId(3)),
-        Some((LogIndex(5), LogIndex(8))),
+        Some(IndexRange { first: LogIndex(5), last: LogIndex(8) }),
         "an unsure node must be asked again"
     );
     answer(&mut inquiry, 3, 5, 8, CopyState::Damaged);
@@ -172,14 +177,19 @@ fn answers_to_other_questions_are_ignored() {
     let (log, missing) = lost();
     let mut inquiry = inquiry(missing);
     for (first, last) in [(4, 8), (6, 8), (5, 9)] {
-        let range = (LogIndex(first), LogIndex(last));
+        let range = IndexRange { first: LogIndex(first), last: LogIndex(last) };
         assert!(!inquiry.add_answer(NodeId(2), range, CopyState::Damaged, Vec::new()));
     }
     assert!(
-        !inquiry.add_answer(NodeId(9), (LogIndex(5), LogIndex(8)), CopyState::Held, log),
+        !inquiry.add_answer(
+            NodeId(9),
+            IndexRange { first: LogIndex(5), last: LogIndex(8) },
+            CopyState::Held,
+            log
+        ),
         "an unknown node"
     );
-    assert_eq!(inquiry.question(NodeId(2)), Some((LogIndex(5), LogIndex(8))));
+    assert_eq!(inquiry.question(NodeId(2)), Some(IndexRange { first: LogIndex(5), last: LogIndex(8) }));
 }
 
 #[test]
@@ -187,7 +197,11 @@ fn entry_trimmed_elsewhere_is_not_cut() {
     let (log, missing) = lost();
     let mut inquiry = inquiry(missing);
     answer(&mut inquiry, 2, 5, 6, CopyState::Trimmed);
-    assert_eq!(inquiry.question(NodeId(2)), Some((LogIndex(7), LogIndex(8))), "the rest is still there");
+    assert_eq!(
+        inquiry.question(NodeId(2)),
+        Some(IndexRange { first: LogIndex(7), last: LogIndex(8) }),
+        "the rest is still there"
+    );
     send_entries(&mut inquiry, 2, &log[2..]);
     assert_eq!(inquiry.verdict(false), Verdict::Wait, "node 3 may have the beginning");
     answer(&mut inquiry, 3, 5, 8, CopyState::Absent);

@@ -238,11 +238,18 @@ pub struct PublishFrame {
     pub last_sequence: Sequence,
     /// Encoded events, one after the other. The dispatcher has checked that they are complete.
     pub events: SharedBytes,
-    /// The length of the shortest and of the longest id. `None`: no event has one.
-    pub id_bytes: Option<(usize, usize)>,
+    /// `None`: no event has an id.
+    pub id_bytes: Option<IdLengths>,
     pub rows: Rows,
     /// When the dispatcher read it.
     pub received_ns: u64,
+}
+
+/// The lengths of the shortest and of the longest event id in a frame, in bytes.
+#[derive(Clone, Copy)]
+pub struct IdLengths {
+    pub least: usize,
+    pub most: usize,
 }
 
 /// Whether events are rows of tables. For several events, the greatest value counts.
@@ -277,7 +284,7 @@ pub struct AdvanceFrame {
     pub next_sequence: Sequence,
     pub position: Offset,
     pub attempts: u32,
-    /// They stay in one entry. There may be none.
+    /// The outputs stay in one entry. There may be none.
     pub outputs: PublishFrame,
 }
 
@@ -524,7 +531,7 @@ pub enum LogEvent {
     SegmentStarted(SegmentStart),
     /// The ordered checkpoint is durable.
     CheckpointWritten,
-    /// It waits for disk space. A later one may replace it, and may have a trim that frees some.
+    /// The checkpoint waits for disk space. A later checkpoint may replace it, and may have a trim that frees some.
     CheckpointRefused,
     /// The disk accepts no more log for this reason (`DiskErrorKind::is_refusal`). `None`: it does again. The writer
     /// continues where it stopped, so nothing is lost.
@@ -584,7 +591,7 @@ pub struct CatchUpReply {
 /// Batcher to reader, and back with the results: find the oldest event that waits for each of these consumers.
 #[derive(Debug)]
 pub struct WaitingSearch {
-    /// `None`: it is for the metrics.
+    /// `None`: the search is for the metrics.
     pub reply_to: Option<ReplyTo>,
     pub consumers: Vec<SearchedConsumer>,
     /// Last index to read. It is committed.
@@ -675,11 +682,11 @@ impl From<Option<ClockStep>> for ArchiveAnswer {
 /// Reader to batcher.
 pub enum ArchiveNews {
     Report {
-        /// `None`: it doesn't know yet what the archive has.
+        /// `None`: the reader doesn't know yet what the archive has.
         report: Option<ArchiveReport>,
         /// For each rule: the offset before which its events are too old.
         aged: Vec<Offset>,
-        /// Why it can't write.
+        /// Why the reader can't write the archive.
         failure: Option<DiskErrorKind>,
         /// A step has failed since the last report. Otherwise `failure` can be old, because the archive waits for something else.
         has_just_failed: bool,
@@ -690,7 +697,7 @@ pub enum ArchiveNews {
         turn: usize,
     },
     Answer(ArchiveAsker, Result<ArchiveAnswer, String>),
-    /// The end of the topic list that it wants from a peer now.
+    /// The end of the topic list that the reader wants from a peer now.
     WantedList(Option<Place>),
     /// The answer to [`ArchiveTask::CopyList`].
     List(NodeId, Box<CopiedList>),

@@ -1,4 +1,7 @@
 //! Switches and values that the agents and the process share. `tools/lab/tests/threads` checks them.
+//!
+//! A message would wait behind the others in a ring, and would wake its receiver. Here only the newest value matters, so agents
+//! read it when they need it. [`Control`] drains and stops the node. [`CommitTail`] has the positions that the batcher publishes.
 
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;

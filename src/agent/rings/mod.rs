@@ -1,4 +1,7 @@
 //! All rings of a node. `runtime/` and the simulator call [`make_rings`] and give each agent its ends.
+//!
+//! A lock around shared state would let one slow agent stop the others. So each direction between two agents has bounded queues
+//! with one sender and one receiver. Values of which only the newest matters, such as the commit index, are shared atomics instead.
 
 pub(super) mod archive_rules;
 pub mod backlog;
@@ -58,6 +61,12 @@ pub enum DeliveryNotice {
     MayBeCopy,
 }
 
+/// One agent's ends of two opposite rings. The agent sends `S` and receives `R`.
+pub struct RingPair<S, R> {
+    pub sender: RingSender<S>,
+    pub receiver: RingReceiver<R>,
+}
+
 /// The conductor's ends towards the two agents of one peer.
 pub struct ConductorPeerRings<S> {
     pub peer: NodeId,
@@ -65,7 +74,8 @@ pub struct ConductorPeerRings<S> {
     pub to_sender: RingSender<Option<NewPeer<S>>>,
     /// Inbound streams. `None` closes the current one.
     pub to_receiver: RingSender<Option<NewPeer<S>>>,
-    pub closed: [RingReceiver<LinkClosed>; 2],
+    pub from_sender: RingReceiver<LinkClosed>,
+    pub from_receiver: RingReceiver<LinkClosed>,
 }
 
 pub struct ConductorRings<S> {
@@ -123,8 +133,8 @@ pub struct BatcherRings {
     /// Entries from the log.
     pub from_reader: RingReceiver<CatchUpReply>,
     /// Searches for the events that wait for consumers, and their results.
-    pub searches: (RingSender<WaitingSearch>, RingReceiver<WaitingSearch>),
-    pub archive: (RingSender<ArchiveTask>, RingReceiver<ArchiveNews>),
+    pub searches: RingPair<WaitingSearch, WaitingSearch>,
+    pub archive: RingPair<ArchiveTask, ArchiveNews>,
     pub archive_rules: CommittedRules,
     /// Committed entries.
     pub to_delivery: RingSender<DeliveryNotice>,
@@ -161,8 +171,8 @@ pub struct ReaderRings<F> {
     /// Entries for peers.
     pub to_batcher: RingSender<CatchUpReply>,
     /// The results of searches for the events that wait for consumers, and the requests.
-    pub searches: (RingSender<WaitingSearch>, RingReceiver<WaitingSearch>),
-    pub archive: (RingSender<ArchiveNews>, RingReceiver<ArchiveTask>),
+    pub searches: RingPair<WaitingSearch, WaitingSearch>,
+    pub archive: RingPair<ArchiveNews, ArchiveTask>,
     pub archive_rules: CommittedRules,
     /// Requests for a subscriber's entries.
     pub from_delivery: RingReceiver<ColdReadRequest>,
@@ -247,9 +257,9 @@ mod capacity {
     pub const SEGMENTS: usize = 1024;
     /// Each peer and each subscription has one request at a time.
     pub const READS: usize = 1024;
-    /// Each has up to 64 consumers.
+    /// Each search has up to 64 consumers.
     pub const SEARCHES: usize = 32;
-    /// Each can have a block of the archive.
+    /// Each message can have a block of the archive.
     pub const ARCHIVE: usize = 64;
     /// Committed entries for subscribers.
     pub const COMMITTED: usize = 4096;
@@ -313,7 +323,8 @@ pub fn peer_rings<S>(
             peer,
             to_sender: conductor_out,
             to_receiver: conductor_in,
-            closed: [closed_out, closed_in],
+            from_sender: closed_out,
+            from_receiver: closed_in,
         },
     }
 }
@@ -362,7 +373,7 @@ pub fn make_rings<S, F>(
         ring(capacity::SEARCHES, batcher_wake.clone(), stalls("ring_stalls_search_results"));
     let (task_out, task_in) =
         ring(capacity::ARCHIVE, wake(AgentRole::Reader), stalls("ring_stalls_archive_tasks"));
-    let (news_out, news_in) =
+    let (archive_out, archive_in) =
         ring(capacity::ARCHIVE, batcher_wake.clone(), stalls("ring_stalls_archive_news"));
     let archive_rules = CommittedRules::default();
     let (new_peers, new_peers_in) = ring(capacity::NEW_PEERS, batcher_wake, stalls("ring_stalls_new_peers"));
@@ -413,8 +424,8 @@ pub fn make_rings<S, F>(
             from_writer: events_in,
             to_reader: catch_up_out,
             from_reader: caught_in,
-            searches: (search_out, result_in),
-            archive: (task_out, news_in),
+            searches: RingPair { sender: search_out, receiver: result_in },
+            archive: RingPair { sender: task_out, receiver: archive_in },
             archive_rules: archive_rules.clone(),
             to_delivery: committed_out,
             commit_tail: commit_tail.clone(),
@@ -435,8 +446,8 @@ pub fn make_rings<S, F>(
             from_writer: catalog_in,
             from_batcher: catch_up_in,
             to_batcher: caught_out,
-            searches: (result_out, search_in),
-            archive: (news_out, task_in),
+            searches: RingPair { sender: result_out, receiver: search_in },
+            archive: RingPair { sender: archive_out, receiver: task_in },
             archive_rules: archive_rules.clone(),
             from_delivery: cold_in,
             to_delivery: cold_reply_out,

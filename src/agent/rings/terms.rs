@@ -11,7 +11,13 @@ use crate::raft::TermRuns;
 
 /// The batcher sets a term before any other agent learns of a committed entry with it. Only a new term needs the lock.
 #[derive(Clone, Default)]
-pub struct CommittedTerms(Arc<(AtomicU64, Mutex<Vec<EntryId>>)>);
+pub struct CommittedTerms(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    newest: AtomicU64,
+    first_entries: Mutex<Vec<EntryId>>,
+}
 
 impl CommittedTerms {
     /// The log is committed up to `commit`.
@@ -23,16 +29,16 @@ impl CommittedTerms {
             // The log continues a checkpoint.
             terms.push(EntryId::new(newest, commit));
         }
-        *self.0.1.lock() = terms.split_off(terms.len().saturating_sub(TERMS_MAX));
-        self.0.0.store(newest.0, Ordering::Release);
+        *self.0.first_entries.lock() = terms.split_off(terms.len().saturating_sub(TERMS_MAX));
+        self.0.newest.store(newest.0, Ordering::Release);
     }
 
     pub fn newest(&self) -> Term {
-        Term(self.0.0.load(Ordering::Acquire))
+        Term(self.0.newest.load(Ordering::Acquire))
     }
 
     /// The first known entry of each term.
     pub fn list(&self) -> Vec<EntryId> {
-        self.0.1.lock().clone()
+        self.0.first_entries.lock().clone()
     }
 }

@@ -1,10 +1,13 @@
 //! Committed entries for the service. New ones come from the batcher. The reader fetches older ones, and those for which the
 //! batcher's ring had no space.
+//!
+//! The batcher never waits for a slow service, so its ring can have gaps. A [`Cursor`] fills them from the files, and returns the
+//! entries in order.
 
 use std::collections::VecDeque;
 
 use super::End;
-use super::rings::{FeedRings, ReadReply, ReadRequest, Wanted};
+use super::rings::{FeedRings, ReadEntries, ReadReply, ReadRequest, Wanted};
 use crate::base::ids::LogIndex;
 use crate::entry::Entry;
 use crate::log::ReadError;
@@ -42,7 +45,9 @@ impl Cursor {
     }
 
     fn take(&mut self) -> Option<Entry> {
-        self.fetched.pop_front().inspect(|entry| self.fetched_bytes -= entry.len_bytes() as u64)
+        let entry = self.fetched.pop_front()?;
+        self.fetched_bytes -= entry.len_bytes() as u64;
+        Some(entry)
     }
 }
 
@@ -72,11 +77,11 @@ impl Feed {
         while let Some(ReadReply { request, found }) = self.rings.replies.pop() {
             work += 1;
             let waits = |cursor: &&mut &mut Cursor| {
-                cursor.is_requested && (cursor.wanted, cursor.end) == (request.wanted, request.first)
+                cursor.is_requested && cursor.wanted == request.wanted && cursor.end == request.first
             };
             let Some(cursor) = cursors.iter_mut().find(waits) else { continue };
             match found {
-                Ok((entries, end)) => {
+                Ok(ReadEntries { entries, end }) => {
                     cursor.fetched_bytes += entries.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>();
                     cursor.fetched.extend(entries);
                     cursor.end = end;

@@ -1,4 +1,8 @@
 //! The outputs that the service has computed and not found in the log yet. A leader writes them.
+//!
+//! If only the leader kept its outputs, an election would lose those in flight. So every node keeps them, and output n has the
+//! sequence n. A new leader then sends exactly the outputs that the log lacks. Each node also compares its outputs with the log,
+//! which detects a service that is not deterministic.
 
 use std::collections::VecDeque;
 
@@ -88,7 +92,8 @@ impl KeptOutputs {
         };
         self.compared_bytes += own.encoded.len();
         if rest.is_empty() {
-            self.bytes -= std::mem::take(&mut self.compared_bytes) + OVERHEAD_BYTES;
+            self.bytes -= self.compared_bytes + OVERHEAD_BYTES;
+            self.compared_bytes = 0;
             self.kept.pop_front();
         }
         Ok(())

@@ -14,13 +14,21 @@ pub struct Input<'a> {
     pub event: EventView<'a>,
 }
 
+/// The events that the state machine publishes for one input.
+#[derive(Default)]
+pub struct AppliedOutputs {
+    pub count: u16,
+    /// The encoded events.
+    pub bytes: Vec<u8>,
+}
+
 /// Writes a copy of the state.
 pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// The program's code, over bytes. All methods may panic.
 pub trait StateMachine {
-    /// Returns the number of outputs, and the encoded events. The first one has the sequence `next_output`.
-    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>);
+    /// The first output has the sequence `next_output`.
+    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs;
 
     fn query(&self, request: &[u8]) -> Vec<u8>;
 
@@ -47,12 +55,12 @@ impl Machine {
         }
     }
 
-    pub fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> (u16, Vec<u8>) {
+    pub fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs {
         match self {
             Self::Program(program) => program.apply(input, next_output),
             Self::Tables(tables) => {
                 tables.apply_event(&input.event, input.producer, input.offset.0, input.entry.log_time_ns);
-                (0, Vec::new())
+                AppliedOutputs::default()
             }
         }
     }

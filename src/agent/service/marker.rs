@@ -23,9 +23,16 @@ const BYTES: usize = 24;
 #[derive(Default)]
 pub struct Marker(Option<MmapMut>);
 
+/// The two markers of a file.
+#[derive(Default)]
+pub struct Markers {
+    pub events: Marker,
+    pub saves: Marker,
+}
+
 impl Marker {
     /// Opens or creates the file, with the markers for events and for saves. The caller must have the lock of the data directory.
-    pub fn open(path: &Path) -> io::Result<[Self; 2]> {
+    pub fn open(path: &Path) -> io::Result<Markers> {
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         if file.read_exact(&mut [0; 2 * BYTES]).is_err() {
             crate::log::give_to_owner(&file, path);
@@ -34,7 +41,7 @@ impl Marker {
         }
         // SAFETY: the lock keeps other nodes away from the file, and nothing shortens it. All bytes are valid numbers.
         let map = |start: usize| unsafe { MmapOptions::new().offset(start as u64).len(BYTES).map_mut(&file) };
-        Ok([Self(Some(map(0)?)), Self(Some(map(BYTES)?))])
+        Ok(Markers { events: Self(Some(map(0)?)), saves: Self(Some(map(BYTES)?)) })
     }
 
     /// Call this once for each start. Returns the event at which the process has ended too often. The next start tries again.
@@ -79,13 +86,13 @@ impl Marker {
 
 #[cfg(test)]
 mod tests {
-    use super::{Marker, Offset};
+    use super::{Marker, Markers, Offset};
 
     #[test]
     fn only_repeated_ends_at_one_event_count() {
         let dir = tempfile::tempdir().unwrap();
         let run_until = |offset| {
-            let [mut marker, _] = Marker::open(&dir.path().join("marker")).unwrap();
+            let Markers { events: mut marker, .. } = Marker::open(&dir.path().join("marker")).unwrap();
             let deadly = marker.count_ends();
             marker.set(if deadly.is_some() { Offset::ZERO } else { Offset(offset) });
             deadly.map_or(0, |offset| offset.0)
@@ -98,7 +105,7 @@ mod tests {
     fn finished_save_resets_the_count() {
         let dir = tempfile::tempdir().unwrap();
         let run = |is_finished| {
-            let [mut events, mut saves] = Marker::open(&dir.path().join("marker")).unwrap();
+            let Markers { mut events, mut saves } = Marker::open(&dir.path().join("marker")).unwrap();
             assert_eq!(events.count_ends(), None);
             let is_deadly = saves.count_ends().is_some();
             if is_finished {

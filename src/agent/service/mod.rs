@@ -6,6 +6,10 @@
 //! ```
 //!
 //! The program's code may be slow, hang or panic. So this is no [`Agent`](super::Agent), and no agent ever waits for it.
+//!
+//! The runner owns the state machine. It starts from the snapshot that the batcher's assignment names, and applies one entry in
+//! each step. Outputs and snapshots reach the log only through the batcher. A panic in `apply` stops the service, and the node
+//! continues.
 
 mod feed;
 mod kept;
@@ -15,13 +19,13 @@ mod question;
 mod rings;
 mod state;
 
-pub use machine::{Input, Machine, StateMachine, WriteState};
-pub use marker::Marker;
+pub use machine::{AppliedOutputs, Input, Machine, StateMachine, WriteState};
+pub use marker::{Marker, Markers};
 pub use question::{Answer, Question};
 pub use rings::{
-    BatcherServiceRings, Claim, FeedRings, Phase, QUERIES_MAX, Query, ReadReply, ReadRequest,
-    ReaderServiceRings, SavePiece, ServiceAssignment, ServiceEvent, ServiceOutputs, ServiceRings,
-    StartedSave, Wanted, service_rings,
+    AllServiceRings, BatcherServiceRings, Claim, FeedRings, Phase, ProgressView, QUERIES_MAX, Query,
+    ReadEntries, ReadReply, ReadRequest, ReaderServiceRings, RunnerRings, SaveOrder, SavePiece,
+    ServiceAssignment, ServiceEvent, ServiceOutputs, ServiceRings, StartedSave, Wanted, service_rings,
 };
 
 use std::collections::VecDeque;
@@ -115,7 +119,7 @@ struct Running {
     machine: Machine,
     id: ProducerId,
     entries: Cursor,
-    /// The entry at which it has paused.
+    /// The entry at which the service has paused.
     unfinished: Option<Entry>,
     /// Finds outputs in the log during a pause, because they come after the events that wait.
     outputs: Cursor,
@@ -187,11 +191,13 @@ impl ServiceRunner {
         plan: ServicePlan,
         node: NodeId,
         limits: ServiceLimits,
-        (rings, feed): (ServiceRings, FeedRings),
-        ([mut marker, save_marker], run_save): ([Marker; 2], RunSave),
+        RunnerRings { rings, feed }: RunnerRings,
+        markers: Markers,
+        run_save: RunSave,
         control: Control,
     ) -> Self {
-        let deadly = marker.count_ends();
+        let Markers { events: mut marker, saves: save_marker } = markers;
+        let crash_offset = marker.count_ends();
         let mut runner = Self {
             plan,
             node,
@@ -211,7 +217,7 @@ impl ServiceRunner {
             now_ns: 0,
             next_compaction_ns: 0,
         };
-        if let Some(offset) = deadly {
+        if let Some(offset) = crash_offset {
             runner.rings.progress.set_offset(offset.prev());
             runner.end(defect(runner.plan.kind, node, offset, "the process ended there three times"));
         }
@@ -234,7 +240,8 @@ impl ServiceRunner {
         if self.running.is_none() {
             self.feed.discard_new_entries();
         }
-        self.show_progress();
+
+        self.publish_progress();
         self.compact_if_due();
         work += self.kept.send(&mut self.rings.outputs);
         work += self.answer_queries();
@@ -247,14 +254,14 @@ impl ServiceRunner {
             Some(running) => {
                 self.feed.is_waiting(if self.is_paused() { &running.outputs } else { &running.entries })
             }
-            None => self.find_start().is_some(),
+            None => self.startable_assignment().is_some(),
         };
         let is_stalled = waits_for_files || self.kept.has_unsent() || !self.events.is_empty();
         let query_ns = self.queries.front().map(|query| query.deadline_ns);
         is_stalled.then_some(self.now_ns + RETRY_NS).into_iter().chain(query_ns).min()
     }
 
-    /// Whether it has computed outputs that it has not found in the log.
+    /// Whether the service has computed outputs that it has not found in the log.
     pub const fn has_kept_outputs(&self) -> bool {
         self.kept.bytes() > 0
     }
@@ -291,7 +298,7 @@ impl ServiceRunner {
     }
 
     /// The assignment, if the log has all that the service needs to begin.
-    fn find_start(&self) -> Option<ServiceAssignment> {
+    fn startable_assignment(&self) -> Option<ServiceAssignment> {
         let has_all = |assignment: &ServiceAssignment| {
             assignment.saved.next_index >= assignment.log_start.max(self.log_start)
         };
@@ -301,7 +308,7 @@ impl ServiceRunner {
     /// Creates the state machine, and loads the saved state.
     fn begin(&mut self, wait: &mut dyn FnMut()) -> Result<usize, End> {
         let Some(assignment) =
-            self.find_start().filter(|assignment| self.feed.is_readable(assignment.valid_at))
+            self.startable_assignment().filter(|assignment| self.feed.is_readable(assignment.valid_at))
         else {
             return Ok(0);
         };
@@ -323,6 +330,7 @@ impl ServiceRunner {
                 next_offset.prev()
             );
         }
+
         self.kept.restart(next_output);
         let entries = Cursor::new(Wanted::Events, saved.next_index);
         let outputs = Cursor::new(Wanted::Outputs(id), saved.next_index);
@@ -360,6 +368,7 @@ impl ServiceRunner {
             running.next_offset = running.next_offset.max(entry.header().next_offset());
             return Ok(true);
         }
+
         // Events next to each other often have the same producer.
         let mut last = None;
         for (offset, event) in &events {
@@ -380,7 +389,7 @@ impl ServiceRunner {
                 self.marker.set(offset);
                 let input = Input { entry: entry.header(), offset, producer: producer.name, event };
                 let applied = guard(|| running.machine.apply(&input, self.kept.next_output()));
-                let (count, bytes) =
+                let AppliedOutputs { count, bytes } =
                     applied.map_err(|text| defect(self.plan.kind, self.node, offset, &text))?;
                 if count > 0 {
                     self.kept.add(count, bytes);
@@ -414,19 +423,20 @@ impl ServiceRunner {
     }
 
     fn save_if_ordered(&mut self, running: &Running) {
-        let Some((request, first_index)) = self.assignment.and_then(|assignment| assignment.save) else {
-            return;
-        };
+        let order = self.assignment.and_then(|assignment| assignment.save);
+        let Some(SaveOrder { request, first_index }) = order else { return };
+        assert!(running.unfinished.is_none(), "a snapshot must not contain a part of an entry");
         let Running { id, next_offset, .. } = *running;
         let next_index = running.next_index();
         if next_index < first_index || self.rings.events.slots() == 0 || !self.saver.accept(request) {
             return;
         }
+
         let next_output = self.kept.next_output();
         let first_part = LogIndex::ZERO;
         let part = StatePart { id, save: 0, next_index, next_offset, next_output, position: 0, first_part };
         let (sender, pieces) = sync_channel(self.limits.parts_ahead);
-        // First, because `save` may hang. Then no other node must call it.
+        // The batcher is notified first, because `save` may hang. Then no other node must be asked to save.
         let is_sent = self.rings.events.push(ServiceEvent::Saving(StartedSave { part, pieces })).is_ok();
         assert!(is_sent, "the ring had a free slot");
         self.saver.start(&running.machine, sender);
@@ -457,7 +467,7 @@ impl ServiceRunner {
         let _ = guard(|| drop(self.running.take()));
     }
 
-    fn show_progress(&self) {
+    fn publish_progress(&self) {
         let progress = &self.rings.progress;
         match &self.running {
             Some(running) => {

@@ -1,4 +1,7 @@
-//! What the service exchanges with the batcher and the reader.
+//! The messages and rings between a service, the batcher and the reader.
+//!
+//! A service can hang inside the program's code, and would then answer no request for its status. So it publishes its [`Progress`]
+//! in atomics, which the batcher reads at any time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +15,7 @@ use crate::entry::{ClockTimes, DueClock, Entry, StatePart, checked_events};
 use crate::log::ReadError;
 use crate::metrics::Counter;
 use crate::stream::SavedState;
-use crate::tables::Tables;
+use crate::tables::{Tables, TotalSize};
 
 /// Most queries that wait for the service.
 pub const QUERIES_MAX: usize = 1024;
@@ -29,17 +32,25 @@ pub struct ServiceAssignment {
     pub log_start: LogIndex,
     /// This node leads in this term, and writes the outputs from this one on.
     pub leading: Option<(Term, Sequence)>,
-    /// The number of a request to save, and the entry that the service must reach before.
-    pub save: Option<(u64, LogIndex)>,
+    pub save: Option<SaveOrder>,
     /// This leader's tables are full, and have applied this event. They reply with [`ServiceEvent::Rows`].
     pub full_at: Option<Offset>,
+}
+
+/// Asks the service for a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SaveOrder {
+    /// The number of the request. Each number starts at most one snapshot.
+    pub request: u64,
+    /// The entry that the service must reach before.
+    pub first_index: LogIndex,
 }
 
 /// Batcher to service.
 pub struct Query {
     /// The batcher's number for it.
     pub number: u64,
-    /// It waits for this event.
+    /// The query waits until this event is applied.
     pub offset: Offset,
     pub deadline_ns: u64,
     pub question: Question,
@@ -92,7 +103,7 @@ pub struct StartedSave {
 
 /// Service to batcher.
 pub enum ServiceEvent {
-    /// Each query gets one. Without an answer, its time is over.
+    /// Ends a query. Without an answer, the query's time is over.
     Answered {
         number: u64,
         answer: Option<Answer>,
@@ -114,7 +125,17 @@ pub enum Phase {
     Paused,
 }
 
-/// How far the service is. Only it writes this.
+/// The values of a [`Progress`] that say where the service is.
+#[derive(Clone, Copy)]
+pub struct ProgressView {
+    pub phase: Phase,
+    /// The first entry that is not applied.
+    pub next_index: LogIndex,
+    /// The last event that is applied.
+    pub offset: Offset,
+}
+
+/// How far the service is. Only the service writes this.
 #[derive(Default)]
 pub struct Progress {
     phase: AtomicU64,
@@ -122,7 +143,8 @@ pub struct Progress {
     offset: AtomicU64,
     next_output: AtomicU64,
     taken_bytes: AtomicU64,
-    size: [AtomicU64; 2],
+    table_rows: AtomicU64,
+    table_bytes: AtomicU64,
     due_rows: AtomicU64,
     /// For each clock: one more than the earliest due time, or zero.
     first_due: [AtomicU64; 2],
@@ -148,14 +170,16 @@ impl Progress {
         Sequence(self.next_output.load(Ordering::Relaxed))
     }
 
-    pub(super) fn set_size(&self, (rows, bytes): (u64, u64)) {
-        self.size[0].store(rows, Ordering::Relaxed);
-        self.size[1].store(bytes, Ordering::Relaxed);
+    pub(super) fn set_size(&self, TotalSize { rows, bytes }: TotalSize) {
+        self.table_rows.store(rows, Ordering::Relaxed);
+        self.table_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// The rows and bytes of tables.
-    pub fn size(&self) -> (u64, u64) {
-        self.size.each_ref().map(|part| part.load(Ordering::Relaxed)).into()
+    pub fn size(&self) -> TotalSize {
+        let rows = self.table_rows.load(Ordering::Relaxed);
+        let bytes = self.table_bytes.load(Ordering::Relaxed);
+        TotalSize { rows, bytes }
     }
 
     /// Returns whether a row is due earlier than before.
@@ -188,12 +212,11 @@ impl Progress {
         self.taken_bytes.store(self.taken_bytes() + entry.len_bytes() as u64, Ordering::Relaxed);
     }
 
-    /// The phase, the first entry that is not applied, and the last event that is.
-    pub fn get(&self) -> (Phase, LogIndex, Offset) {
+    pub fn get(&self) -> ProgressView {
         let phases = [Phase::Idle, Phase::Loading, Phase::Running, Phase::Paused];
         let phase = phases[self.phase.load(Ordering::Acquire) as usize];
         let next_index = LogIndex(self.next_index.load(Ordering::Acquire));
-        (phase, next_index, Offset(self.offset.load(Ordering::Relaxed)))
+        ProgressView { phase, next_index, offset: Offset(self.offset.load(Ordering::Relaxed)) }
     }
 
     /// Bytes of all entries that it has taken from the batcher's ring.
@@ -216,7 +239,7 @@ pub enum Wanted {
 pub struct ReadRequest {
     pub wanted: Wanted,
     pub first: LogIndex,
-    /// It is committed, and in the files.
+    /// The last entry to read. It is committed, and in the files.
     pub upto: LogIndex,
     /// Approximate limit of the entries that are read.
     pub bytes_max: u64,
@@ -225,8 +248,14 @@ pub struct ReadRequest {
 /// Reader to service.
 pub struct ReadReply {
     pub request: ReadRequest,
-    /// The wanted entries, and the first index that was not read.
-    pub found: Result<(Vec<Entry>, LogIndex), ReadError>,
+    pub found: Result<ReadEntries, ReadError>,
+}
+
+/// The wanted entries of one read.
+pub struct ReadEntries {
+    pub entries: Vec<Entry>,
+    /// The first index that was not read.
+    pub end: LogIndex,
 }
 
 /// The batcher's ends.
@@ -267,11 +296,26 @@ pub struct FeedRings {
     pub(super) progress: Arc<Progress>,
 }
 
+/// All ends that the service's own thread uses.
+pub struct RunnerRings {
+    pub(super) rings: ServiceRings,
+    pub(super) feed: FeedRings,
+}
+
+/// The ends for each of the three threads.
+pub struct AllServiceRings {
+    pub of_batcher: BatcherServiceRings,
+    pub of_reader: ReaderServiceRings,
+    pub of_runner: RunnerRings,
+}
+
 /// Makes the rings of a service. The handles wake the threads of the batcher, the reader and the service.
 pub fn service_rings(
-    [batcher, reader, service]: [WakeHandle; 3],
+    batcher: WakeHandle,
+    reader: WakeHandle,
+    service: WakeHandle,
     commit_tail: CommitTail,
-) -> (BatcherServiceRings, ReaderServiceRings, (ServiceRings, FeedRings)) {
+) -> AllServiceRings {
     let progress = Arc::new(Progress::default());
     let (entries_out, entries) = ring(4096, WakeHandle::none(), Counter::detached());
     let (assignments_out, assignments) = ring(16, service.clone(), Counter::detached());
@@ -291,5 +335,6 @@ pub fn service_rings(
     };
     let feed = FeedRings { entries, requests, replies, commit_tail, progress: Arc::clone(&progress) };
     let own = ServiceRings { assignments, queries, outputs, events, wake_batcher: batcher, progress };
-    (of_batcher, ReaderServiceRings { requests: requests_in, replies: replies_out }, (own, feed))
+    let of_reader = ReaderServiceRings { requests: requests_in, replies: replies_out };
+    AllServiceRings { of_batcher, of_reader, of_runner: RunnerRings { rings: own, feed } }
 }

@@ -1,4 +1,8 @@
 //! The streams from which the program loads a state, and into which it saves one.
+//!
+//! A snapshot is stored in the log, cut into parts. One buffer for all parts would need as much memory as the state again. So
+//! [`StateReader`] fetches parts while the program reads, and [`StateWriter`] blocks the saving thread until the batcher takes
+//! parts.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -14,6 +18,12 @@ use crate::agent::rings::ring::WakeHandle;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{Entry, StatePart};
 
+/// The part of a snapshot that the program is reading.
+struct CurrentPart {
+    entry: Entry,
+    unread_bytes: usize,
+}
+
 /// Reads a saved state from the log.
 pub(super) struct StateReader<'a> {
     feed: &'a mut Feed,
@@ -24,8 +34,7 @@ pub(super) struct StateReader<'a> {
     valid_at: LogIndex,
     state_bytes: u64,
     first: Option<StatePart>,
-    /// The entry with the current part, and how many of its bytes are left.
-    current: Option<(Entry, usize)>,
+    current: Option<CurrentPart>,
     /// Where the next part begins.
     position: u64,
     /// The program may ignore an error, so it is kept here.
@@ -81,7 +90,7 @@ impl<'a> StateReader<'a> {
             let count = bytes.len();
             if part == (StatePart { position: self.position, ..first }) {
                 self.position += count as u64;
-                self.current = Some((entry, count));
+                self.current = Some(CurrentPart { entry, unread_bytes: count });
                 return Ok(first);
             }
         }
@@ -91,7 +100,7 @@ impl<'a> StateReader<'a> {
 impl Read for StateReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            if let Some((entry, left @ 1..)) = &mut self.current {
+            if let Some(CurrentPart { entry, unread_bytes: left @ 1.. }) = &mut self.current {
                 // The bytes of a part are the end of the body.
                 let body = entry.view().body();
                 let count = buffer.len().min(*left);
@@ -119,7 +128,7 @@ pub(super) struct Saver {
     /// Set during a save. A closure that runs has a clone.
     marker: Arc<Mutex<Marker>>,
     /// Saves have ended the process too often, so there is none until the next start.
-    is_deadly: bool,
+    has_crashed_often: bool,
 }
 
 impl Saver {
@@ -129,13 +138,22 @@ impl Saver {
         wake_batcher: WakeHandle,
         limits: ServiceLimits,
     ) -> Self {
-        let is_deadly = marker.count_ends().is_some();
-        Self { run, wake_batcher, limits, last_request: 0, marker: Arc::new(Mutex::new(marker)), is_deadly }
+        let has_crashed_often = marker.count_ends().is_some();
+        Self {
+            run,
+            wake_batcher,
+            limits,
+            last_request: 0,
+            marker: Arc::new(Mutex::new(marker)),
+            has_crashed_often,
+        }
     }
 
     /// Whether the request is new.
     pub(super) const fn accept(&mut self, request: u64) -> bool {
-        std::mem::replace(&mut self.last_request, request) != request
+        let is_new = request != self.last_request;
+        self.last_request = request;
+        is_new
     }
 
     /// Whether the closure of a save runs.
@@ -156,7 +174,7 @@ impl Saver {
     }
 
     fn try_start(&self, machine: &Machine, sender: SyncSender<SavePiece>) -> Result<(), String> {
-        if self.is_deadly {
+        if self.has_crashed_often {
             return Err("the process ended three times during a save".to_owned());
         }
         // Each save has another offset, but all count together.

@@ -111,7 +111,7 @@ impl<C: Clock> Batcher<C> {
             _ => return Some(report),
         };
         // If the ring is full, a later tick repeats the request.
-        let _ = self.cx.rings.archive.0.push(task);
+        let _ = self.cx.rings.archive.sender.push(task);
         None
     }
 }

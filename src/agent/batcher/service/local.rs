@@ -9,7 +9,9 @@ use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
 use crate::agent::rings::commands::{ReplyTo, SenderCommand};
-use crate::agent::service::{BatcherServiceRings, Phase, Question, ServiceAssignment, ServiceEvent};
+use crate::agent::service::{
+    BatcherServiceRings, Phase, ProgressView, Question, SaveOrder, ServiceAssignment, ServiceEvent,
+};
 use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
@@ -19,7 +21,7 @@ use crate::protocol::client::PublishErrorCode;
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::Producers;
-use crate::tables::{Expiry, Tables};
+use crate::tables::{Expiry, Tables, TotalSize};
 
 /// A service that takes longer to apply a committed entry, or for a query, is behind.
 const LAG_NS_MAX: u64 = 3 * NS_PER_S;
@@ -138,7 +140,7 @@ impl LocalService {
     }
 
     fn is_full_leader(&self, cx: &Context) -> bool {
-        let is_full = self.rings.progress.size().1 >= cx.settings.limits.tables_bytes_max;
+        let is_full = self.rings.progress.size().bytes >= cx.settings.limits.tables_bytes_max;
         self.kind == ServiceKind::Tables && is_full && cx.raft.is_leader()
     }
 
@@ -213,7 +215,7 @@ impl LocalService {
     ) -> Result<(), String> {
         self.problem.clone().map_or(Ok(()), Err)?;
         if !self.queries.add(Asker::Client(reply_to), offset, question, &mut self.rings, cx.now_ns) {
-            answer_not_yet(reply_to, self.rings.progress.get().2, cx);
+            answer_not_yet(reply_to, self.rings.progress.get().offset, cx);
         }
         Ok(())
     }
@@ -239,7 +241,7 @@ impl Services {
             work += 1;
             match event {
                 ServiceEvent::Answered { number, answer } => {
-                    local.queries.finish(number, answer, local.rings.progress.get().2, cx);
+                    local.queries.finish(number, answer, local.rings.progress.get().offset, cx);
                     continue;
                 }
                 ServiceEvent::Rows(rows) => {
@@ -317,8 +319,8 @@ impl Services {
     pub fn find_refusal_of_puts(&self, view: &View<'_>) -> Option<(PublishErrorCode, String)> {
         let local = self.local.as_ref()?;
         let bytes_max = view.cx.settings.limits.tables_bytes_max;
-        let (phase, next_index, _) = local.rings.progress.get();
-        let (_, bytes) = local.rings.progress.size();
+        let ProgressView { phase, next_index, .. } = local.rings.progress.get();
+        let bytes = local.rings.progress.size().bytes;
         let is_new = view.stored()?.saved.first_part == LogIndex::ZERO && !view.lacks_state();
         let is_behind = (phase != Phase::Running && !is_new)
             || !local.is_ready
@@ -356,14 +358,14 @@ impl Services {
 
     pub fn end_overdue_queries(&mut self, cx: &mut Context) {
         if let Some(local) = &mut self.local {
-            local.queries.end_overdue(local.rings.progress.get().2, cx);
+            local.queries.end_overdue(local.rings.progress.get().offset, cx);
         }
     }
 
     /// Finds out the condition of this node's service. Returns what the others must know of it.
     pub fn update_local_service(&mut self, view: &View<'_>) -> ServiceReport {
         let Some(mut local) = self.local.take() else { return ServiceReport::default() };
-        let (phase, next_index, offset) = local.rings.progress.get();
+        let ProgressView { phase, next_index, offset } = local.rings.progress.get();
         let (mut condition, problem) = find_condition(&local, phase, view);
         if let Some(text) = problem.as_ref().filter(|_| problem != local.problem && local.defect.is_none()) {
             tracing::warn!("{text}");
@@ -399,7 +401,7 @@ impl Services {
         let stored = view.stored();
         counters.condition.set(report.condition as u64);
         counters.offset.set(report.offset.0);
-        let (rows, bytes) = local.rings.progress.size();
+        let TotalSize { rows, bytes } = local.rings.progress.size();
         let size = [rows, bytes, view.cx.settings.limits.tables_bytes_max, local.rings.progress.due_rows()];
         counters.size.iter().zip(size).for_each(|(counter, value)| counter.set(value));
         counters.is_starting.set((!local.is_ready).into());
@@ -427,8 +429,8 @@ impl Services {
                 valid_at: same_state.map_or(producers.applied_index(), |last| last.valid_at),
                 log_start: view.retention.log_start().index,
                 leading: newest.map(|newest| announced.unwrap_or((raft.term(), newest.next_sequence))),
-                save: local.save_at.map(|index| (local.last_request, index)),
-                full_at: local.is_full_leader(view.cx).then(|| local.rings.progress.get().2),
+                save: local.save_at.map(|first_index| SaveOrder { request: local.last_request, first_index }),
+                full_at: local.is_full_leader(view.cx).then(|| local.rings.progress.get().offset),
             }
         });
         if assignment != local.assignment && local.rings.assignments.push(assignment).is_ok() {

@@ -39,7 +39,7 @@ impl<C: Clock> Batcher<C> {
         let names = names.lines().take(SEARCHED_MAX).map(|name| if is_visible(name) { name } else { "" });
         // It includes each event that was acknowledged before.
         let search = self.plan_search(Some(reply_to), names, self.cx.log.applied().next_offset);
-        if self.cx.rings.searches.0.push(search).is_err() {
+        if self.cx.rings.searches.sender.push(search).is_err() {
             self.cx.refuse(reply_to, RequestErrorCode::NotReady, "the node searches its log for others");
         }
     }
@@ -64,13 +64,13 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn search_for_metrics(&mut self, search: WaitingSearch) {
-        let is_sent = self.cx.rings.searches.0.push(search).is_ok();
+        let is_sent = self.cx.rings.searches.sender.push(search).is_ok();
         self.waiting_times.next_ns = if is_sent { u64::MAX } else { 0 };
     }
 
     pub(in super::super) fn receive_searches(&mut self) -> usize {
         let mut work = 0;
-        while let Some(search) = self.cx.rings.searches.1.pop() {
+        while let Some(search) = self.cx.rings.searches.receiver.pop() {
             work += 1;
             let results: Vec<_> = search.consumers.iter().map(|consumer| consumer.result).collect();
             if let Some(ReplyTo { connection, request_id }) = search.reply_to {

@@ -1,6 +1,10 @@
-//! Which worker of a consumer should work on which partitions (decision 0020).
+//! Decides which worker of a consumer should work on which partitions. It does no I/O. A set of partitions has one bit for each.
 //!
-//! Each partition is in the *share* of at most one worker. The worker is offered it only when no other one *holds* it.
+//! Dividing all partitions again at each change would pause all workers. So a partition moves only when its worker has gone, when a
+//! new worker needs its equal part, or when a free worker can help a late worker.
+//!
+//! Each partition is in the *share* of at most one worker. That worker is offered the partition only when no other worker *holds*
+//! it. After an election, unreported partitions wait for a while, because a worker may still have them from the earlier leader.
 
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::entry::partitions_in;
@@ -29,7 +33,7 @@ struct Worker {
     report: Report,
     reported_ns: u64,
     share: u64,
-    /// What it has reported, and what it was offered since.
+    /// The partitions that the worker has reported, and those that it was offered since.
     held: u64,
     /// The held partitions that it may keep. A worker that was cut off can report more.
     granted: u64,
@@ -55,6 +59,19 @@ impl Worker {
     }
 }
 
+/// The share of a closed connection. It stays together until `until_ns`, for the restarted program.
+#[derive(Debug)]
+struct LeftShare {
+    partitions: u64,
+    until_ns: u64,
+}
+
+/// The partitions on which the worker with this id should work now.
+pub struct Offer {
+    pub id: u64,
+    pub partitions: u64,
+}
+
 #[derive(Debug)]
 pub struct Division {
     all: u64,
@@ -64,8 +81,7 @@ pub struct Division {
     unknown: u64,
     /// Workers of an earlier leader can report their partitions until this time.
     unknown_until_ns: u64,
-    /// The shares of closed connections, and until when they are kept together.
-    left: Vec<(u64, u64)>,
+    left: Vec<LeftShare>,
 }
 
 impl Division {
@@ -97,7 +113,7 @@ impl Division {
 
     pub fn report(&mut self, id: u64, report: Report, now_ns: u64) {
         let place = self.place_of(id).unwrap_or_else(|| {
-            // It keeps what it has, unless that belongs to another one by now.
+            // A new worker keeps its partitions, unless they belong to another worker by now.
             let share = report.assigned & report.held & self.all & !self.shares();
             let granted = share & !self.held();
             self.workers.push(Worker {
@@ -116,7 +132,7 @@ impl Division {
         let worker = &mut self.workers[place];
         worker.reported_ns = now_ns;
         worker.is_stuck = worker.report.late_at == report.late_at;
-        // It has found that another one had opened them, which may still have to report.
+        // Another worker has opened these partitions, and may still have to report them.
         let lost = worker.share & worker.report.held & !report.held;
         worker.share &= !lost;
         worker.report = report;
@@ -130,15 +146,16 @@ impl Division {
         }
     }
 
-    /// Its connection is closed.
+    /// Removes a worker whose connection has closed.
     pub fn close(&mut self, id: u64, now_ns: u64) {
         if let Some(place) = self.place_of(id) {
-            self.left.push((self.workers.remove(place).share, now_ns + RESTART_NS));
+            let worker = self.workers.remove(place);
+            self.left.push(LeftShare { partitions: worker.share, until_ns: now_ns + RESTART_NS });
             self.update(now_ns);
         }
     }
 
-    /// It was silent for too long.
+    /// Removes a worker that was silent for too long.
     pub fn expire(&mut self, id: u64) {
         self.workers.retain(|worker| worker.id != id);
     }
@@ -149,7 +166,7 @@ impl Division {
             self.unknown = 0;
         }
         let shares = self.shares();
-        self.left.retain_mut(|(partitions, until_ns)| {
+        self.left.retain_mut(|LeftShare { partitions, until_ns }| {
             *partitions &= !shares;
             *partitions != 0 && now_ns < *until_ns
         });
@@ -157,20 +174,23 @@ impl Division {
             if self.left.is_empty() {
                 break;
             }
-            worker.share = self.left.remove(0).0;
+            worker.share = self.left.remove(0).partitions;
         }
-        let kept = self.left.iter().fold(self.unknown, |kept, (partitions, _)| kept | partitions);
+
+        let kept = self.left.iter().fold(self.unknown, |kept, left| kept | left.partitions);
         for partition in partitions_in(self.all & !self.shares() & !kept) {
-            // A worker that hangs has the fewest, but would delay them.
+            // A worker that hangs has the fewest partitions, but would delay them.
             let rank = |it: &&mut Worker| (it.is_overdue(now_ns), it.report.late_at.is_some(), it.count());
             let fewest = self.workers.iter_mut().min_by_key(rank);
             fewest.into_iter().for_each(|worker| worker.share |= 1 << partition);
         }
-        // Before that, the number of workers isn't known.
+
+        // Until all partitions are reported, the number of workers isn't known.
         if self.unknown == 0 {
             for place in 0..self.workers.len() {
                 let worker = &mut self.workers[place];
-                if !worker.is_overdue(now_ns) && std::mem::take(&mut worker.is_joining) {
+                if !worker.is_overdue(now_ns) && worker.is_joining {
+                    worker.is_joining = false;
                     self.give_equal_part(place);
                 }
             }
@@ -217,12 +237,16 @@ impl Division {
     }
 
     /// What each worker should work on now.
-    pub fn offers(&self) -> impl Iterator<Item = (u64, u64)> {
-        let (held, held_twice) =
-            self.workers.iter().fold((0, 0), |(held, twice), it| (held | it.held, twice | held & it.held));
+    pub fn offers(&self) -> impl Iterator<Item = Offer> {
+        let mut held = 0_u64;
+        let mut held_twice = 0_u64;
+        for worker in &self.workers {
+            held_twice |= held & worker.held;
+            held |= worker.held;
+        }
         self.workers.iter().map(move |worker| {
             let of_others = held & !worker.held | held_twice;
-            (worker.id, worker.share & (worker.granted | !of_others))
+            Offer { id: worker.id, partitions: worker.share & (worker.granted | !of_others) }
         })
     }
 

@@ -1,4 +1,11 @@
 //! The programs that use the consumers' names, and the replies to their `work` requests. Only the leader's dispatcher knows them.
+//!
+//! Copies of a program must agree on who handles which partition. Storing that in the log would need a commit for each start and
+//! end of a worker. So the division is only in memory: each worker reports its partitions, and the reply says which it should have.
+//! A new leader learns the division from these reports.
+//!
+//! Safety doesn't depend on this module. A worker opens each partition that it gets, and the cluster then refuses the earlier
+//! worker.
 
 mod division;
 #[cfg(test)]
@@ -6,7 +13,7 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use self::division::{Division, Report};
+use self::division::{Division, Offer, Report};
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::control::CommitTail;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
@@ -21,8 +28,24 @@ const REPLY_AFTER_NS: u64 = NS_PER_S - TICK_NS;
 /// A worker with an older event gets help.
 const LATE_NS: u64 = NS_PER_S;
 
-/// A consumer's name, and whether it is shared.
-type Key = (String, bool);
+/// Identifies the programs of one consumer.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    name: String,
+    is_shared: bool,
+}
+
+/// A worker of the group with this key.
+struct GroupMember {
+    key: Key,
+    id: u64,
+}
+
+/// The last committed offset at one tick.
+struct OffsetSample {
+    at_ns: u64,
+    offset: u64,
+}
 
 struct Program {
     connection: ConnectionId,
@@ -45,12 +68,12 @@ struct Group {
 pub struct Workers {
     groups: BTreeMap<Key, Group>,
     /// The worker on each connection.
-    connections: BTreeMap<ConnectionId, (Key, u64)>,
+    connections: BTreeMap<ConnectionId, GroupMember>,
     /// Until then, programs may use what an earlier leader has given them.
     unknown_until_ns: u64,
     commit_tail: CommitTail,
     /// The last committed offset at each tick of the last second.
-    offsets: VecDeque<(u64, u64)>,
+    offsets: VecDeque<OffsetSample>,
     tick_ns: u64,
     /// Replies that the dispatcher must send.
     replies: Vec<(ConnectionId, Assignment<'static>)>,
@@ -84,16 +107,17 @@ impl Workers {
         address: impl FnOnce() -> String,
         now_ns: u64,
     ) {
-        let key = (work.name.to_owned(), work.is_shared);
+        let key = Key { name: work.name.to_owned(), is_shared: work.is_shared };
         let known = self.groups.get(&key).and_then(|group| group.programs.get(&work.worker));
         if known.is_some_and(|it| it.connection != connection && it.work.request_id > work.request_id) {
-            // The network has delayed it, and the worker has left that connection.
+            // The network has delayed this request, and the worker has left that connection.
             return;
         }
-        if self.connections.get(&connection).is_none_or(|(known, id)| (known, *id) != (&key, work.worker)) {
+        if self.connections.get(&connection).is_none_or(|known| known.key != key || known.id != work.worker) {
             self.close(connection, now_ns);
-            self.connections.insert(connection, (key.clone(), work.worker));
+            self.connections.insert(connection, GroupMember { key: key.clone(), id: work.worker });
         }
+
         let is_late = !work.is_free && (1..=self.last_offset_before(now_ns)).contains(&work.offset.0);
         let all = if work.is_shared { u64::MAX } else { 1 };
         let new = || Group {
@@ -108,6 +132,7 @@ impl Workers {
         let Work { assigned, held, running, is_free, .. } = *work;
         let report = Report { assigned, held, running, is_free, late_at: is_late.then_some(work.offset.0) };
         group.division.report(work.worker, report, now_ns);
+
         let known = group.programs.remove(&work.worker).filter(|known| known.connection == connection);
         // The first event after a takeover has no offset at first.
         let is_same = |it: &&Program| {
@@ -129,24 +154,24 @@ impl Workers {
     /// Whether the worker on this connection may open this name now. If the network has delayed its request, another one can have
     /// the partition.
     pub fn may_open(&self, connection: ConnectionId, name: &str) -> bool {
-        let Some((key, id)) = self.connections.get(&connection) else { return false };
+        let Some(GroupMember { key, id }) = self.connections.get(&connection) else { return false };
         let consumer = consumer_of(name);
         let partition = split_partition(name).map_or(0, |parts| parts.partition);
         let is_granted = |group: &Group| {
             group.programs.get(id).is_some_and(|program| program.connection == connection)
                 && group.division.granted(*id) & 1 << partition != 0
         };
-        key.0 != consumer || self.groups.get(key).is_some_and(is_granted)
+        key.name != consumer || self.groups.get(key).is_some_and(is_granted)
     }
 
     /// The last event that is over a second old, or zero.
     fn last_offset_before(&self, now_ns: u64) -> u64 {
-        let old = self.offsets.iter().take_while(|(at_ns, _)| at_ns + LATE_NS <= now_ns);
-        old.last().map_or(0, |(_, offset)| *offset)
+        let old = self.offsets.iter().take_while(|sample| sample.at_ns + LATE_NS <= now_ns);
+        old.last().map_or(0, |sample| sample.offset)
     }
 
     pub fn close(&mut self, connection: ConnectionId, now_ns: u64) {
-        let Some((key, id)) = self.connections.remove(&connection) else { return };
+        let Some(GroupMember { key, id }) = self.connections.remove(&connection) else { return };
         // The worker may have another connection by now.
         if let Some(group) = self.groups.get_mut(&key)
             && group.programs.get(&id).is_some_and(|program| program.connection == connection)
@@ -159,7 +184,7 @@ impl Workers {
 
     /// Somebody resets or deletes this name. Programs without events would not notice that, because they store nothing.
     pub fn note_reset(&mut self, name: &str) {
-        let key = (consumer_of(name).to_owned(), split_partition(name).is_some());
+        let key = Key { name: consumer_of(name).to_owned(), is_shared: split_partition(name).is_some() };
         if let Some(group) = self.groups.get_mut(&key) {
             group.resets = group.resets.wrapping_add(1);
         }
@@ -175,10 +200,10 @@ impl Workers {
             return;
         }
         self.tick_ns = now_ns + TICK_NS;
-        while self.offsets.get(1).is_some_and(|(at_ns, _)| at_ns + LATE_NS <= now_ns) {
+        while self.offsets.get(1).is_some_and(|sample| sample.at_ns + LATE_NS <= now_ns) {
             self.offsets.pop_front();
         }
-        self.offsets.push_back((now_ns, self.commit_tail.last_offset()));
+        self.offsets.push_back(OffsetSample { at_ns: now_ns, offset: self.commit_tail.last_offset() });
         self.groups.retain(|_, group| {
             group.programs.retain(|id, program| {
                 let is_gone =
@@ -200,8 +225,9 @@ impl Workers {
 
     /// The workers of a consumer: first those with partitions, and the oldest first.
     pub fn list(&self, name: &str, now_ns: u64) -> Vec<WorkerRow<'static>> {
-        let groups =
-            [false, true].into_iter().filter_map(|is_shared| self.groups.get(&(name.to_owned(), is_shared)));
+        let groups = [false, true]
+            .into_iter()
+            .filter_map(|is_shared| self.groups.get(&Key { name: name.to_owned(), is_shared }));
         let row = |Program { work, address, running_since_ns, .. }: &Program| WorkerRow {
             address: address.clone().into(),
             started_unix_ns: work.started_unix_ns,
@@ -224,7 +250,7 @@ impl Group {
         commit_tail: &CommitTail,
         replies: &mut Vec<(ConnectionId, Assignment<'static>)>,
     ) {
-        let is_due = |(id, partitions): &(u64, u64)| {
+        let is_due = |Offer { id, partitions }: &Offer| {
             self.programs.get(id).is_some_and(|Program { work, received_ns, is_answered, .. }| {
                 !is_answered
                     && (!work.can_wait
@@ -233,17 +259,22 @@ impl Group {
             })
         };
         let due: Vec<_> = self.division.offers().filter(is_due).collect();
-        for (id, partitions) in due {
+        for Offer { id, partitions } in due {
             self.division.note_offer(id, partitions);
-            let mut offers = self.division.offers().filter(|(_, offer)| *offer != 0);
-            let other =
-                if partitions == 0 { offers.next().and_then(|(id, _)| self.programs.get(&id)) } else { None };
+            // A program without partitions learns which other program has some.
+            let mut offers = self.division.offers().filter(|offer| offer.partitions != 0);
+            let other = if partitions == 0 {
+                offers.next().and_then(|offer| self.programs.get(&offer.id))
+            } else {
+                None
+            };
             let (other, other_started_unix_ns) = other.map_or_else(Default::default, |other| {
                 (other.address.clone().into(), other.work.started_unix_ns)
             });
             let mut filters = self.programs.values().map(|program| program.work.filter_crc);
             let resets = self.resets;
             let filters_differ = filters.next().is_some_and(|first| filters.any(|other| other != first));
+
             let Some(program) = self.programs.get_mut(&id) else { continue };
             program.is_answered = true;
             let request_id = program.work.request_id;

@@ -21,7 +21,7 @@ fn set_timer(tables: &mut Tables, row: RowChange<'_>, number: u64) {
         EventParts { sequence: Sequence(1), timestamp_unix_ns: 0, priority: 0, topic, attributes, body };
     encode_event(&mut bytes, &parts).unwrap();
     tables.apply_event(&parse_event(&bytes).unwrap().0, "p", number, 0);
-    assert_eq!(tables.due_rows(), tables.size().0);
+    assert_eq!(tables.due_rows(), tables.size().rows);
 }
 
 /// Puts rows in order or at random, and deletes more and more of them.
@@ -45,7 +45,7 @@ fn check(prng: &mut Prng, table_count: u64, has_times: bool) {
         }
         drop((table, key, value));
         let taken = held_bytes() - before;
-        let counted = tables.size().1 as isize;
+        let counted = tables.size().bytes as isize;
         assert!(
             taken <= 2 * counted + CONSTANT_BYTES,
             "{taken} bytes for a count of {counted}: {table_count} tables, keys of {key_bytes}, values of {value_bytes}"

@@ -130,12 +130,12 @@ impl<C: Clock> Batcher<C> {
             && self.known_commit().is_some_and(|commit| commit <= log.last().index);
         let tick = ArchiveTask::Tick { log_time_ns: log.log_time_ns(self.cx.now_ns), is_caught_up };
         // The next one follows in a second.
-        let _ = self.cx.rings.archive.0.push(tick);
+        let _ = self.cx.rings.archive.sender.push(tick);
     }
 
     pub(in super::super) fn receive_archive_news(&mut self) -> usize {
         let mut work = 0;
-        while let Some(news) = self.cx.rings.archive.1.pop() {
+        while let Some(news) = self.cx.rings.archive.receiver.pop() {
             work += 1;
             match news {
                 ArchiveNews::Report { report, aged, failure, has_just_failed } => {
@@ -199,7 +199,7 @@ impl<C: Clock> Batcher<C> {
     /// Takes a message of a peer about the archive. Returns any other one.
     pub(in super::super) fn receive_for_archive(&mut self, from: NodeId, report: Report) -> Option<Report> {
         // If the ring is full, the sender repeats its request.
-        let _ = self.cx.rings.archive.0.push(match report {
+        let _ = self.cx.rings.archive.sender.push(match report {
             Report::ArchivePiece(piece) => ArchiveTask::Piece(piece),
             Report::FetchArchive(request) => {
                 ArchiveTask::Ask(ArchiveAsker::Peer(from, request.span.first), ArchiveQuery::Events(request))
@@ -252,7 +252,7 @@ impl<C: Clock> Batcher<C> {
         let gaps = self.reports_of(others()).into_iter().flat_map(|report| &report.gaps);
         let boundary = gaps.filter(|gap| gap.contains(first)).map(|gap| gap.next).min().unwrap_or(NEVER);
         let none = Piece { span: Span::new(first, first), boundary, ..Piece::default() };
-        let _ = self.cx.rings.archive.0.push(ArchiveTask::Piece(Box::new(none)));
+        let _ = self.cx.rings.archive.sender.push(ArchiveTask::Piece(Box::new(none)));
     }
 
     /// Only nodes since release 0.5 say whether a piece has an unknown origin.

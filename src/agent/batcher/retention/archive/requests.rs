@@ -99,7 +99,7 @@ impl<C: Clock> Batcher<C> {
             Handled::Answer(answer) => self.send_answer(reply_to, Ok(answer)),
             Handled::Query(query) => {
                 let task = ArchiveTask::Ask(ArchiveAsker::Client(reply_to), query);
-                if self.cx.rings.archive.0.push(task).is_err() {
+                if self.cx.rings.archive.sender.push(task).is_err() {
                     self.send_answer(reply_to, Err("the node reads its archive for others".to_owned()));
                 }
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{End, Invariant};
 use crate::sim::workload::{SERVICE, ServiceKind, plan_counter};
-use tercet::agent::service::{Input, Machine};
+use tercet::agent::service::{AppliedOutputs, Input, Machine};
 use tercet::base::ids::{LogIndex, Sequence};
 use tercet::entry::{Entry, EventView, LogStart, StatePart, checked_events};
 
@@ -83,7 +83,7 @@ impl<'a> Reference<'a> {
                 self.check_output(&event)?;
                 continue;
             }
-            let (count, bytes) = self
+            let AppliedOutputs { count, bytes } = self
                 .machine
                 .apply(&Input { entry: entry.header(), offset, producer, event }, self.next_output);
             self.expected.extend(checked_events(&bytes).map(|output| output.encoded.to_vec()));

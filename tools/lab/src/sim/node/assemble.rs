@@ -13,7 +13,7 @@ use crate::sim::net::{SimNet, SimStream};
 use tercet::agent::ack_receiver::AckReceiver;
 use tercet::agent::batcher::{Batcher, BatcherSettings, Pins};
 use tercet::agent::boot::Booted;
-use tercet::agent::conductor::{Conductor, ConductorSettings};
+use tercet::agent::conductor::{Conductor, ConductorSettings, Ports};
 use tercet::agent::connections::access::Access;
 use tercet::agent::connections::greeter::ServerInfo;
 use tercet::agent::delivery::Delivery;
@@ -21,7 +21,7 @@ use tercet::agent::dispatcher::Dispatcher;
 use tercet::agent::log_writer::LogWriter;
 use tercet::agent::peer_sender::PeerSender;
 use tercet::agent::reader::Reader;
-use tercet::agent::repair::{RepairAgent, RepairSettings, members_during_repair};
+use tercet::agent::repair::{KnownMembers, RepairAgent, RepairSettings, members_during_repair};
 use tercet::agent::rings::control::Control;
 use tercet::agent::rings::ring::{WakeHandle, ring};
 use tercet::agent::rings::{BatcherRings, LogWriterRings, NodeRings, ReaderRings, make_rings};
@@ -114,8 +114,10 @@ impl Site<'_> {
         };
         let listeners = self.net(CONDUCTOR);
         let host = NodeId(self.host());
-        let ports =
-            (listeners.listen(peer_address(host), true), listeners.listen(client_address(host), false));
+        let ports = Ports {
+            peer: listeners.listen(peer_address(host), true),
+            client: listeners.listen(client_address(host), false),
+        };
         let conductor =
             Conductor::new(listeners, conductor, ports, pins, rings.conductor, control.clone(), &counters);
         let receivers = rings.receivers.into_iter().enumerate();
@@ -165,8 +167,8 @@ impl Site<'_> {
             let answers_out = std::mem::replace(&mut reader.to_delivery, to_answers);
             let clock = SimClock::new(Rc::clone(self.world), self.id.0, self.clock.clone());
             let (disk, dir) = booted.store.place();
-            let lists =
-                (booted.store.topic_lists(self.shape.lists), Archive::new(disk, &dir, self.shape.archive));
+            let lists = booted.store.topic_lists(self.shape.lists);
+            let archive = Archive::new(disk, &dir, self.shape.archive);
             let (services, of_batcher, of_reader) =
                 SimService::start_all(self, &batcher.commit_tail, control);
             Core::Serving(Box::new(Serving {
@@ -190,6 +192,7 @@ impl Site<'_> {
                 .with_services(of_batcher),
                 reader: Reader::new(
                     lists,
+                    archive,
                     |task| drop(task.run().clone()),
                     clock,
                     reader,
@@ -207,7 +210,8 @@ impl Site<'_> {
     pub(super) fn assemble_repair(&self, repair: LogRepair<SimDisk>) -> Running {
         // The log's own configuration may be damaged.
         let pins = repair.hard_state().pins.clone();
-        let (known, quorum) = members_during_repair(self.shape.first_configuration(), &pins);
+        let KnownMembers { configuration: known, quorum } =
+            members_during_repair(self.shape.first_configuration(), &pins);
         let conductor = self.conductor_settings(repair.hard_state().start, (LogIndex(1), &known));
         let settings = RepairSettings {
             node_id: self.id,

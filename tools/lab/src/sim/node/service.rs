@@ -11,7 +11,8 @@ use tercet::agent::Agent;
 use tercet::agent::rings::control::{CommitTail, Control};
 use tercet::agent::rings::ring::WakeHandle;
 use tercet::agent::service::{
-    BatcherServiceRings, ReaderServiceRings, RunSave, ServicePlan, ServiceRunner, service_rings,
+    AllServiceRings, BatcherServiceRings, ReaderServiceRings, RunSave, ServicePlan, ServiceRunner,
+    service_rings,
 };
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::prng::Prng;
@@ -77,8 +78,8 @@ impl SimService {
         let is_woken = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_woken);
         let wake = WakeHandle::new(move || flag.store(true, Ordering::Relaxed));
-        let (of_batcher, of_reader, rings) =
-            service_rings([WakeHandle::none(), WakeHandle::none(), wake.clone()], commit_tail.clone());
+        let AllServiceRings { of_batcher, of_reader, of_runner: rings } =
+            service_rings(WakeHandle::none(), WakeHandle::none(), wake.clone(), commit_tail.clone());
         let run_save: RunSave = |write| {
             BEGUN.set(Some(write));
             Ok(())
@@ -86,7 +87,7 @@ impl SimService {
         let name = plan.name.clone();
         let limits = site.shape.batcher.service;
         let runner =
-            ServiceRunner::new(plan, site.id, limits, rings, (Default::default(), run_save), control.clone());
+            ServiceRunner::new(plan, site.id, limits, rings, Default::default(), run_save, control.clone());
         let mut prng = Prng::new(!site.seed ^ kind as u64);
         let now_ns = site.world.borrow().now_ns();
         let delay_ns = [50_000, NS_PER_MS, 20 * NS_PER_MS][prng.below(3) as usize];

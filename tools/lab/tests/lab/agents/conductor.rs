@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tercet::agent::Agent;
 use tercet::agent::batcher::Pins;
-use tercet::agent::conductor::{Conductor, ConductorSettings};
+use tercet::agent::conductor::{Conductor, ConductorSettings, Ports};
 use tercet::agent::connections::access::Access;
 use tercet::agent::rings::control::Control;
 use tercet::agent::rings::make_rings;
@@ -45,7 +45,7 @@ fn conductor() -> (Conductor<PipeNet>, Backlog) {
         seed: 1,
     };
     let backlog = Backlog::default();
-    let ports = (Backlog::default(), backlog.clone());
+    let ports = Ports { peer: Backlog::default(), client: backlog.clone() };
     let control = Control::new();
     let conductor =
         Conductor::new(PipeNet, settings, ports, Pins::new(), rings.conductor, control, &counters);
