@@ -2,6 +2,9 @@
 //! entries.
 //!
 //! Every entry is applied once and in order (PITFALLS 38). No subscriber sees an entry that is not committed (29).
+//!
+//! This file moves the applied position of the log. It passes each entry to the parts that depend on it: publishing, members, retention,
+//! the archive's rules, and the services.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -34,6 +37,7 @@ impl<C: Clock> Batcher<C> {
                 let _ = self.cx.rings.to_delivery.push(DeliveryNotice::Committed(entry));
             }
         }
+
         let applied = self.cx.log.applied();
         self.cx.rings.commit_tail.set_committed(applied.index.0, applied.last_offset().0);
         self.set_commit_hint();
@@ -43,6 +47,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn apply(&mut self, entry: &Entry) {
+        // The state of an installed checkpoint can be ahead of the log. Entries that it contains must not change it again.
         if !self.publishing.contains(entry.index()) {
             if !self.publishing.apply(entry, &self.cx) {
                 return;
@@ -59,6 +64,7 @@ impl<C: Clock> Batcher<C> {
             self.retention.apply_trim(entry.index(), log_start, &mut self.cx);
             self.warn_of_unread(deleted);
         }
+
         let next_offset = self.cx.log.applied().next_offset;
         self.cx.log.set_applied(entry);
         self.write_times.note_entry(entry.header());

@@ -1,5 +1,8 @@
 //! What each part of the batcher gets as an argument: settings, the time of this turn, the Raft core, the end of the log, and
 //! the rings to other agents.
+//!
+//! A part can't borrow the whole batcher, because it is one of its fields. So the state that all parts share is here. Replies and
+//! commands for the log writer must not be lost: if their ring is full, they wait in a backlog.
 
 use super::log_tail::LogTail;
 use super::settings::{BatcherCounters, BatcherSettings};
@@ -15,6 +18,14 @@ use crate::protocol::peer::DiskSpace;
 use crate::raft::Raft;
 use crate::stream::KnownProducer;
 use crate::tables::Tables;
+
+/// Why a client's request is refused.
+#[derive(Clone)]
+pub struct Refusal<Code> {
+    pub code: Code,
+    /// The explanation that the client gets.
+    pub text: String,
+}
 
 pub struct Context {
     pub settings: BatcherSettings,
@@ -33,7 +44,7 @@ pub struct Context {
     /// The first event that no node's service has applied.
     pub service_position: Offset,
     /// Why this node's tables take no puts now.
-    pub refusal_of_puts: Option<(PublishErrorCode, String)>,
+    pub refusal_of_puts: Option<Refusal<PublishErrorCode>>,
     /// While this leader's tables are full: their recent rows. Puts that grow none of them can't add to that size.
     pub full_rows: Option<Box<Tables>>,
     /// The space for further segments on this node's disk, if it is known.
@@ -83,9 +94,9 @@ impl Context {
     }
 
     /// Why the tables don't take these encoded events now.
-    pub fn find_refusal_of_rows(&self, events: &[u8]) -> Option<&(PublishErrorCode, String)> {
+    pub fn find_refusal_of_rows(&self, events: &[u8]) -> Option<&Refusal<PublishErrorCode>> {
         let refusal = self.refusal_of_puts.as_ref()?;
-        let full = self.full_rows.as_ref().filter(|_| refusal.0 == PublishErrorCode::TablesFull);
+        let full = self.full_rows.as_ref().filter(|_| refusal.code == PublishErrorCode::TablesFull);
         let is_refused = |event: EventView<'_>| match full {
             Some(full) => full.is_grown_by(&event),
             None => event.row().is_some_and(|row| row.value.is_some()),

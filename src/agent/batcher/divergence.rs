@@ -1,5 +1,9 @@
 //! Signs that this node's log and another one differ where they must not. The node stops and changes nothing, because it
 //! cannot know which of the two logs is right.
+//!
+//! Raft assumes that no node forgets a vote or an entry. A data directory that was restored from an old copy breaks that assumption, and
+//! the Raft core would then overwrite entries silently. So each message is checked before the core gets it. The signs are two leaders in
+//! one term, two entries with one index and term, and a leader that lacks a committed entry.
 
 use super::Batcher;
 use crate::agent::rings::commands::PeerMessageBody;

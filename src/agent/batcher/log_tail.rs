@@ -5,6 +5,9 @@
 //! ```
 //!
 //! A follower may apply an entry before its own disk has it: the others have committed it.
+//!
+//! The Raft core knows only indexes and terms, and the batcher must not wait for a file. So [`LogTail`] keeps each entry until it is both
+//! applied and written. It also gives the next entry its offset, chain value and times. It does no I/O.
 
 use super::recent_chains::RecentChains;
 use crate::base::clock::NS_PER_S;
@@ -43,6 +46,14 @@ impl From<&LogBase> for LogPosition {
     fn from(base: &LogBase) -> Self {
         Self { index: base.id.index, chain: base.chain, next_offset: base.next_offset }
     }
+}
+
+/// The end of the entries that are both applied and in this node's files.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadableEnd {
+    pub index: LogIndex,
+    /// The last event up to that entry.
+    pub last_offset: Offset,
 }
 
 /// The newest entries, and how far the log is appended, written, flushed and applied.
@@ -130,7 +141,7 @@ impl LogTail {
         self.unapplied_bytes += entry.len_bytes() as u64;
         self.unwritten_bytes += entry.len_bytes() as u64;
         self.entries.push(entry);
-        self.check();
+        self.assert_order();
     }
 
     /// Removes `first_removed` and everything after it.
@@ -152,7 +163,7 @@ impl LogTail {
         }
         self.appended_at_ns = now_ns;
         self.chains.truncate_from(first_removed, self.last.chain);
-        self.check();
+        self.assert_order();
     }
 
     /// Drops the whole log and continues after `base`. Nothing of the new log is on the disk yet.
@@ -171,7 +182,7 @@ impl LogTail {
         self.unwritten_bytes -= self.bytes_between(self.written, written);
         self.written = written;
         self.flushed = flushed;
-        self.check();
+        self.assert_order();
     }
 
     /// The next entry is committed and applied.
@@ -180,7 +191,7 @@ impl LogTail {
         assert_eq!(entry.header().base_offset, self.applied.next_offset, "offsets are dense");
         self.applied = LogPosition::of(entry);
         self.unapplied_bytes -= entry.len_bytes() as u64;
-        self.check();
+        self.assert_order();
     }
 
     /// Frees memory, but keeps what is not applied, and what the reader cannot read from the files yet.
@@ -189,7 +200,7 @@ impl LogTail {
         if is_idle { self.entries.trim_ahead(keep_from) } else { self.entries.trim(keep_from) }
     }
 
-    fn check(&self) {
+    fn assert_order(&self) {
         assert!(self.applied.index <= self.last.index, "only appended entries are applied");
         assert!(self.flushed <= self.written, "only written entries are flushed");
         assert!(self.written <= self.last.index, "only appended entries are written");
@@ -221,14 +232,14 @@ impl LogTail {
     }
 
     /// The last entry that is applied and in this node's files, and the last event up to there.
-    pub fn readable(&self) -> (LogIndex, Offset) {
+    pub fn readable(&self) -> ReadableEnd {
         let index = self.applied.index.min(self.written);
         if index == self.applied.index {
-            return (index, self.applied.last_offset());
+            return ReadableEnd { index, last_offset: self.applied.last_offset() };
         }
         // After a restart behind a checkpoint nothing of the log is in the files yet.
         let next = self.entries.get(index.next()).map_or(Offset(1), |entry| entry.header().base_offset);
-        (index, next.prev())
+        ReadableEnd { index, last_offset: next.prev() }
     }
 
     /// The log's time now: it continues with this node's clock after the last entry.
@@ -321,7 +332,7 @@ mod tests {
         apply(&mut log, 5);
         log.trim_memory(false);
         assert_eq!(log.entries().first_index(), LogIndex(4));
-        assert_eq!(log.readable().0, LogIndex(3));
+        assert_eq!(log.readable().index, LogIndex(3));
         assert!(log.chain_at(LogIndex(1)).is_some(), "chain values are kept longer");
     }
 
@@ -332,7 +343,9 @@ mod tests {
         let base = LogBase { id, chain: 7, next_offset: Offset(90), log_time_ns: 5_000 };
         log.restart_after(&base, NOW_NS);
         assert_eq!((log.last(), log.applied()), (LogPosition::from(&base), LogPosition::from(&base)));
-        assert_eq!((log.written(), log.readable()), (LogIndex::ZERO, (LogIndex::ZERO, Offset(0))));
+        assert_eq!(log.written(), LogIndex::ZERO);
+        assert_eq!(log.readable().index, LogIndex::ZERO);
+        assert_eq!(log.readable().last_offset, Offset(0));
         append(&mut log, 2, 2);
         log.set_written(LogIndex(41), LogIndex(41));
         assert_eq!(log.unwritten_bytes(), log.entries().bytes() / 2);

@@ -3,11 +3,15 @@
 //! ```text
 //! request ─▶ next configuration ─▶ entry appended: in force ─▶ committed: reply to the client
 //! ```
+//!
+//! `members/changes.rs` computes the next configuration. This file checks the request, appends the entry, and replies. The cluster
+//! version, the limit of ids and the archive's rules are in the configuration too, so they change in the same way.
 
 use std::fmt::Display;
 
 use super::Batcher;
-use super::members::{NextConfiguration, encode_members};
+use super::context::Refusal;
+use super::members::{ConfigurationChange, NextConfiguration, encode_members};
 use super::publishing::WaitingRequest;
 use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
@@ -52,14 +56,12 @@ impl<C: Clock> Batcher<C> {
         {
             return self.cx.refuse(reply_to, RequestErrorCode::NotReady, &text);
         }
+        // A learner must have its topic lists before it votes. Otherwise the operator could remove the only node that has them.
         let is_early_promotion = change.kind == ChangeKind::Promote
             && !self.cx.raft.membership().voters().contains(&change.node)
             && self.list_copies.is_copying(change.node, self.cx.now_ns);
-        let next = self.check_may_change().and(if is_early_promotion {
-            Err(ChangeOutcome::NotCaughtUp)
-        } else {
-            Ok(())
-        });
+        let caught_up = if is_early_promotion { Err(ChangeOutcome::NotCaughtUp) } else { Ok(()) };
+        let next = self.check_may_change().and(caught_up);
         let next = next.and_then(|()| self.members.after_change(change, &self.peers, &self.cx));
         self.change_members(reply_to, format_args!("node {}", change.node), next);
     }
@@ -69,11 +71,12 @@ impl<C: Clock> Batcher<C> {
         &mut self,
         reply_to: ReplyTo,
         node: NodeId,
-        (client, peer): (&str, &str),
+        client: &str,
+        peer: &str,
         is_standby: bool,
     ) {
         let obstacle = self.members.obstacle_to("standby nodes", STANDBYS_SINCE, &self.peers, &self.cx);
-        if let Some((code, text)) = obstacle.filter(|_| is_standby && self.cx.raft.is_leader()) {
+        if let Some(Refusal { code, text }) = obstacle.filter(|_| is_standby && self.cx.raft.is_leader()) {
             return self.cx.refuse(reply_to, code, &text);
         }
         let address = |text: &str| text.parse().expect("decoding has checked the address");
@@ -87,13 +90,15 @@ impl<C: Clock> Batcher<C> {
     /// An administrator changes the limit of remembered ids.
     pub(super) fn set_ids_max(&mut self, reply_to: ReplyTo, ids_max: u32) {
         let obstacle = self.members.obstacle_to("limits of ids", IDS_MAX_SINCE, &self.peers, &self.cx);
-        if let Some((code, text)) = obstacle.filter(|_| self.cx.raft.is_leader()) {
+        if let Some(Refusal { code, text }) = obstacle.filter(|_| self.cx.raft.is_leader()) {
             return self.cx.refuse(reply_to, code, &text);
         }
         let newest = self.members.configurations().newest();
         let ids_max = ids_max.clamp(1, IDS_MAX);
-        let next =
-            (newest.ids_max != ids_max).then(|| (Configuration { ids_max, ..newest.clone() }, "is set"));
+        let next = (newest.ids_max != ids_max).then(|| ConfigurationChange {
+            next: Configuration { ids_max, ..newest.clone() },
+            description: "is set",
+        });
         let next = self.check_may_change().map(|()| next);
         self.change_members(reply_to, format_args!("the limit of {ids_max} ids"), next);
     }
@@ -115,9 +120,11 @@ impl<C: Clock> Batcher<C> {
     ) {
         let ReplyTo { connection, request_id } = reply_to;
         let changed = next.and_then(|next| {
-            let Some((next, what)) = next else { return Ok(self.members.configurations().index()) };
+            let Some(ConfigurationChange { next, description }) = next else {
+                return Ok(self.members.configurations().index());
+            };
             let index = self.propose_configuration(&next)?;
-            tracing::info!("{subject} {what} (configuration at index {index})");
+            tracing::info!("{subject} {description} (configuration at index {index})");
             Ok(index)
         });
         let outcome = match changed {

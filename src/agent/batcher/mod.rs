@@ -6,12 +6,15 @@
 //!                                       └──▶ commit.rs ─▶ producers' table, clients, subscribers
 //! ```
 //!
+//! One agent makes all decisions about the log, so they need no locks. It never waits for a disk or a socket: other agents do that, and
+//! report over rings. `do_work` is one turn: it takes their reports, then the requests of clients, and then sends the new entries.
+//!
 //! Several types know how far the log goes, each for its own purpose:
 //!
 //! | type | indexes |
 //! |---|---|
 //! | [`Raft`] | decides: last entry, matched, stable, committed |
-//! | [`LogTail`] | follows the core within a turn: last entry and applied, with offsets and chain values; written and flushed, as reported |
+//! | [`LogTail`] | follows the core within a turn: last entry and applied, with offsets and chain values; written, flushed |
 //! | `LogStore` | what the files contain: appended, written, flushed |
 //! | `LogWriter` | what it has last reported to the batcher |
 //!
@@ -59,14 +62,14 @@ use self::checkpoint::receive::CheckpointReceiver;
 use self::context::Context;
 use self::election::disk_watch::{DiskWatch, owes_old_entries};
 use self::election::leader_watch::LeaderWatch;
-use self::election::raft_timeouts::Timers;
+use self::election::raft_timeouts::RaftTimeouts;
 use self::election::transfer::LeadershipTransfer;
 use self::log_tail::LogTail;
 use self::members::Members;
 use self::peers::{Peer, Peers};
 use self::publishing::Publishing;
 use self::retention::log_start::Retention;
-use self::retention::voter_settings::{VoterSettings, judge_voter};
+use self::retention::voter_settings::{VoterLink, VoterSettings, judge_voter};
 use self::service::Services;
 use self::status::gauges::Gauges;
 use self::status::stages::FlushClock;
@@ -85,7 +88,7 @@ use crate::stream::Producers;
 /// Decides what is in the log: it runs Raft, puts events into entries, and applies what is committed.
 pub struct Batcher<C> {
     cx: Context,
-    timers: Timers,
+    raft_timeouts: RaftTimeouts,
     flush_clock: FlushClock,
     publishing: Publishing<C>,
     members: Members,
@@ -99,12 +102,12 @@ pub struct Batcher<C> {
     write_times: WriteTimes,
     waiting_times: status::waiting::WaitingTimes,
     retention: Retention,
-    archiving: retention::archive::Archiving,
+    archiving: retention::archive::ArchiveTracker,
     list_copies: retention::topic_lists::ListCopies,
     upkeep: upkeep::Upkeep,
     disk_watch: DiskWatch,
     leader_watch: LeaderWatch,
-    /// When the core last reported a change.
+    /// Whether this node was the leader when the Raft core last reported a change of its role.
     was_leader: bool,
     /// When clients learn that there is no leader, unless one is elected before.
     announcement_due_ns: Option<u64>,
@@ -128,13 +131,16 @@ impl<C: Clock> Agent for Batcher<C> {
         work += self.receive_from_log_writer();
         // A flushed vote can make this node the leader. It appends its first entry before it handles what peers have sent.
         self.handle_ready();
+
         work += self.receive_from_conductor();
         self.members.notify_of_members(&mut self.peers, &mut self.cx);
         self.members.report_if_kept_out(&self.peers, &mut self.cx);
         if self.disk_watch.watch(&self.members, &self.peers, &mut self.cx) {
             self.notify_subscribers();
         }
-        work += self.receive_from_peers() + self.receive_searches() + self.receive_archive_news();
+        work += self.receive_from_peers();
+        work += self.receive_searches();
+        work += self.receive_archive_news();
         work += self.fire_timers();
         // Publishers must not be served after a loss of leadership.
         self.handle_ready();
@@ -143,6 +149,7 @@ impl<C: Clock> Agent for Batcher<C> {
         if self.cx.control.is_stopped() {
             return work;
         }
+
         work += self.run_service();
         work += self.expire_rows();
         work += self.take_requests();
@@ -156,12 +163,15 @@ impl<C: Clock> Agent for Batcher<C> {
         if self.cx.control.is_stopped() {
             return work;
         }
+
         work += self.send_to_peers();
         self.peers.report_subscribers(&self.cx);
         self.set_readable();
         self.answer_window_ends();
+        // A report of the log writer needs to wake this thread only if the batcher waits for the disk.
         let is_awaited = self.cx.raft.awaits_own_disk() || !self.cx.is_writer_fast_enough();
         self.cx.rings.commit_tail.await_disk(is_awaited);
+
         self.cx.log.trim_memory(work == 0);
         work += self.encode_checkpoints();
         self.finish_drain();
@@ -171,7 +181,7 @@ impl<C: Clock> Agent for Batcher<C> {
 
     fn next_deadline_ns(&self) -> Option<u64> {
         let deadlines = [
-            self.timers.next_deadline_ns(),
+            self.raft_timeouts.next_deadline_ns(),
             self.publishing.deadline_ns(),
             self.disk_watch.deadline_ns(),
             self.next_due_ns,
@@ -200,14 +210,15 @@ impl<C: Clock> Batcher<C> {
         self.cx.now_ns = now_ns;
         // It is normal to sleep until a deadline, but not far beyond it. A node that was late itself must not suspect others
         // for their silence.
-        let late_ns = self.timers.next_deadline_ns().map_or(0, |deadline| now_ns.saturating_sub(deadline));
+        let late_ns =
+            self.raft_timeouts.next_deadline_ns().map_or(0, |deadline| now_ns.saturating_sub(deadline));
         if late_ns <= self.cx.settings.election.heartbeat_interval_ns {
             return;
         }
         self.leader_watch.note_pause(now_ns, late_ns);
         if !self.cx.raft.is_leader() {
             self.cx.counters.self_suspicions.increment();
-            self.timers.restart_detection(now_ns);
+            self.raft_timeouts.restart_detection(now_ns);
         }
     }
 
@@ -245,6 +256,7 @@ impl<C: Clock> Batcher<C> {
             Durability::Memory => written,
         };
         self.cx.raft.log_stable(generation, stable);
+        // No network is involved. So if this report commits a batch, the whole wait counts as flush time.
         self.publishing.note_report(self.cx.settings.node_id, u64::MAX, None);
         self.flush_clock.store(self.cx.raft.stable_index(), self.cx.raft.commit_index(), self.cx.now_ns);
         self.set_commit_hint();
@@ -257,7 +269,7 @@ impl<C: Clock> Batcher<C> {
         let mut work = 0;
         // There are six timers. More in one turn would mean that one sets itself in the past.
         while work < 8
-            && let Some(kind) = self.timers.take_due(self.cx.now_ns)
+            && let Some(kind) = self.raft_timeouts.take_due(self.cx.now_ns)
         {
             self.cx.raft.timer_fired(kind);
             self.handle_ready();
@@ -277,8 +289,9 @@ impl<C: Clock> Batcher<C> {
         if !is_leader {
             return 0;
         }
+
         let needed = self.find_needed(None);
-        let trim = self.retention.find_trim(needed, self.find_kept(), &self.cx.log, self.cx.now_ns);
+        let trim = self.retention.find_trim(needed, self.protected_log_start(), &self.cx.log, self.cx.now_ns);
         if let Some((log_start, reason)) = trim {
             let Some(index) =
                 self.publishing.append_request(&mut self.cx, |context| encode_trim(context, log_start))
@@ -292,16 +305,22 @@ impl<C: Clock> Batcher<C> {
         if self.age_archive() {
             return 1;
         }
+
+        // Only entries store the log's time. So a quiet log gets a no-op while a deletion or a timer waits for that time.
         let is_due = !self.publishing.has_open_batch()
             && (self.retention.is_time_entry_due(&self.cx.log, self.cx.now_ns)
                 || self.needs_time_for_rows()
                 || self.needs_time_for_trim()
                 || self.needs_time_for_archive());
-        usize::from(is_due && self.publishing.append_request(&mut self.cx, encode_noop).is_some())
+        if !is_due {
+            return 0;
+        }
+        let appended = self.publishing.append_request(&mut self.cx, encode_noop);
+        usize::from(appended.is_some())
     }
 
     /// As leader: this entry and this event stay in the log, whatever the settings say.
-    pub(super) fn find_kept(&self) -> LogStart {
+    pub(super) fn protected_log_start(&self) -> LogStart {
         LogStart { index: self.service_start(), offset: self.find_archive_bound() }
     }
 
@@ -339,8 +358,12 @@ impl<C: Clock> Batcher<C> {
             }
             let Peer { retention, linked_ns, .. } = *peer;
             let link = peer.link.filter(|_| self.members.is_linked(peer));
-            let link = link.map(|link| (link.start, link.features & FEATURE_RETENTION != 0, linked_ns));
-            match judge_voter(retention, link, (self.cx.started_ns, self.cx.now_ns)) {
+            let link = link.map(|link| VoterLink {
+                start: link.start,
+                sends_settings: link.features & FEATURE_RETENTION != 0,
+                linked_ns,
+            });
+            match judge_voter(retention, link, self.cx.started_ns, self.cx.now_ns) {
                 VoterSettings::Known(settings) => voters.push((peer.id(), settings)),
                 VoterSettings::Expected => return None,
                 VoterSettings::Ignored => {}
@@ -352,8 +375,8 @@ impl<C: Clock> Batcher<C> {
 
     /// How much of the committed log is in the files, for the reader.
     fn set_readable(&self) {
-        let (index, offset) = self.cx.log.readable();
-        self.cx.rings.commit_tail.set_readable(index.0, offset.0);
+        let readable = self.cx.log.readable();
+        self.cx.rings.commit_tail.set_readable(readable.index.0, readable.last_offset.0);
     }
 
     /// How much of the committed log is flushed. A restart relies on it.
@@ -409,8 +432,8 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Applied index and the chain value there.
-    pub const fn applied(&self) -> (LogIndex, u64) {
-        (self.cx.log.applied().index, self.cx.log.applied().chain)
+    pub const fn applied(&self) -> LogPosition {
+        self.cx.log.applied()
     }
 
     /// The offset after the last applied event.
@@ -420,8 +443,8 @@ impl<C: Clock> Batcher<C> {
 
     /// Index and chain value of the producers' table. It is ahead of the log while that has not reached an installed
     /// checkpoint.
-    pub fn state(&self) -> (LogIndex, u64) {
-        (self.publishing.position(&self.cx.log).index, self.publishing.position(&self.cx.log).chain)
+    pub fn state(&self) -> LogPosition {
+        self.publishing.position(&self.cx.log)
     }
 
     /// The configuration in force and the committed one.
@@ -441,7 +464,7 @@ impl<C: Clock> Batcher<C> {
         self.peers.find(peer).filter(|peer| peer.link.is_some()).map(Peer::awaits_commits)
     }
 
-    /// How much it holds.
+    /// The sizes of the batcher's buffers and queues.
     pub fn holdings(&self) -> Holdings {
         Holdings {
             unsettled_bytes: self.cx.log.unapplied_bytes(),

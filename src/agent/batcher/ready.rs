@@ -1,4 +1,8 @@
-//! Carrying out what the core wants done, above all with the log.
+//! Carries out the decisions of the Raft core.
+//!
+//! The core does no I/O (rule 2). It collects its decisions in a `Ready`: timeouts, the term and vote to store, changes of the log,
+//! messages, commits, and confirmed reads. This file passes them to the other parts and agents, in that order. The order matters: for
+//! example, an entry must be appended before it can be applied.
 
 use super::Batcher;
 use crate::agent::rings::commands::{LogCommand, SenderCommand};
@@ -21,9 +25,9 @@ impl<C: Clock> Batcher<C> {
     pub(super) fn handle_ready_with(&mut self, mut received: Vec<Entry>) {
         while !self.cx.control.is_stopped() && self.cx.raft.has_ready() {
             let ready = self.cx.raft.ready();
-            self.timers.set_patience(self.patience());
+            self.raft_timeouts.set_patience(self.patience());
             for request in ready.timers {
-                self.timers.apply(request, self.cx.now_ns);
+                self.raft_timeouts.apply(request, self.cx.now_ns);
             }
             if ready.role_changed.is_some() && self.was_leader && !self.cx.raft.is_leader() {
                 self.stop_leading();
@@ -37,12 +41,15 @@ impl<C: Clock> Batcher<C> {
                     return;
                 }
             }
+
             if let Some(change) = ready.role_changed {
+                // This follows the changes of the log, because a new leader must know all its uncommitted entries to find duplicates.
                 if change.role == Role::Leader && !self.was_leader {
                     self.start_leading();
                 }
                 self.announce_leader(change.term, change.leader);
             }
+
             for (to, message) in ready.messages {
                 self.send_message(to, message);
             }

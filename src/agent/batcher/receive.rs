@@ -1,4 +1,7 @@
-//! What peers send, and what the conductor reports about them.
+//! Takes the input about peers: their messages, the conductor's reports of connections, and entries that the reader has fetched.
+//!
+//! The Raft core trusts each message. So this file first checks that the sender is the accepted incarnation of its node, and that the
+//! logs have not diverged. Then it passes the message to the core, or to the part that it concerns. It has no state of its own.
 
 use super::Batcher;
 use super::divergence::is_from_leader;
@@ -104,8 +107,8 @@ impl<C: Clock> Batcher<C> {
         match body {
             PeerMessageBody::RolledBack => self.members.note_rolled_back(&mut self.cx),
             PeerMessageBody::Report(Report::StatePart { part, bytes }, _) => {
-                self.services[kind_of(&part, self.publishing.producers()) as usize]
-                    .receive_part(*part, bytes);
+                let kind = kind_of(&part, self.publishing.producers());
+                self.services[kind as usize].receive_part(*part, bytes);
             }
             PeerMessageBody::Report(Report::CopyRefused { start }, _) => self.members.note_copy(from, start),
             PeerMessageBody::Report(report, start) => {
@@ -114,7 +117,7 @@ impl<C: Clock> Batcher<C> {
                 let report = self.limit_to_confirmed(report);
                 let report = report.and_then(|report| self.receive_for_lists(from, report));
                 if let Some(report) = report.and_then(|report| self.receive_for_archive(from, report)) {
-                    self.peers.note_report(slot, (report, start), self.publishing.clock(), self.cx.now_ns);
+                    self.peers.note_report(slot, report, start, self.publishing.clock(), self.cx.now_ns);
                 }
             }
             // Declines to lead. New clients would be no better off here.
@@ -211,7 +214,7 @@ impl<C: Clock> Batcher<C> {
                 self.answer_time(reply_to, next_offset, &reply.entries);
             }
             (CatchUpPurpose::Repair { question, asked_last }, Some(slot)) => {
-                self.forward_for_repair(slot, reply, (question, asked_last));
+                self.forward_for_repair(slot, reply, question, asked_last);
             }
             (CatchUpPurpose::Replication, Some(slot)) => self.peers.entries_fetched(slot, reply),
             (_, None) => {}

@@ -1,5 +1,9 @@
-//! Requests from clients, as the dispatcher passes them on.
+//! Takes the requests of clients from the dispatcher, and passes each to the part that handles it. It answers `status` itself.
+//!
+//! Requests come on two rings. Those of publishers wait while the log has no capacity. Control requests have their own ring, because an
+//! operator needs answers especially then.
 
+use super::context::Refusal;
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::connections::access::LimitedClient;
@@ -47,7 +51,9 @@ impl<C: Clock> Batcher<C> {
             BatcherRequest::Publish(frame) => {
                 let obstacle = frame.id_bytes.and_then(|bytes| self.obstacle_to_ids(bytes));
                 match obstacle.or_else(|| self.obstacle_to_rows(&frame)) {
-                    Some((code, text)) => Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx),
+                    Some(Refusal { code, text }) => {
+                        Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx)
+                    }
                     None => self.publishing.take_events(frame, 0, &mut self.cx),
                 }
             }
@@ -81,7 +87,7 @@ impl<C: Clock> Batcher<C> {
                     }
                     ClientMessage::OpenConsumer { request_id, name, reset_to } => {
                         let reset_to = self.correct_old_reset(name, reset_to, features);
-                        self.open_consumer(ReplyTo { connection, request_id }, name, reset_to, ("", ""));
+                        self.open_consumer(ReplyTo { connection, request_id }, name, reset_to, "", "");
                     }
                     message => self.answer(connection, limited.as_deref(), message),
                 }
@@ -114,13 +120,13 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::ListMembers { .. } => self.list_members(to),
             ClientMessage::ChangeMember { change, .. } => self.change_member(to, change),
             ClientMessage::AddMember { node, client, peer, .. } => {
-                self.add_member(to, node, (client, peer), false)
+                self.add_member(to, node, client, peer, false)
             }
             ClientMessage::AddStandby { node, client, peer, .. } => {
-                self.add_member(to, node, (client, peer), true)
+                self.add_member(to, node, client, peer, true)
             }
             ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
-            ClientMessage::OffsetAt { unix_ns, .. } => self.find_time(to, unix_ns),
+            ClientMessage::OffsetAt { unix_ns, .. } => self.start_time_search(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.find_window_end(to, unix_ns),
             ClientMessage::Copy { what, from, .. } => self.copy(to, what, from),
             ClientMessage::Query { name, offset, request, .. } => {
@@ -134,12 +140,12 @@ impl<C: Clock> Batcher<C> {
                 self.place_consumer(to, open, is_new);
             }
             ClientMessage::OpenWithFilter { name, filter, .. } => {
-                self.open_consumer(to, name, Offset::ZERO, (filter, ""));
+                self.open_consumer(to, name, Offset::ZERO, filter, "");
             }
             ClientMessage::OpenWithState { name, filter, table, .. } => {
-                self.open_consumer(to, name, Offset::ZERO, (filter, table));
+                self.open_consumer(to, name, Offset::ZERO, filter, table);
             }
-            ClientMessage::FindWaiting { names, .. } => self.find_waiting(to, names, limited),
+            ClientMessage::FindWaiting { names, .. } => self.start_waiting_search(to, names, limited),
             ClientMessage::DeleteConsumer { name, .. } => self.delete_consumer(to, name),
             ClientMessage::ListConsumers { after, .. } => {
                 publishing.list_consumers(to, after, None, limited, cx)
@@ -147,7 +153,7 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::DescribeConsumers { is_single, name, .. } => {
                 self.describe_consumers(to, name, is_single, limited);
             }
-            // These take other ways.
+            // `take_request` handles these.
             ClientMessage::AskArchive { .. }
             | ClientMessage::ChangeArchive { .. }
             | ClientMessage::OpenConsumer { .. }
@@ -170,12 +176,14 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader refuses a frame whose ids have these lengths.
-    fn obstacle_to_ids(&self, IdLengths { least, most }: IdLengths) -> Option<(PublishErrorCode, String)> {
+    fn obstacle_to_ids(&self, IdLengths { least, most }: IdLengths) -> Option<Refusal<PublishErrorCode>> {
         if least == 0 || most > ID_BYTES_MAX {
-            return Some((PublishErrorCode::Malformed, format!("an id must have 1 to {ID_BYTES_MAX} bytes")));
+            let text = format!("an id must have 1 to {ID_BYTES_MAX} bytes");
+            return Some(Refusal { code: PublishErrorCode::Malformed, text });
         }
         let obstacle = self.members.obstacle_to("event ids", IDS_SINCE, &self.peers, &self.cx);
-        obstacle.filter(|_| self.cx.raft.is_leader()).map(|(_, text)| (PublishErrorCode::NeedsUpgrade, text))
+        let obstacle = obstacle.filter(|_| self.cx.raft.is_leader())?;
+        Some(Refusal { code: PublishErrorCode::NeedsUpgrade, text: obstacle.text })
     }
 
     fn list_members(&mut self, ReplyTo { connection, request_id }: ReplyTo) {
@@ -187,13 +195,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// `filter` and `table` can be empty.
-    fn open_consumer(
-        &mut self,
-        reply_to: ReplyTo,
-        name: &str,
-        reset_to: Offset,
-        (filter, table): (&str, &str),
-    ) {
+    fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset, filter: &str, table: &str) {
         let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE;
         let filter = &if can_store { join_filter(filter, table) } else { String::new() };
         let obstacle = match table {
@@ -202,7 +204,7 @@ impl<C: Clock> Batcher<C> {
         };
         let open = OpenProducer { consumer: Some(reset_to), filter, ..name.into() };
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
-            Some((code, text)) => self.cx.refuse(reply_to, code, &text),
+            Some(Refusal { code, text }) => self.cx.refuse(reply_to, code, &text),
             None => self.publishing.open_consumer(reply_to, open, false, &mut self.cx),
         }
     }
@@ -252,12 +254,9 @@ impl<C: Clock> Batcher<C> {
             version: self.cx.settings.version,
             counters: Vec::new(),
         };
-        let reply = BatcherReply::status(
-            connection,
-            status,
-            &[self.services.each_ref().map(|it| it.texts(limited)).concat(), self.cx.registry.snapshot()]
-                .concat(),
-        );
+        let service_texts = self.services.each_ref().map(|service| service.texts(limited)).concat();
+        let counters = [service_texts, self.cx.registry.snapshot()].concat();
+        let reply = BatcherReply::status(connection, status, &counters);
         self.cx.reply(reply);
     }
 

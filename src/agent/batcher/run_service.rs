@@ -1,4 +1,8 @@
 //! Connects the service and the tables with the other parts of the batcher.
+//!
+//! A node has up to two state machines: the program's service, and the built-in tables. `service/` decides for each one, from a read-only
+//! `View` of the batcher. This file carries out the decisions that change other parts: it opens a new service, requests a transfer of
+//! leadership, and stores in the `Context` whether puts are refused.
 
 use super::Batcher;
 use super::service::{Services, View, service_start};
@@ -26,9 +30,14 @@ impl<C: Clock> Batcher<C> {
         self
     }
 
-    /// The condition of a service on this node, and its problem.
-    pub fn service_report(&self, kind: ServiceKind) -> (&ServiceReport, Option<&str>) {
+    /// The condition of a service on this node.
+    pub fn service_report(&self, kind: ServiceKind) -> &ServiceReport {
         self.services[kind as usize].report()
+    }
+
+    /// Why a service on this node has stopped, or can't begin.
+    pub fn service_problem(&self, kind: ServiceKind) -> Option<&str> {
+        self.services[kind as usize].problem()
     }
 
     /// The applied entry, if an erasure after it would reach all snapshots of the tables.
@@ -59,9 +68,9 @@ impl<C: Clock> Batcher<C> {
             if !services.is_used() {
                 continue;
             }
-            work += services.take_from_service(publishing, cx)
-                + services.send_parts(publishing.producers(), peers, cx)
-                + services.append_parts(publishing, cx);
+            work += services.take_from_service(publishing, cx);
+            work += services.send_parts(publishing.producers(), peers, cx);
+            work += services.append_parts(publishing, cx);
             if services.begin_update(cx.now_ns) {
                 services.end_overdue_queries(cx);
                 self.update_service(kind);
@@ -75,15 +84,17 @@ impl<C: Clock> Batcher<C> {
         // Otherwise the two kinds could pass leadership back and forth.
         let (other, view) = self.services_with_view(if kind == Tables { Program } else { Tables });
         let worse = other.find_worse_nodes(&view);
-        let other = other.find_claim(&view);
+        let other_claim = other.find_claim(&view);
+
         let (services, view) = self.services_with_view(kind);
         let mut report = services.update_local_service(&view);
         let new_service = services.find_new_service(&view);
-        services.arrange_save(&mut report, other, &view);
+        services.arrange_save(&mut report, other_claim, &view);
         let is_allowed = |node| may_transfer && !worse.contains(&node);
         if let Some(target) = services.find_better_leader(&report, is_allowed, &view) {
             self.transfer.request(target, None, self.cx.now_ns);
         }
+
         if let Some(name) = new_service {
             self.publishing.open_service(&name, self.retention.log_start(), &mut self.cx);
         }

@@ -10,7 +10,8 @@ use super::status::gauges::Gauges;
 use super::status::stages::FlushClock;
 use super::{
     Batcher, BatcherSettings, CheckpointReceiver, Configurations, DiskWatch, LeaderWatch, LeadershipTransfer,
-    LogPosition, LogTail, Members, Peers, Publishing, RecentChains, Retention, Services, Timers, WriteTimes,
+    LogPosition, LogTail, Members, Peers, Publishing, RaftTimeouts, RecentChains, Retention, Services,
+    WriteTimes,
 };
 use crate::agent::rings::BatcherRings;
 use crate::agent::rings::backlog::Backlog;
@@ -84,7 +85,7 @@ impl<C: Clock> Batcher<C> {
         rings.commit_tail.set_committed(start.applied.index.0, start.applied.last_offset().0);
         rings.commit_tail.set_log_start(start.log_start.offset.0);
         Self {
-            timers: Timers::new(settings.election, settings.seed),
+            raft_timeouts: RaftTimeouts::new(settings.election, settings.seed),
             flush_clock: FlushClock::default(),
             publishing: Publishing::new(clock, &settings, start.producers, start.applied, start.ahead),
             members: Members::new(
@@ -103,7 +104,7 @@ impl<C: Clock> Batcher<C> {
             write_times: start.write_times,
             waiting_times: super::status::waiting::WaitingTimes::default(),
             retention: Retention::recover(start.log_start, start.marks, start.needs_checkpoint),
-            archiving: super::retention::archive::Archiving::new(rules, counters),
+            archiving: super::retention::archive::ArchiveTracker::new(rules, counters),
             list_copies: Default::default(),
             upkeep: super::upkeep::Upkeep::new(counters),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),

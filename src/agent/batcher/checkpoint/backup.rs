@@ -1,4 +1,7 @@
 //! Copies of the log and of the state for `tercet backup`. Every node makes them, in any role.
+//!
+//! The client requests one piece after the other. It gets only committed entries, which the reader fetches from the files. The only state
+//! is the encoded checkpoint, which stays in memory so that all its pieces belong together.
 
 use crate::agent::batcher::Batcher;
 use crate::agent::repair::clip_answer;
@@ -22,10 +25,10 @@ impl<C: Clock> Batcher<C> {
         // Entries before the start of the log may be deleted at any time.
         let first = first.max(self.retention.log_start().index);
         let purpose = CatchUpPurpose::Backup(reply_to);
-        let (upto, _) = self.cx.log.readable();
+        let upto = self.cx.log.readable().index;
         let peer = self.cx.settings.node_id;
         let request = CatchUpRequest { purpose, peer, first, upto, bytes_max: COPY_BYTES_MAX };
-        // The client then asks the leader.
+        // This log begins after an entry that a service needs, so its backup could not be restored. The client then asks the leader.
         let is_incomplete = first == self.retention.log_start().index && self.service_start() < first;
         if first > upto || is_incomplete || self.cx.rings.to_reader.push(request).is_err() {
             self.send_copied_log(reply_to, Vec::new());
@@ -55,7 +58,7 @@ impl<C: Clock> Batcher<C> {
     /// The checkpoint of a backup stays in memory until its last part is sent, or another backup begins.
     fn copy_checkpoint(&mut self, reply_to: ReplyTo, from: usize) {
         if from == 0 {
-            self.backup_checkpoint = self.take_checkpoint_copy().map(|(order, _)| order.image);
+            self.backup_checkpoint = self.take_checkpoint_copy().map(|copy| copy.request.image);
         }
         let image = self.backup_checkpoint.clone().unwrap_or_default();
         let to = from.saturating_add(COPY_BYTES_MAX).min(image.len());

@@ -1,5 +1,8 @@
 //! Encodes the applied state, for this node's files, a peer or a backup. A table with a million ids would hold up heartbeats, so
 //! it is encoded in pieces. Nobody waits for this node's own checkpoint, so a pause follows each piece of that.
+//!
+//! One checkpoint is encoded at a time, in [`Encoder`]. The node's own checkpoint then goes to the log writer. A copy waits until
+//! `send.rs` or `backup.rs` takes it. `retention/checkpoint_schedule.rs` decides when the node's own checkpoint is due.
 
 use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::LogCommand;
@@ -26,16 +29,25 @@ struct Draft {
     runs: TermRuns,
     /// It is for a peer or a backup.
     is_copy: bool,
+    /// A copy or a full disk waits for this checkpoint, so no pause follows a piece.
     is_awaited: bool,
     piece_bytes: usize,
     next_piece_ns: u64,
 }
 
+/// An encoded checkpoint for a peer or a backup.
+pub(super) struct CheckpointCopy {
+    pub request: CheckpointRequest,
+    /// The entry at which the state ends.
+    pub end: LogBase,
+    finished_ns: u64,
+}
+
 #[derive(Default)]
 pub(in super::super) struct Encoder {
     draft: Option<Draft>,
-    /// A finished copy, where it ends, and since when it waits.
-    copy: Option<(CheckpointRequest, LogBase, u64)>,
+    /// A finished copy that nobody has taken yet.
+    copy: Option<CheckpointCopy>,
 }
 
 impl Encoder {
@@ -46,7 +58,7 @@ impl Encoder {
 
 impl<C: Clock> Batcher<C> {
     pub(in super::super) fn encode_checkpoints(&mut self) -> usize {
-        self.encoder.copy.take_if(|(.., since_ns)| self.cx.now_ns > *since_ns + COPY_AGE_NS_MAX);
+        self.encoder.copy.take_if(|copy| self.cx.now_ns > copy.finished_ns + COPY_AGE_NS_MAX);
         self.hurry_if_space_is_short();
         // After a failure to apply an entry the state is incomplete.
         if self.retention.checkpoints.is_due(self.cx.now_ns)
@@ -60,7 +72,7 @@ impl<C: Clock> Batcher<C> {
         self.continue_checkpoint()
     }
 
-    /// Trimmed files go only after a checkpoint, so it must not pause then.
+    /// Trimmed files go only after a checkpoint, so the encoding must not pause while space is short.
     fn hurry_if_space_is_short(&mut self) {
         if self.is_disk_space_short() {
             self.encoder.draft.iter_mut().for_each(|draft| draft.is_awaited = true);
@@ -75,13 +87,13 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// A recent state, and the entry at which it ends. `None`: call again in a later turn.
-    pub(super) fn take_checkpoint_copy(&mut self) -> Option<(CheckpointRequest, LogBase)> {
+    pub(super) fn take_checkpoint_copy(&mut self) -> Option<CheckpointCopy> {
         // The copy has to wait for an unfinished checkpoint.
         self.encoder.draft.iter_mut().for_each(|draft| draft.is_awaited = true);
         if self.encoder.copy.is_none() && self.begin_checkpoint(true).is_some() {
             self.continue_checkpoint();
         }
-        self.encoder.copy.take().map(|(request, end, _)| (request, end))
+        self.encoder.copy.take()
     }
 
     /// Returns the size of the producers' table. `None`: another one is being encoded, the state is ahead of the log, or no
@@ -94,6 +106,7 @@ impl<C: Clock> Batcher<C> {
         {
             return None;
         }
+
         let id = EntryId::new(self.cx.raft.term_at(applied.index)?, applied.index);
         let chain = applied.chain;
         let next_offset = applied.next_offset;
@@ -109,6 +122,7 @@ impl<C: Clock> Batcher<C> {
             producers: Vec::new(),
         });
         let bytes = image.append(|out| self.publishing.producers_mut().begin_state(out) + out.len());
+
         let log_start = self.retention.log_start();
         let runs = self.cx.raft.log().clone();
         let end = LogBase { id, chain, next_offset, log_time_ns };
@@ -132,7 +146,7 @@ impl<C: Clock> Batcher<C> {
         {
             let request = CheckpointRequest { image: image.finish().into(), id: end.id, log_start, runs };
             if is_copy {
-                self.encoder.copy = Some((request, end, self.cx.now_ns));
+                self.encoder.copy = Some(CheckpointCopy { request, end, finished_ns: self.cx.now_ns });
             } else {
                 self.cx.counters.checkpoints.increment();
                 // The writer gets all applied entries before it, so a slow disk does not delay it.

@@ -1,4 +1,8 @@
 //! Receiving a leader's checkpoint and restarting the log from it (decision 0027).
+//!
+//! A follower can't catch up by entries if the leader has trimmed them. It gets a checkpoint in chunks, and a *base*: the entry after
+//! which its new log starts. An installation replaces the log, the producers' table and the configurations, and can't be undone. So the
+//! whole checkpoint is checked first, and the node stops if the checkpoint contradicts its committed entries.
 
 use std::sync::Arc;
 
@@ -71,6 +75,7 @@ impl<C: Clock> Batcher<C> {
                 return self.stop_for_lost_commit(from, id.index);
             }
         }
+
         let (received, memberships) = match self.check_checkpoint(&chunk, image) {
             Ok(checked) => checked,
             Err(reason) => return tracing::warn!("refused a checkpoint from node {from}: {reason}"),
@@ -92,6 +97,8 @@ impl<C: Clock> Batcher<C> {
         if let Some((id, _)) = ends.into_iter().find(|(id, chain)| self.is_different(*id, *chain)) {
             return self.stop_for_different_entry(from, id);
         }
+
+        // If the core decides to install the checkpoint, `handle_ready` calls `install_checkpoint`, which takes it from here.
         self.checkpoint_receiver.received = Some(received);
         self.cx.raft.checkpoint_received(from, chunk.term, chunk.base.id, memberships);
         self.handle_ready();
@@ -154,6 +161,7 @@ impl<C: Clock> Batcher<C> {
         if !continues_log {
             self.distrust_archive(log_start);
         }
+
         let Checkpoint { chain, next_offset, .. } = checkpoint;
         let state = LogPosition { index: state_id.index, chain, next_offset };
         self.encoder = Default::default();
@@ -165,6 +173,7 @@ impl<C: Clock> Batcher<C> {
         self.retention.restart(log_start);
         self.follow_archive_rules(None);
         self.peers.forget_entries();
+
         self.cx.rings.terms.follow(&TermRuns::after(id), id.index);
         self.cx.rings.commit_tail.set_committed(id.index.0, base.next_offset.prev().0);
         self.cx.rings.commit_tail.set_log_start(log_start.offset.0);
@@ -176,7 +185,8 @@ impl<C: Clock> Batcher<C> {
     /// The archive can have events from the old log that the cluster has given up (decision 0008). Call this before any other agent
     /// learns of the new log.
     fn distrust_archive(&mut self, new_start: LogStart) {
-        let (rules, old_start) = self.archive_rules();
+        let rules = self.archive_rules();
+        let old_start = self.log_start_offset();
         if rules.index > LogIndex::ZERO {
             self.cx.rings.archive_rules.set_new_log_start(new_start.index);
             self.cx.send_to_writer(LogCommand::NoteReplacedLog(ReplacedLog { old_start, new_start }));

@@ -1,4 +1,7 @@
 //! Answering peers that repair damaged entries (`agent/repair`). Any node answers, in any role and term.
+//!
+//! The reader fetches the entries, for one request of each peer at a time. If this node can't send them, its answer says why: they are
+//! absent, damaged or trimmed, or the node is unsure. This file never changes the log.
 
 use crate::agent::batcher::Batcher;
 use crate::agent::repair::{ANSWER_BYTES, clip_answer};
@@ -24,7 +27,7 @@ impl<C: Clock> Batcher<C> {
             let is_absent =
                 first > self.cx.log.last().index && self.members.hard_state().has_lost_nothing_from(first);
             let state = if is_absent { CopyState::Absent } else { CopyState::Unsure };
-            return self.answer_repair((slot, question), (first, last), state, Vec::new());
+            return self.answer_repair(slot, question, first, last, state, Vec::new());
         }
         let purpose = CatchUpPurpose::Repair { question, asked_last: last };
         let peer = self.peers[slot].id();
@@ -38,31 +41,35 @@ impl<C: Clock> Batcher<C> {
         &mut self,
         slot: usize,
         reply: CatchUpReply,
-        (question, asked_last): (u64, LogIndex),
+        question: u64,
+        asked_last: LogIndex,
     ) {
         self.peers.set_reading_for_repair(slot, false);
         let first = reply.first;
-        let (last, state, entries) = match reply.entries {
+        let mut answer =
+            |last, state, entries| self.answer_repair(slot, question, first, last, state, entries);
+        match reply.entries {
             Ok(mut entries) => match clip_answer(&mut entries) {
-                Some(last) => (last, CopyState::Held, entries),
-                None => (asked_last, CopyState::Unsure, entries),
+                Some(last) => answer(last, CopyState::Held, entries),
+                None => answer(asked_last, CopyState::Unsure, entries),
             },
             Err(ReadError::Corrupt(damage)) => {
                 let state = if damage.first == first { CopyState::Damaged } else { CopyState::Unsure };
-                (first, state, Vec::new())
+                answer(first, state, Vec::new())
             }
             // Trimmed entries were committed, so `Absent` would be wrong.
             Err(ReadError::Trimmed { first: kept, .. }) => {
-                (kept.prev().clamp(first, asked_last), CopyState::Trimmed, Vec::new())
+                answer(kept.prev().clamp(first, asked_last), CopyState::Trimmed, Vec::new())
             }
-        };
-        self.answer_repair((slot, question), (first, last), state, entries);
+        }
     }
 
     fn answer_repair(
         &mut self,
-        (slot, question): (usize, u64),
-        (first, last): (LogIndex, LogIndex),
+        slot: usize,
+        question: u64,
+        first: LogIndex,
+        last: LogIndex,
         state: CopyState,
         entries: Vec<Entry>,
     ) {

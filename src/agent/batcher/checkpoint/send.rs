@@ -2,7 +2,11 @@
 //!
 //! The peer gets the state, and then the log from where it is to start. Entries that the state contains already are stored
 //! there and not applied again. A peer that cannot fetch the log as fast as it is trimmed gets only the state.
+//!
+//! The state alone would be simpler. But replacing all nodes in turn would then lose the events that retention should keep. This file
+//! chooses where the peer's log starts; `peers/checkpoint.rs` sends the chunks.
 
+use super::encode::CheckpointCopy;
 use crate::agent::batcher::Batcher;
 use crate::base::clock::Clock;
 use crate::base::ids::EntryId;
@@ -42,18 +46,19 @@ impl<C: Clock> Batcher<C> {
         let failures = self.peers[slot].checkpoint.failures(incarnation, self.retention.log_start().index);
         let is_too_slow = failures >= ATTEMPTS_MAX;
         let needed = self.find_needed(Some(peer));
-        let kept = self.find_kept();
+        let kept = self.protected_log_start();
         let find_start =
             |needed| self.retention.log_start_for_peer(needed, kept, &self.cx.log, self.cx.now_ns);
         let with_slack = find_start(Some(needed));
         // At the end of the slack, the next trim overtakes a slow peer.
         let wanted = if failures == 0 { with_slack } else { find_start(None) };
         let base = if is_too_slow { self.base_after_applied() } else { self.base_for_peer(slot, wanted)? };
-        let (order, end) = self.take_checkpoint_copy()?;
+        let CheckpointCopy { request, end, .. } = self.take_checkpoint_copy()?;
         // The log has grown while the state was encoded.
         let base = if base.id.index > end.id.index { end } else { base };
+
         let start = base.log_start();
-        let id = order.id;
+        let id = request.id;
         tracing::info!(
             "node {peer} needs entries that were trimmed: sending it the checkpoint at {id}, and the log from index {}",
             start.index
@@ -73,7 +78,7 @@ impl<C: Clock> Batcher<C> {
             );
         }
         self.cx.counters.checkpoints_sent.increment();
-        self.peers.start_checkpoint(slot, order, base, incarnation, failures);
+        self.peers.start_checkpoint(slot, request, base, incarnation, failures);
         Some(())
     }
 

@@ -64,7 +64,8 @@ impl DiskWatch {
     /// A slow disk that still finishes steps is not stalled.
     fn check_steps(&mut self, now_ns: u64) {
         let steps = self.disk_progress.finished_steps();
-        if std::mem::replace(&mut self.steps, steps) != steps {
+        if self.steps != steps {
+            self.steps = steps;
             self.note_progress(now_ns);
         }
     }
@@ -85,7 +86,9 @@ impl DiskWatch {
     fn update(&mut self, is_report_owed: bool, now_ns: u64) -> bool {
         self.owed_since_ns = is_report_owed.then(|| self.owed_since_ns.unwrap_or(now_ns));
         let is_stalled = self.hangs(now_ns) || self.refusal.is_some();
-        std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled
+        let has_changed = self.is_stalled != is_stalled;
+        self.is_stalled = is_stalled;
+        has_changed
     }
 
     fn hangs(&self, now_ns: u64) -> bool {

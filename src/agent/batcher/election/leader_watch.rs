@@ -1,5 +1,9 @@
 //! Logging each leader change once, with its reason. When elections repeatedly replace leaders that are alive, this node
 //! waits longer before it gives up a silent leader (decision 0004).
+//!
+//! A short timeout makes failover fast, but then each pause of a processor causes an election. So the timeout is raised only after
+//! evidence: a *false election*, whose replaced leader turns out to be alive. This file changes only [`LeaderWatch`] and counters;
+//! `raft_timeouts.rs` computes the timeouts.
 
 use crate::agent::batcher::context::Context;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
@@ -13,6 +17,21 @@ const FALSE_ELECTIONS_WINDOW_NS: u64 = 30 * NS_PER_S;
 /// The timeout stays raised until there was no false election for this long.
 const BACKOFF_NS: u64 = 600 * NS_PER_S;
 
+/// Why a leader does not lead any more, as this node sees it.
+pub struct LossCause {
+    /// The text for the log.
+    pub reason: String,
+    /// The leader was silent, or had no quorum, but was still connected. So the election may have been needless.
+    pub may_be_alive: bool,
+}
+
+impl LossCause {
+    /// A cause after which the election never counts as a false one.
+    pub const fn certain(reason: String) -> Self {
+        Self { reason, may_be_alive: false }
+    }
+}
+
 /// How this node lost its leader, or its own leadership.
 #[derive(Debug)]
 struct Loss {
@@ -22,6 +41,19 @@ struct Loss {
     may_be_alive: bool,
     /// It has sent a message since.
     is_alive: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReplacedLeader {
+    node: NodeId,
+    lost_ns: u64,
+}
+
+/// A time in which this node did not run.
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    end_ns: u64,
+    length_ns: u64,
 }
 
 /// Elections that replaced a leader that was alive.
@@ -52,18 +84,17 @@ pub struct LeaderWatch {
     /// How it was lost. `None` while it leads.
     loss: Option<Loss>,
     /// A replaced leader that may be alive, and when it was lost. It has sent no message since.
-    replaced: Option<(NodeId, u64)>,
+    replaced: Option<ReplacedLeader>,
     /// When to log that there is no leader. `None` while there is one.
     next_report_ns: Option<u64>,
-    /// The end and the length of this node's last pause.
-    pause: Option<(u64, u64)>,
+    last_pause: Option<Pause>,
     false_elections: FalseElections,
 }
 
 impl LeaderWatch {
     /// This node did not run for `length_ns`.
     pub const fn note_pause(&mut self, now_ns: u64, length_ns: u64) {
-        self.pause = Some((now_ns, length_ns));
+        self.last_pause = Some(Pause { end_ns: now_ns, length_ns });
     }
 
     pub const fn start(&mut self, term: Term) {
@@ -77,7 +108,7 @@ impl LeaderWatch {
 
     /// The next message of `peer` may come from a new process.
     pub fn connection_changed(&mut self, peer: NodeId) {
-        self.replaced = self.replaced.filter(|(leader, _)| *leader != peer);
+        self.replaced = self.replaced.filter(|replaced| replaced.node != peer);
         if let (Some((leader, _)), Some(loss)) = (self.newest, &mut self.loss)
             && leader == peer
         {
@@ -103,11 +134,12 @@ impl LeaderWatch {
 
     /// How long this node did not run, if that was lately.
     pub fn last_pause_ns(&self, now_ns: u64) -> Option<u64> {
-        let pause = self.pause.filter(|(at_ns, _)| now_ns.saturating_sub(*at_ns) < NS_PER_S);
-        pause.map(|(_, length_ns)| length_ns)
+        let pause = self.last_pause.filter(|pause| now_ns.saturating_sub(pause.end_ns) < NS_PER_S);
+        pause.map(|pause| pause.length_ns)
     }
 
-    pub fn lose(&mut self, reason: String, may_be_alive: bool, now_ns: u64) {
+    pub fn note_loss(&mut self, cause: LossCause, now_ns: u64) {
+        let LossCause { reason, may_be_alive } = cause;
         self.loss = Some(Loss { at_ns: now_ns, reason, may_be_alive, is_alive: false });
     }
 
@@ -133,7 +165,7 @@ impl LeaderWatch {
         } else {
             tracing::info!("leader changed from node {old} to node {leader} (term {term}): {reason}");
         }
-        self.replaced = loss.may_be_alive.then_some((old, loss.at_ns));
+        self.replaced = loss.may_be_alive.then_some(ReplacedLeader { node: old, lost_ns: loss.at_ns });
         if loss.is_alive || old == leader || old == cx.settings.node_id {
             self.note_alive(old, cx);
             return None;
@@ -152,12 +184,12 @@ impl LeaderWatch {
 
     /// `node` is alive. If it was replaced for its silence, that was a false election.
     fn note_alive(&mut self, node: NodeId, cx: &Context) {
-        let Some((_, at_ns)) = self.replaced.take_if(|(leader, _)| *leader == node) else {
+        let Some(replaced) = self.replaced.take_if(|replaced| replaced.node == node) else {
             return;
         };
         cx.counters.false_elections.increment();
         let was_backing_off = self.is_backing_off();
-        self.false_elections.add(at_ns);
+        self.false_elections.add(replaced.lost_ns);
         if !was_backing_off && self.is_backing_off() {
             let raised_ms = cx.settings.election.raised_detection_ns().unwrap_or(0) / NS_PER_MS;
             cx.counters.raised_detection_ms.set(raised_ms);
@@ -187,7 +219,8 @@ impl LeaderWatch {
             self.next_report_ns = None;
             return false;
         }
-        let is_due = *self.next_report_ns.get_or_insert(now_ns + NO_LEADER_AFTER_NS) <= now_ns;
+        let report_ns = *self.next_report_ns.get_or_insert(now_ns + NO_LEADER_AFTER_NS);
+        let is_due = report_ns <= now_ns;
         if is_due {
             self.next_report_ns = Some(now_ns + NO_LEADER_EVERY_NS);
         }

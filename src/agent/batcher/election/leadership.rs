@@ -1,8 +1,11 @@
 //! Who leads: notifying clients of a new leader, explaining why the old one was lost, and passing leadership on.
+//!
+//! This file connects the Raft core with `leader_watch.rs`, `disk_watch.rs` and `transfer.rs`. It changes which leader is announced to
+//! clients, and starts and finishes transfers.
 
 use std::collections::BTreeMap;
 
-use super::leader_watch::NO_LEADER_AFTER_NS;
+use super::leader_watch::{LossCause, NO_LEADER_AFTER_NS};
 use super::raft_timeouts::Patience;
 use super::transfer::Step;
 use crate::agent::batcher::Batcher;
@@ -43,9 +46,9 @@ impl<C: Clock> Batcher<C> {
         if leads == newest {
             self.leader_watch.keep_leader();
         } else {
-            if let Some(old) = newest.filter(|_| self.leader_watch.lost_ns().is_none()) {
-                let (reason, may_be_alive) = self.explain_loss(old, term);
-                self.leader_watch.lose(reason, may_be_alive, self.cx.now_ns);
+            if let Some((old, old_term)) = newest.filter(|_| self.leader_watch.lost_ns().is_none()) {
+                let cause = self.explain_loss(old, old_term, term);
+                self.leader_watch.note_loss(cause, self.cx.now_ns);
             }
             if let Some(new) = leads
                 && let Some((old, old_term)) = self.leader_watch.replace(new, &self.cx)
@@ -74,7 +77,8 @@ impl<C: Clock> Batcher<C> {
     pub(in super::super) fn announce_old_node(&mut self) {
         let is_old = |peer: &&Peer| peer.lacks_workers && self.cx.raft.membership().contains(peer.id());
         let old = self.peers.iter().find(is_old).map(Peer::id);
-        if std::mem::replace(&mut self.cx.announced_old_node, old) != old {
+        if self.cx.announced_old_node != old {
+            self.cx.announced_old_node = old;
             self.cx.reply(BatcherReply::OldNode(old));
         }
     }
@@ -98,7 +102,7 @@ impl<C: Clock> Batcher<C> {
         let is_expected = self.cx.raft.leader().is_some() || self.members.is_kept_out(&self.cx.raft);
         if self.leader_watch.is_report_due(is_expected, self.cx.now_ns) {
             if self.is_standby() {
-                // A broken line is one problem, however long it lasts.
+                // A broken WAN link is one problem, however long it lasts.
                 self.leader_watch.report_at(u64::MAX);
             }
             tracing::warn!("no leader: {}", self.describe_reachable_voters());
@@ -106,7 +110,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why `leader` does not lead any more, as this node sees it, and whether it may be alive. The core is in `term` now.
-    fn explain_loss(&mut self, (leader, led_term): (NodeId, Term), term: Term) -> (String, bool) {
+    fn explain_loss(&mut self, leader: NodeId, led_term: Term, term: Term) -> LossCause {
         if leader == self.cx.settings.node_id {
             self.explain_own_loss(led_term == term)
         } else {
@@ -114,47 +118,47 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    fn explain_own_loss(&mut self, is_same_term: bool) -> (String, bool) {
+    fn explain_own_loss(&mut self, is_same_term: bool) -> LossCause {
         let own = self.cx.settings.node_id;
         if let Some(reason) = self.disk_watch.describe_stall() {
-            return (reason, false);
+            return LossCause::certain(reason);
         }
         if self.transfer.is_started() {
-            return ("leadership transfer".to_owned(), false);
+            return LossCause::certain("leadership transfer".to_owned());
         }
         if !self.cx.raft.membership().is_voter(own) {
-            return (format!("node {own} is no longer a voter"), false);
+            return LossCause::certain(format!("node {own} is no longer a voter"));
         }
         let voters = self.peers.iter().filter(|peer| self.is_voter(peer));
         let connected = voters.filter(|peer| self.members.is_linked(peer));
         let may_be_alive = connected.count() + 1 >= self.cx.raft.membership().quorum();
         if is_same_term {
             self.leader_watch.report_at(self.cx.now_ns);
-            return ("lost quorum".to_owned(), may_be_alive);
+            return LossCause { reason: "lost quorum".to_owned(), may_be_alive };
         }
         let reason = self.leader_watch.last_pause_ns(self.cx.now_ns).map_or_else(
             || format!("the other voters missed the heartbeats of node {own}"),
             |length_ns| format!("node {own} did not run for {} ms", length_ns / NS_PER_MS),
         );
-        (reason, may_be_alive)
+        LossCause { reason, may_be_alive }
     }
 
-    fn explain_loss_of(&self, leader: NodeId) -> (String, bool) {
+    fn explain_loss_of(&self, leader: NodeId) -> LossCause {
         let Some(peer) = self.peers.find(leader) else {
-            return (format!("node {leader} was removed"), false);
+            return LossCause::certain(format!("node {leader} was removed"));
         };
         let silent_ns = self.cx.now_ns.saturating_sub(peer.last_message_ns);
         if peer.link.is_none() && peer.dial_error.is_some_and(DialError::is_connection_refused) {
-            (format!("node {leader} is down"), false)
+            LossCause::certain(format!("node {leader} is down"))
         } else if silent_ns >= self.cx.settings.election.election_timeout_ns() {
-            (format!("no heartbeat for {} ms", silent_ns / NS_PER_MS), self.members.is_linked(peer))
+            let reason = format!("no heartbeat for {} ms", silent_ns / NS_PER_MS);
+            LossCause { reason, may_be_alive: self.members.is_linked(peer) }
         } else if self.cx.raft.role() == Role::Candidate {
-            ("leadership transfer".to_owned(), false)
+            LossCause::certain("leadership transfer".to_owned())
         } else {
-            (
-                format!("elected by others while node {leader} was heard, probably a leadership transfer"),
-                false,
-            )
+            let reason =
+                format!("elected by others while node {leader} was heard, probably a leadership transfer");
+            LossCause::certain(reason)
         }
     }
 
@@ -247,7 +251,7 @@ impl<C: Clock> Batcher<C> {
                 // The core accepts no proposals during the transfer.
                 self.publishing.seal_batch(&mut self.cx);
                 self.cx.counters.transfers_begun.increment();
-                if !self.transfer.start(&mut self.cx.raft, &mut self.timers, &self.peers) {
+                if !self.transfer.start(&mut self.cx.raft, &mut self.raft_timeouts, &self.peers) {
                     self.transfer.finish(TransferOutcome::TimedOut, &mut self.cx);
                 }
             }

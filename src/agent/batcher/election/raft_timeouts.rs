@@ -1,5 +1,9 @@
 //! Deadlines of the core's timers. The core sets a timer by its kind, and this layer adds the length and the jitter
 //! (rule 2).
+//!
+//! One fixed timeout would either make failover slow, or never let nodes with slow disks finish an election. So the lengths depend on
+//! [`Patience`]: they grow after failed elections, and after elections that replaced a living leader. The timers of users are in
+//! `batcher/tables/timers.rs`.
 
 use crate::base::clock::NS_PER_MS;
 use crate::base::prng::Prng;
@@ -45,7 +49,7 @@ const RETRIES_PER_INTERVAL: u64 = 16;
 
 /// Deadlines of the core's timers.
 #[derive(Clone, Debug)]
-pub struct Timers {
+pub struct RaftTimeouts {
     settings: ElectionSettings,
     deadlines_ns: [Option<u64>; TimerKind::COUNT],
     patience: Patience,
@@ -54,7 +58,7 @@ pub struct Timers {
     prng: Prng,
 }
 
-impl Timers {
+impl RaftTimeouts {
     /// No timer runs yet. If nodes have the same `seed`, they campaign at the same time and split the votes.
     pub fn new(settings: ElectionSettings, seed: u64) -> Self {
         Self {
@@ -146,14 +150,14 @@ impl Timers {
 
 #[cfg(test)]
 mod tests {
-    use super::{ElectionSettings, Patience, Timers};
+    use super::{ElectionSettings, Patience, RaftTimeouts};
     use crate::base::clock::NS_PER_MS;
     use crate::raft::{TimerKind, TimerRequest};
 
     #[test]
     fn timers_fire_in_order_and_once() {
         let settings = ElectionSettings { heartbeat_interval_ns: 50, ..ElectionSettings::default() };
-        let mut timers = Timers::new(settings, 1);
+        let mut timers = RaftTimeouts::new(settings, 1);
         timers.apply(TimerRequest::Set(TimerKind::Election), 0);
         timers.apply(TimerRequest::Set(TimerKind::Heartbeat), 0);
         timers.apply(TimerRequest::Set(TimerKind::CheckQuorum), 0);
@@ -171,7 +175,7 @@ mod tests {
     fn failed_elections_give_the_next_one_more_time() {
         let settings =
             ElectionSettings { heartbeat_interval_ns: 50 * NS_PER_MS, ..ElectionSettings::default() };
-        let mut timers = Timers::new(settings, 7);
+        let mut timers = RaftTimeouts::new(settings, 7);
         let mut election_ms = |patience| {
             timers.set_patience(patience);
             timers.apply(TimerRequest::Set(TimerKind::Election), 0);
@@ -187,7 +191,7 @@ mod tests {
     #[test]
     fn election_timeouts_lie_within_one_interval_of_jitter() {
         let settings = ElectionSettings { heartbeat_interval_ns: 50, ..ElectionSettings::default() };
-        let mut timers = Timers::new(settings, 7);
+        let mut timers = RaftTimeouts::new(settings, 7);
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..200 {
             timers.apply(TimerRequest::Set(TimerKind::Election), 0);

@@ -1,6 +1,10 @@
 //! Transfer of leadership: when an operator requests it, before this node stops, and when it refuses new clients.
+//!
+//! A leader whose service or archive fails also requests a transfer. The Raft core accepts no entries during a transfer, so starting at
+//! once would let publishers wait while the target catches up. [`LeadershipTransfer`] therefore holds one request, starts it when the
+//! target is nearly up to date, and gives up after a timeout.
 
-use super::raft_timeouts::Timers;
+use super::raft_timeouts::RaftTimeouts;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::agent::rings::commands::ReplyTo;
@@ -52,6 +56,13 @@ impl Request {
     }
 }
 
+/// The voters are asked in a circle, so a round is over when `first` would be asked again.
+#[derive(Clone, Copy, Debug)]
+struct AskedVoters {
+    first: NodeId,
+    last: NodeId,
+}
+
 /// The transfer under way, if any.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeadershipTransfer {
@@ -59,7 +70,7 @@ pub struct LeadershipTransfer {
     /// This node stops, and has requested its last transfer.
     is_last: bool,
     /// The first and the last node that were asked because this one refuses new clients.
-    asked: Option<(NodeId, NodeId)>,
+    asked: Option<AskedVoters>,
     /// When they may be asked again.
     next_ask_ns: u64,
 }
@@ -70,15 +81,15 @@ impl LeadershipTransfer {
         if self.is_last || self.request.is_some() || now_ns < self.next_ask_ns {
             return None;
         }
-        let target = raft.successor_after(self.asked.map_or(raft.id(), |(_, last)| last))?;
-        let first = self.asked.map_or(target, |(first, _)| first);
+        let target = raft.successor_after(self.asked.map_or(raft.id(), |asked| asked.last))?;
+        let first = self.asked.map_or(target, |asked| asked.first);
         if self.asked.is_some() && target == first {
             // All have declined.
             self.asked = None;
             self.next_ask_ns = now_ns + REFUSAL_INTERVAL_NS;
             return None;
         }
-        self.asked = Some((first, target));
+        self.asked = Some(AskedVoters { first, last: target });
         self.request(target, None, now_ns);
         Some(target)
     }
@@ -120,14 +131,14 @@ impl LeadershipTransfer {
     }
 
     /// Passes leadership to the target. False if the core refuses.
-    pub fn start(&mut self, raft: &mut Raft, timers: &mut Timers, peers: &Peers) -> bool {
+    pub fn start(&mut self, raft: &mut Raft, timeouts: &mut RaftTimeouts, peers: &Peers) -> bool {
         let Some(request) = &mut self.request else { return false };
         tracing::info!("transferring leadership to node {}", request.target);
         // The target has to flush the last entry and then its vote, and each of them may wait for another flush. It may have
         // connected just now, so the slowest voter counts.
         let voters = peers.iter().filter(|peer| raft.membership().is_voter(peer.id()));
         let ack_ns = voters.map(|peer| peer.ack_clock.last_ns()).max().unwrap_or(0);
-        timers.set_transfer_ns((4 * ack_ns).min(TIMEOUT_NS));
+        timeouts.set_transfer_ns((4 * ack_ns).min(TIMEOUT_NS));
         request.is_started = raft.transfer_to(request.target).is_ok();
         request.is_started
     }

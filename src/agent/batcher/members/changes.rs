@@ -1,7 +1,10 @@
 //! Changes of the cluster's members: which configuration follows the one in force. Operators change one node at a time.
+//!
+//! These functions change no state. They return the next configuration, or the reason against it; `batcher/member_changes.rs` appends it.
+//! They also decide when the cluster version can rise: only while all members are connected and support the next one.
 
 use super::Members;
-use crate::agent::batcher::context::Context;
+use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::batcher::peers::Peers;
 use crate::base::ids::{Incarnation, LogIndex, NodeId};
 use crate::base::limits::NODES_MAX;
@@ -15,8 +18,15 @@ use crate::protocol::client::{
 use crate::protocol::frame::{FEATURE_RANDOM_ID, cluster_version_features};
 use crate::raft::{ChangeError, Membership, Progress, Raft};
 
+/// A configuration that the leader can propose.
+pub struct ConfigurationChange {
+    pub next: Configuration,
+    /// The end of the log message, such as "was removed".
+    pub description: &'static str,
+}
+
 /// The next configuration, and what it changes. `None` if the change was made already.
-pub type NextConfiguration = Result<Option<(Configuration, &'static str)>, ChangeOutcome<'static>>;
+pub type NextConfiguration = Result<Option<ConfigurationChange>, ChangeOutcome<'static>>;
 
 pub fn encode_members(context: &SealContext, configuration: &Configuration) -> Entry {
     encode_configuration(context, configuration).expect("a checked configuration stays valid")
@@ -77,7 +87,7 @@ impl Members {
         version: u32,
         peers: &Peers,
         cx: &Context,
-    ) -> Option<(RequestErrorCode, String)> {
+    ) -> Option<Refusal<RequestErrorCode>> {
         let newest = self.configurations.newest();
         if newest.cluster_version >= version {
             return None;
@@ -92,7 +102,7 @@ impl Members {
             let text = format!(
                 "{start} node {node} does not support; upgrade it, or remove cluster_version_max from its settings"
             );
-            return Some((RequestErrorCode::NeedsUpgrade, text));
+            return Some(Refusal { code: RequestErrorCode::NeedsUpgrade, text });
         }
         let text = match others().find(|node| link_of(*node).is_none()) {
             Some(node) => format!(
@@ -101,7 +111,7 @@ impl Members {
             ),
             None => format!("{start} the cluster is about to use; try again"),
         };
-        Some((RequestErrorCode::NotReady, text))
+        Some(Refusal { code: RequestErrorCode::NotReady, text })
     }
 
     /// Whether all other members are connected and support these features.
@@ -164,7 +174,8 @@ impl Members {
         let mut next = self.complete(next, peers, cx);
         next.addresses.insert(node, addresses);
         next.standbys.extend(becomes_standby.then_some(node));
-        Ok(Some((next, if becomes_standby { "is a standby node now" } else { what })))
+        let description = if becomes_standby { "is a standby node now" } else { what };
+        Ok(Some(ConfigurationChange { next, description }))
     }
 
     /// The configuration after an operator's change.
@@ -227,7 +238,7 @@ impl Members {
             self.check_membership(&next, &cx.raft)?;
             self.check_replacement(&next, node, peers, cx)?;
         }
-        Ok(Some((next, what)))
+        Ok(Some(ConfigurationChange { next, description: what }))
     }
 
     /// Whether the core would accept this configuration now.

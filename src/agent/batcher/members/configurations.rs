@@ -1,4 +1,7 @@
 //! The cluster's configuration as this node's log says it: the one in force, and the last committed one.
+//!
+//! A configuration is in force as soon as it is appended, but a truncation can still remove it. So a node needs both. This file also
+//! converts a configuration to the Raft core's membership, which knows no incarnations, and words the advice for a refused node.
 
 use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
 use crate::entry::{Configuration, Entry, Member};

@@ -1,4 +1,8 @@
 //! Peers that connect: the conductor shakes hands, and this agent decides which incarnation and which start is accepted.
+//!
+//! A node id alone proves nothing: the peer's data directory may be reformatted, rolled back or copied, and so may have forgotten votes.
+//! The *incarnation* identifies a data directory, and the *start* one run of a process on it. A *pin* is this node's durable record of
+//! both. This file compares a peer with the log and with its pin, stores new pins, and sends the verdict to the conductor.
 
 use super::Members;
 use crate::agent::batcher::context::Context;

@@ -1,5 +1,8 @@
 //! Writing the hard state: the core's term, vote and unconfirmed tail, and the pinned incarnations of the peers. They share
 //! one record (rule 13).
+//!
+//! A vote or a pin may take effect only when a crash can't undo it, but the batcher must not wait for the disk. So each change sends the
+//! whole record to the log writer, with a number. When that number is reported as flushed, the Raft core or the conductor may continue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -123,7 +126,8 @@ impl Members {
 
     /// A peer has accepted this start of this node, and remembers it.
     pub fn note_start_seen(&mut self, cx: &mut Context) {
-        if !std::mem::replace(&mut self.hard_state.stored.start_seen, true) {
+        if !self.hard_state.stored.start_seen {
+            self.hard_state.stored.start_seen = true;
             self.write_hard_state(None, None, cx);
         }
     }
@@ -131,7 +135,8 @@ impl Members {
     /// A peer remembers a later start of this node than the data directory does. The node may have forgotten entries that it
     /// acknowledged, and votes. So it takes no part any more, also after a restart.
     pub fn note_rolled_back(&mut self, cx: &mut Context) {
-        if !std::mem::replace(&mut self.hard_state.stored.rolled_back, true) {
+        if !self.hard_state.stored.rolled_back {
+            self.hard_state.stored.rolled_back = true;
             self.write_hard_state(None, None, cx);
             halt_core(cx);
         }
@@ -142,9 +147,11 @@ impl Members {
         let known = &self.configurations.newest().learners;
         let is_added = |learner: &&Member| learner.incarnation == Incarnation(0) && !known.contains(learner);
         let pins = &mut self.hard_state.stored.pins;
-        let forgotten =
-            next.learners.iter().filter(is_added).filter(|added| pins.remove(&added.node_id).is_some());
-        if forgotten.count() > 0 {
+        let count_before = pins.len();
+        for added in next.learners.iter().filter(is_added) {
+            pins.remove(&added.node_id);
+        }
+        if pins.len() < count_before {
             self.write_hard_state(None, None, cx);
         }
     }

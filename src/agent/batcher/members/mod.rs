@@ -1,12 +1,18 @@
 //! Membership: who belongs to the cluster, which incarnation of each node is accepted, and what keeps this node out. Only
 //! this part changes the configurations and the hard state, which contains the accepted incarnations.
+//!
+//! Raft identifies a node by its id. But a node that has lost its data must not vote as if it still had it. So the configuration names an
+//! *incarnation* for each member: the random number of its data directory. Until the log names one, the *pin* counts, which is stored at
+//! the first contact (`contacts.rs`).
+//!
+//! Peers judge this node in the same way. This file collects their refusals, and logs what the operator must do.
 
 mod changes;
 mod configurations;
 mod contacts;
 mod hard_state;
 
-pub use self::changes::{NextConfiguration, encode_members};
+pub use self::changes::{ConfigurationChange, NextConfiguration, encode_members};
 pub use self::configurations::{Configurations, Own, memberships_of, recovery_advice};
 pub use self::hard_state::{Pins, halt_core};
 
@@ -35,6 +41,11 @@ const DOUBT_NS: u64 = 3 * NS_PER_S;
 const REPORT_AFTER_NS: u64 = 2 * NS_PER_S;
 const REPORT_EVERY_NS: u64 = 30 * NS_PER_S;
 
+struct RefusedIncarnation {
+    incarnation: Incarnation,
+    refused_ns: u64,
+}
+
 /// The members of the cluster, as this node knows them.
 pub struct Members {
     own: NodeId,
@@ -46,7 +57,7 @@ pub struct Members {
     /// The conductor has yet to receive the configuration in force.
     is_conductor_outdated: bool,
     /// The last incarnation of each member that was refused, and when.
-    refused: BTreeMap<NodeId, (Incarnation, u64)>,
+    refused: BTreeMap<NodeId, RefusedIncarnation>,
     /// Peers that refuse this node.
     refused_by: BTreeMap<NodeId, Exclusion>,
     /// The last copy of this node that a peer has reported.
@@ -55,7 +66,7 @@ pub struct Members {
     doubted_by: BTreeMap<NodeId, u64>,
     /// This node refuses clients: a copy would let them wait for ever, or keep their events for itself.
     may_be_copy: bool,
-    /// When it closes their connections again.
+    /// When this node next closes the connections of its clients.
     next_close_ns: u64,
     /// Peers that belong to another cluster.
     other_cluster: BTreeSet<NodeId>,
@@ -76,7 +87,7 @@ impl Members {
             random,
             configurations,
             hard_state: HardStateWriter::new(hard_state),
-            // It starts only with the newest configuration. The leader may be in the committed one.
+            // The conductor starts only with the newest configuration. The leader may be in the committed one.
             is_conductor_outdated: true,
             refused: BTreeMap::new(),
             refused_by: BTreeMap::new(),
@@ -127,12 +138,12 @@ impl Members {
     /// Another incarnation of `node` than the accepted one has dialled.
     pub fn note_refused(&mut self, node: NodeId, incarnation: Incarnation, now_ns: u64) {
         if self.configurations.newest().member(node).is_some() {
-            self.refused.insert(node, (incarnation, now_ns));
+            self.refused.insert(node, RefusedIncarnation { incarnation, refused_ns: now_ns });
         }
     }
 
     pub fn refused_lately(&self, node: NodeId, now_ns: u64) -> Option<Incarnation> {
-        let (incarnation, refused_ns) = self.refused.get(&node)?;
+        let RefusedIncarnation { incarnation, refused_ns } = self.refused.get(&node)?;
         (now_ns.saturating_sub(*refused_ns) <= REFUSED_LIMIT_NS).then_some(*incarnation)
     }
 
@@ -154,7 +165,7 @@ impl Members {
         // Copies can elect their own leader, so a leader ends no doubt. But if the peer has ever sent to this process, it had accepted
         // it, and now a copy answers at the peer's address.
         let has_only_refused = |peer: &Peer, doubted_ns: u64| {
-            // A proof outlasts the peer that gave it.
+            // A refusal as a copy stays valid, even if that peer goes down.
             let is_proved = self.refused_by.get(&peer.id()) == Some(&Exclusion::Copy);
             // Later dials can be refused for another reason, for example if the peer has a new disk by then.
             let is_recent = cx.now_ns < doubted_ns + DOUBT_NS;
@@ -163,12 +174,14 @@ impl Members {
         };
         self.doubted_by
             .retain(|node, at_ns| peers.find(*node).is_some_and(|peer| has_only_refused(peer, *at_ns)));
+
         // Any other refusal is over once the peer accepts a stream, or once this node has a leader.
         let is_linked = |node: NodeId| peers.find(node).is_some_and(|peer| peer.link.is_some());
         self.refused_by.retain(|node, _| {
             self.doubted_by.contains_key(node) || (cx.raft.leader().is_none() && !is_linked(*node))
         });
         self.other_cluster.retain(|node| !cx.raft.knows_all_voters() && !is_linked(*node));
+
         let is_copy = self.is_refused_as(Exclusion::Copy);
         let may_be_copy = is_copy || !self.doubted_by.is_empty();
         if may_be_copy || self.may_be_copy {
@@ -195,7 +208,8 @@ impl Members {
 
     /// `peer` refuses a copy of this node. The other peers will report the same one.
     pub fn note_copy(&mut self, peer: NodeId, start: StartId) {
-        if self.copy.replace(start) != Some(start) {
+        if self.copy != Some(start) {
+            self.copy = Some(start);
             tracing::warn!(
                 "a copy of this node runs elsewhere, and was refused; this node stays in the cluster. Stop the copy: the log of \
                  node {peer} has its address"
@@ -392,7 +406,8 @@ impl Members {
         let is_unknown = refused_by.values().all(|reason| *reason == Exclusion::NoMember);
         cx.counters.unknown_to.set(if is_unknown { refused_by.len() as u64 } else { 0 });
         cx.counters.other_cluster.set(self.other_cluster.len() as u64);
-        if cx.now_ns >= *self.next_report_ns.get_or_insert(cx.now_ns + REPORT_AFTER_NS) {
+        let report_ns = *self.next_report_ns.get_or_insert(cx.now_ns + REPORT_AFTER_NS);
+        if cx.now_ns >= report_ns {
             self.next_report_ns = Some(cx.now_ns + REPORT_EVERY_NS);
             tracing::warn!("{}", self.describe_exclusion(&missing, cx));
         }

@@ -1,4 +1,7 @@
 //! The checkpoint that is being sent to a peer (decision 0027).
+//!
+//! A checkpoint can be large, and heartbeats use the same ring. So only a few chunks are sent in a turn, and some slots stay free. This
+//! file also counts how often a trim has overtaken the peer. From that, `batcher/checkpoint/send.rs` decides how much log the peer gets.
 
 use std::sync::Arc;
 
@@ -136,7 +139,8 @@ impl Peers {
                 break;
             }
             let Some((command, sent)) = peer.checkpoint.next_chunk(raft.term()) else { break };
-            assert!(peer.rings.to_sender.push(command).is_ok(), "the ring has free slots");
+            let pushed = peer.rings.to_sender.push(command);
+            assert!(pushed.is_ok(), "the ring has free slots");
             if let Some(base_index) = sent {
                 raft.checkpoint_sent(peer.id(), base_index);
             }

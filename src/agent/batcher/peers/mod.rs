@@ -1,5 +1,9 @@
 //! The peers: their streams, what they have sent of themselves, and what they need next. Other parts may read all of it, but
 //! only this part changes it.
+//!
+//! The Raft core tracks how much of the log a peer has. [`Peer`] has the rest: its rings, its last reports, and old entries that were
+//! fetched for it. A report stays after its stream has closed, so its users must check whether it is still current. A *slot* is the
+//! position of a peer in [`Peers`].
 
 mod checkpoint;
 mod gauges;
@@ -33,6 +37,28 @@ pub struct PeerRetention {
     pub received_ns: u64,
 }
 
+/// The wall clock that a peer has sent last.
+#[derive(Clone, Copy)]
+pub struct PeerClock {
+    pub unix_ns: u64,
+    /// This node's monotonic time when the report came.
+    pub received_ns: u64,
+}
+
+/// The last report of a peer's archive.
+pub struct PeerArchive {
+    pub report: Box<ArchiveReport>,
+    /// The start of the peer that has sent the report. After a restart, the report doesn't count.
+    pub start: StartId,
+    pub received_ns: u64,
+}
+
+/// The last report of a peer's service, or of its tables.
+pub struct PeerService {
+    pub report: Box<ServiceReport>,
+    pub received_ns: u64,
+}
+
 pub struct Peer {
     pub rings: BatcherPeerRings,
     /// The outbound stream, while it is connected.
@@ -53,15 +79,13 @@ pub struct Peer {
     has_subscribers: bool,
     /// Whether this node has subscribers, as the peer knows on this stream.
     reported_subscribers: Option<bool>,
-    /// Its wall clock, and when that report came.
-    pub clock: Option<(u64, u64)>,
+    pub clock: Option<PeerClock>,
     pub retention: Option<PeerRetention>,
     pub disk_space: Option<DiskSpace>,
     pub standby: Option<StandbyReport>,
-    /// What its archive has, the start that has sent that, and when it came.
-    pub archive: Option<(Box<ArchiveReport>, StartId, u64)>,
-    /// Its last report of each kind of service, and when that came.
-    pub services: [Option<(Box<ServiceReport>, u64)>; 2],
+    pub archive: Option<PeerArchive>,
+    /// The index is the [`ServiceKind`].
+    pub services: [Option<PeerService>; 2],
     pub ack_clock: AckClock,
     /// The sender was told to close the stream.
     pub is_closing: bool,
@@ -238,7 +262,8 @@ impl Peers {
     pub fn note_report(
         &mut self,
         slot: usize,
-        (report, start): (Report, StartId),
+        report: Report,
+        start: StartId,
         clock: &impl Clock,
         now_ns: u64,
     ) {
@@ -247,16 +272,24 @@ impl Peers {
             Report::FlushTime { flush_ns } => peer.flush_ns = flush_ns,
             Report::ClockTime { unix_ns } => {
                 // The time of this turn can be from before a pause, and would let the peer's clock look ahead.
-                peer.clock = Some((unix_ns, clock.now_ns()));
+                peer.clock = Some(PeerClock { unix_ns, received_ns: clock.now_ns() });
                 peer.gauges.note_clock(unix_ns, clock.unix_ns());
             }
             Report::Subscribers { has_subscribers } => peer.has_subscribers = has_subscribers,
-            Report::Service(report) => peer.services[ServiceKind::Program as usize] = Some((report, now_ns)),
-            Report::Tables(report) => peer.services[ServiceKind::Tables as usize] = Some((report, now_ns)),
+            Report::Service(report) => {
+                peer.services[ServiceKind::Program as usize] =
+                    Some(PeerService { report, received_ns: now_ns })
+            }
+            Report::Tables(report) => {
+                peer.services[ServiceKind::Tables as usize] =
+                    Some(PeerService { report, received_ns: now_ns })
+            }
             Report::DiskSpace(space) => peer.disk_space = Some(space),
             Report::Standby(report) => peer.standby = Some(report),
-            Report::Archive(report) => peer.archive = Some((report, start, now_ns)),
-            // The batcher takes them before.
+            Report::Archive(report) => {
+                peer.archive = Some(PeerArchive { report, start, received_ns: now_ns })
+            }
+            // `batcher/receive.rs` has passed these reports to other parts.
             Report::StatePart { .. }
             | Report::CopyRefused { .. }
             | Report::FetchTopicList(_)
@@ -307,21 +340,27 @@ impl Peers {
     }
 }
 
+#[derive(Debug)]
+struct SentEntry {
+    index: LogIndex,
+    sent_ns: u64,
+}
+
 /// As leader: how long the peer takes to store an entry, with the way there and back.
 #[derive(Debug, Default)]
 pub struct AckClock {
     /// An entry that the peer has not acknowledged, and when it was sent.
-    awaited: Option<(LogIndex, u64)>,
+    awaited: Option<SentEntry>,
     last_ns: u64,
 }
 
 impl AckClock {
     pub fn sent(&mut self, last: LogIndex, now_ns: u64) {
-        self.awaited.get_or_insert((last, now_ns));
+        self.awaited.get_or_insert(SentEntry { index: last, sent_ns: now_ns });
     }
 
     pub fn acknowledged(&mut self, stable: LogIndex, now_ns: u64) {
-        if let Some((_, sent_ns)) = self.awaited.take_if(|(index, _)| *index <= stable) {
+        if let Some(SentEntry { sent_ns, .. }) = self.awaited.take_if(|sent| sent.index <= stable) {
             self.last_ns = now_ns.saturating_sub(sent_ns);
         }
     }

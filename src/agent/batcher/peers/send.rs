@@ -1,4 +1,7 @@
-//! Messages and entries to peers.
+//! Passes messages and entries to the peer senders.
+//!
+//! A slow peer must not hold up the batcher, or fill its memory. So nothing waits outside the ring: a message is dropped if the ring is
+//! full, and the Raft core is asked for the next entries only while there is space. The reader fetches entries that have left the memory.
 
 use super::Peers;
 use crate::agent::batcher::context::Context;
@@ -43,14 +46,11 @@ impl Peers {
         let has_subscribers = cx.rings.subscribers.open() > 0;
         for peer in &mut self.slots {
             let is_supported = peer.link.is_some_and(|link| link.features & FEATURE_SUBSCRIBERS != 0);
-            if is_supported
-                && peer.reported_subscribers != Some(has_subscribers)
-                && peer
-                    .rings
-                    .to_sender
-                    .push(SenderCommand::Report(Report::Subscribers { has_subscribers }))
-                    .is_ok()
-            {
+            if !is_supported || peer.reported_subscribers == Some(has_subscribers) {
+                continue;
+            }
+            let command = SenderCommand::Report(Report::Subscribers { has_subscribers });
+            if peer.rings.to_sender.push(command).is_ok() {
                 peer.reported_subscribers = Some(has_subscribers);
             }
         }

@@ -1,4 +1,7 @@
 //! What a commit changes: the producers' table and the replies to clients. An installed checkpoint replaces the table.
+//!
+//! After an installation, the table is *ahead* of the log: it already contains entries that this node has yet to receive. Those are not
+//! applied again. When the log reaches the checkpoint, their chain values and offsets must agree, or the node stops.
 
 use super::{Publishing, Waiter, Waiters, WaitingRequest};
 use crate::agent::batcher::context::Context;
@@ -91,14 +94,16 @@ impl<C> Publishing<C> {
                 let outcome = ChangeOutcome::Done;
                 cx.answer(connection, &ServerMessage::ChangeMemberReply { request_id, outcome });
             }
-            WaitingRequest::Advance(request_id, first_offset) => {
+            WaitingRequest::Advance { request_id, first_offset } => {
                 let outcome = AdvanceOutcome::Done { first_offset };
                 cx.answer(connection, &ServerMessage::Advanced { request_id, outcome });
             }
             WaitingRequest::Delete(reply) => cx.answer(connection, &reply),
-            WaitingRequest::OpenProducer(request_id, uncounted) => {
+            WaitingRequest::OpenProducer { request_id, uncounted_attempts } => {
                 match self.opened.iter().find(|opened| opened.index == index) {
-                    Some(opened) => cx.answer(connection, &opened_reply(request_id, opened, uncounted)),
+                    Some(opened) => {
+                        cx.answer(connection, &opened_reply(request_id, opened, uncounted_attempts))
+                    }
                     None => {
                         let error = OpenError::TooMany { limit: producers_max };
                         let reply_to = ReplyTo { connection, request_id };

@@ -1,8 +1,12 @@
 //! Requests of consumers: opening a name, and storing a position together with its outputs.
+//!
+//! If outputs and position were in two entries, a failover between them would lose or repeat outputs. So the last output carries the
+//! position, and all outputs of a request join one batch. A consumer is a producer: its sequence numbers reveal a repeated request, and
+//! its epoch a replaced program. A position without outputs goes to `positions.rs`.
 
 use super::producers::consumer_row;
 use super::{Publishing, Query, WaitingRequest, accepts_events, release};
-use crate::agent::batcher::context::Context;
+use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{AdvanceFrame, BatcherReply, ConnectionId, PublishFrame, ReplyTo, Rows};
 use crate::base::clock::Clock;
@@ -123,14 +127,14 @@ impl<C: Clock> Publishing<C> {
     pub fn advance_consumer(
         &mut self,
         frame: AdvanceFrame,
-        obstacle: Option<(RequestErrorCode, String)>,
+        obstacle: Option<Refusal<RequestErrorCode>>,
         cx: &mut Context,
     ) {
         let connection = frame.outputs.connection;
         let request_id = frame.request_id;
         if !accepts_events(cx) {
             cx.reply(BatcherReply::NotLeader { connection });
-        } else if let Some((code, text)) = obstacle {
+        } else if let Some(Refusal { code, text }) = obstacle {
             self.programs.note_refusal(connection, cx.now_ns);
             cx.refuse(ReplyTo { connection, request_id }, code, &text);
         } else if let Some(outcome) = self.add_advance(&frame, cx) {
@@ -156,13 +160,14 @@ impl<C: Clock> Publishing<C> {
             Admit::UnknownProducer => return Some(AdvanceOutcome::UnknownConsumer),
             _ if self.is_beyond_end(id, frame.position) => {
                 let last = self.producers.tail_next_offset().prev();
-                self.ask_quorum(reply_to, Query::BeyondEnd(frame.position, last), cx);
+                self.ask_quorum(reply_to, Query::BeyondEnd { position: frame.position, last }, cx);
                 return None;
             }
             Admit::Gap { expected } => return Some(AdvanceOutcome::SequenceGap { expected }),
             _ if frame.position == Offset::ZERO => return Some(AdvanceOutcome::BadOutputs),
             _ => self.programs.note_request(id, epoch, connection, cx.now_ns),
         }
+
         match admit {
             _ if events.is_empty() => {
                 let AdvanceFrame { position, attempts, .. } = *frame;
@@ -172,17 +177,17 @@ impl<C: Clock> Publishing<C> {
             Admit::Append => return self.add_outputs(reply_to, frame, cx),
             _ => {}
         }
+
         // A repeated request has the same outputs.
-        if matches!(
-            self.producers.classify_output(id, epoch, last_sequence),
-            Admit::Append | Admit::Gap { .. }
-        ) {
+        let last_output = self.producers.classify_output(id, epoch, last_sequence);
+        if matches!(last_output, Admit::Append | Admit::Gap { .. }) {
             return Some(AdvanceOutcome::BadOutputs);
         }
         cx.counters.duplicates.increment();
         let first_offset = match admit {
             Admit::DuplicatePending { offset, index } => {
-                self.waiters.add(index, connection, WaitingRequest::Advance(frame.request_id, offset));
+                let request = WaitingRequest::Advance { request_id: frame.request_id, first_offset: offset };
+                self.waiters.add(index, connection, request);
                 return None;
             }
             Admit::Duplicate { offset } => offset,
@@ -200,11 +205,8 @@ impl<C: Clock> Publishing<C> {
 
     fn add_position(&mut self, reply_to: ReplyTo, to: ConsumerPosition, cx: &mut Context) {
         self.batch.positions.add(to, cx.now_ns + cx.settings.batch.delay_max_ns);
-        self.reply_after_positions(
-            reply_to.connection,
-            WaitingRequest::Advance(reply_to.request_id, Offset::ZERO),
-            cx,
-        );
+        let request = WaitingRequest::Advance { request_id: reply_to.request_id, first_offset: Offset::ZERO };
+        self.reply_after_positions(reply_to.connection, request, cx);
     }
 
     fn add_outputs(
@@ -216,7 +218,7 @@ impl<C: Clock> Publishing<C> {
         let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, rows, .. } =
             frame.outputs;
         if rows.are_valid()
-            && let Some((code, text)) = cx.find_refusal_of_rows(events).cloned()
+            && let Some(Refusal { code, text }) = cx.find_refusal_of_rows(events).cloned()
         {
             self.programs.note_refusal(reply_to.connection, cx.now_ns);
             let is_full = code == PublishErrorCode::TablesFull;
@@ -227,6 +229,7 @@ impl<C: Clock> Publishing<C> {
             );
             return None;
         }
+
         let first = frame.next_sequence;
         let name = self.producers.name_of(id).unwrap_or_default();
         let dead_letters = count_dead_letters(events, consumer_of(name));
@@ -239,10 +242,11 @@ impl<C: Clock> Publishing<C> {
             received_ns,
             has_rows: rows != Rows::None,
         };
-        if rows == Rows::BadKey
-            || !is_consistent(frame)
-            || self.add_together(&outputs, Some(reply_to), cx).is_err()
-        {
+        if rows == Rows::BadKey || !is_consistent(frame) {
+            return Some(AdvanceOutcome::BadOutputs);
+        }
+        let added = self.add_together(&outputs, Some(reply_to), cx);
+        if added.is_err() {
             return Some(AdvanceOutcome::BadOutputs);
         }
         cx.counters.dead_letters.add(dead_letters);

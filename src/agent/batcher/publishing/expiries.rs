@@ -1,4 +1,7 @@
 //! The leader deletes the rows that are due, and adds their delayed events. `batcher/tables/timers.rs` describes the whole way of a timer.
+//!
+//! The tables run on another thread, so their list of due rows can be outdated when it arrives: a client may have renewed a lock. So the
+//! leader records which rows change while its question is open, and skips those. This file changes that record and the open batch.
 
 use std::collections::BTreeSet;
 
@@ -15,9 +18,16 @@ use crate::entry::{
 };
 use crate::tables::Expiry;
 
+/// A table that a consumer uses as its state. Its rows can't expire.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct StateTable {
+    table: Box<str>,
+    consumer: Box<str>,
+}
+
 /// The question of this leader to its tables. At most one is open.
 #[derive(Default)]
-pub(super) struct DueRows {
+pub(super) struct ExpiryQuery {
     /// The tables can still answer earlier numbers.
     number: u64,
     is_open: bool,
@@ -25,10 +35,10 @@ pub(super) struct DueRows {
     /// The hashes of the rows that the leader has taken since the question. The answer may have older versions of them.
     changed: BTreeSet<u64>,
     /// The tables that consumers use as their state, each with one consumer. `None`: they may have changed.
-    pub(super) states: Option<BTreeSet<(Box<str>, Box<str>)>>,
+    pub(super) states: Option<BTreeSet<StateTable>>,
 }
 
-impl DueRows {
+impl ExpiryQuery {
     pub(super) fn close(&mut self) {
         self.is_open = false;
         self.answer = None;
@@ -55,6 +65,7 @@ impl<C: Clock> Publishing<C> {
     /// `ask` gets a number, and the last event that the answer must include. It returns false if the tables can't take a question now.
     pub fn ask_due_rows(&mut self, ask: impl FnOnce(u64, Offset) -> bool, cx: &Context) {
         if !self.due.is_open && accepts_events(cx) && self.has_capacity(cx) {
+            assert!(self.due.answer.is_none(), "no answer of an earlier question is left to fire");
             self.due.number += 1;
             self.due.is_open = ask(self.due.number, self.last_taken());
         }
@@ -77,6 +88,7 @@ impl<C: Clock> Publishing<C> {
         if self.due.answer.is_none() || !accepts_events(cx) || !self.has_capacity(cx) {
             return 0;
         }
+        assert!(self.due.is_open, "changes of rows are recorded until the answer is used");
         let mut expiries = self.due.answer.take().unwrap_or_default();
         expiries.retain(|expiry| now.has_reached(expiry.time) && !self.due.has_changed(expiry));
         self.due.close();
@@ -132,12 +144,14 @@ impl<C: Clock> Publishing<C> {
         let Self { due, producers, .. } = self;
         let states = due.states.get_or_insert_with(|| {
             let consumers = producers.consumers_after("");
-            consumers
-                .filter_map(|it| Some((producers.state_of(it.id)?.into(), consumer_of(it.name).into())))
-                .collect()
+            let tables = consumers.filter_map(|known| {
+                let table = producers.state_of(known.id)?.into();
+                Some(StateTable { table, consumer: consumer_of(known.name).into() })
+            });
+            tables.collect()
         });
-        match states.iter().find(|(table, _)| **table == *row.table) {
-            Some((table, consumer)) => Err(format!(
+        match states.iter().find(|state| *state.table == *row.table) {
+            Some(StateTable { table, consumer }) => Err(format!(
                 "rows of '{table}' can't expire, because it is the state of the consumer '{consumer}'; use another table"
             )),
             None => Ok(()),

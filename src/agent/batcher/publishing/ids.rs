@@ -1,4 +1,8 @@
 //! Events with ids. One whose id is known is not stored, but it uses up its sequence.
+//!
+//! Sequence numbers find only the retries of one producer; an id finds the same event from any producer. A duplicate must still use up
+//! its sequence, or the producer's next event would follow a gap. An `advance` entry stores that (`positions.rs`). The reply waits until
+//! both that entry and the original are committed.
 
 use super::{Publishing, WaitingRequest, ack_run, refuse_events, release};
 use crate::agent::batcher::context::Context;
@@ -27,7 +31,8 @@ impl<C: Clock> Publishing<C> {
         &mut self,
         frame: &PublishFrame,
         event: &EventView<'_>,
-        (admit, key): (Admit, Option<IdKey>),
+        admit: Admit,
+        key: Option<IdKey>,
         cx: &mut Context,
     ) -> bool {
         let connection = frame.connection;
@@ -36,7 +41,7 @@ impl<C: Clock> Publishing<C> {
         let original = key.and_then(|key| self.producers.find_id(key));
         let is_own =
             original.is_some_and(|original| (original.producer, original.sequence) == (id, sequence));
-        // Otherwise it may be that duplicate again, whose id is forgotten by now.
+        // If ids were forgotten, an unknown id doesn't show that the event is new: it may repeat an earlier duplicate.
         let is_new = original.is_none() && (key.is_none() || self.producers.remembers_all_ids());
         let kind = match () {
             () if is_own => AckKind::Duplicate,
@@ -44,6 +49,8 @@ impl<C: Clock> Publishing<C> {
             () => AckKind::DuplicateId,
         };
         let run = ack_run(id, sequence, original.map_or(Offset::ZERO, |original| original.offset), kind);
+
+        // This is the entry that has used up the sequence. `None` stands for the next `advance` entry.
         let skipped_at = match admit {
             Admit::Append if original.is_some() => {
                 cx.counters.duplicate_ids.increment();
@@ -59,6 +66,7 @@ impl<C: Clock> Publishing<C> {
             self.reply_after_positions(connection, WaitingRequest::Publish(run), cx);
             return true;
         };
+
         // The id may have been forgotten since the first request, and stored again in a later entry.
         let applied = cx.log.applied();
         let last = cx.log.last();
@@ -81,22 +89,23 @@ impl<C: Clock> Publishing<C> {
     pub(super) fn push_more_with_ids(
         &mut self,
         frame: &PublishFrame,
-        (key, sequence): (Option<IdKey>, Sequence),
+        mut key: Option<IdKey>,
+        mut sequence: Sequence,
         following: &[u8],
     ) -> usize {
-        let mut added = (key, sequence);
         let mut bytes = 0;
         let mut events = raw_events(following);
         loop {
-            if let (Some(key), sequence) = added {
+            if let Some(key) = key {
                 let place = self.batch.events.event_count() as u64 - 1;
                 self.producers.stage_id(key, frame.producer_id, sequence, place);
             }
             let Some((raw, rest)) = events.next().filter(|_| !self.batch.events.is_full()) else {
                 return bytes;
             };
-            added = (raw.id(rest).map(id_key), raw.sequence());
-            let is_known = added.0.is_some_and(|key| self.producers.find_id(key).is_some());
+            key = raw.id(rest).map(id_key);
+            sequence = raw.sequence();
+            let is_known = key.is_some_and(|key| self.producers.find_id(key).is_some());
             if is_known || self.batch.events.push_more(&rest[..raw.event_bytes()]) == 0 {
                 return bytes;
             }

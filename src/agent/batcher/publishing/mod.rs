@@ -1,5 +1,12 @@
 //! Publishing: from events to entries, and from commits to replies. Only this part changes the open batch, the producers'
 //! table, and the list of clients that wait.
+//!
+//! A client sends an event again if it got no reply, so the leader can't simply append what arrives. The producers' table classifies each
+//! event by its sequence number. A new event joins the open batch, a duplicate is only acknowledged, and a gap is refused. The batch is
+//! then *sealed*: it becomes one entry, and its events get their offsets. The clients get their replies when that entry is committed.
+//!
+//! The table changes only by committed entries, but the original of a duplicate may not be committed yet. So the leader also records its
+//! open batch and its appended entries, in an *overlay* of the table. It drops the overlay when it loses leadership.
 
 mod commit;
 mod consumers;
@@ -20,7 +27,7 @@ use std::collections::BTreeMap;
 pub use queries::Query;
 pub use waiters::WaitingRequest;
 
-use self::expiries::DueRows;
+use self::expiries::ExpiryQuery;
 use self::pipeline::Pipeline;
 use self::positions::OpenPositions;
 use self::programs::Programs;
@@ -41,16 +48,21 @@ use crate::entry::{BatchAccumulator, BatchLimits, Entry, EventView, ProducerRef,
 use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
 use crate::stream::{Admit, IdKey, Opened, Producers};
 
+/// A publish frame that did not fit into its turn.
+struct UnfinishedFrame {
+    frame: PublishFrame,
+    taken_bytes: usize,
+}
+
 /// The batch that is being filled, and the clients that wait for its events.
 struct OpenBatch {
     events: BatchAccumulator,
-    /// With offsets that count from zero within the batch.
+    /// The acknowledgements for publishers. Their offsets count from zero within the batch, until it is sealed.
     runs: Vec<(ConnectionId, AckRun)>,
     /// Requests of consumers, with the offsets of their first outputs.
     outputs: Vec<(ReplyTo, Offset)>,
     positions: OpenPositions,
-    /// A publish frame that did not fit into its turn, and how many bytes of it were taken.
-    unfinished: Option<(PublishFrame, usize)>,
+    unfinished: Option<UnfinishedFrame>,
 }
 
 impl OpenBatch {
@@ -111,7 +123,7 @@ pub struct Publishing<C> {
     queries: Queries,
     conditions: Conditions,
     states: States,
-    due: DueRows,
+    due: ExpiryQuery,
     /// When a no-op may next move the log's time on, to let producers expire.
     next_time_entry_ns: u64,
     /// The producer that each open connection uses.
@@ -146,7 +158,7 @@ impl<C: Clock> Publishing<C> {
             queries: Queries::default(),
             conditions: Conditions::default(),
             states: States::default(),
-            due: DueRows::default(),
+            due: ExpiryQuery::default(),
             next_time_entry_ns: 0,
             connected: BTreeMap::new(),
             elected_ns: 0,
@@ -161,7 +173,7 @@ impl<C: Clock> Publishing<C> {
         &self.producers
     }
 
-    /// Only to encode them.
+    /// Use this only to encode the table for a checkpoint.
     pub const fn producers_mut(&mut self) -> &mut Producers {
         &mut self.producers
     }
@@ -202,19 +214,20 @@ impl<C: Clock> Publishing<C> {
     /// capacity.
     pub fn has_capacity(&self, cx: &Context) -> bool {
         let limits = &cx.settings.limits;
-        cx.reply_backlog.is_empty()
-            && (!accepts_events(cx)
-                || (cx.is_writer_fast_enough()
-                    && !cx.raft.is_transferring()
-                    && cx.log.unapplied_bytes() < limits.unsettled_bytes_limit
-                    // Duplicates append nothing, so the limit of bytes does not bound them.
-                    && self.waiters.count() < limits.waiters_limit))
+        let can_append = || {
+            cx.is_writer_fast_enough()
+                && !cx.raft.is_transferring()
+                && cx.log.unapplied_bytes() < limits.unsettled_bytes_limit
+                // Duplicates append nothing, so the limit of bytes does not bound them.
+                && self.waiters.count() < limits.waiters_limit
+        };
+        cx.reply_backlog.is_empty() && (!accepts_events(cx) || can_append())
     }
 
     /// Takes more events of the frame that did not fit into its turn. False if there is none.
     pub fn resume_events(&mut self, cx: &mut Context) -> bool {
-        let Some((frame, at)) = self.batch.unfinished.take() else { return false };
-        self.take_events(frame, at, cx);
+        let Some(UnfinishedFrame { frame, taken_bytes }) = self.batch.unfinished.take() else { return false };
+        self.take_events(frame, taken_bytes, cx);
         true
     }
 
@@ -227,7 +240,7 @@ impl<C: Clock> Publishing<C> {
         self.note_events_of(frame.connection, frame.producer_id);
         while at < frame.events.len() {
             if !self.has_capacity(cx) {
-                self.batch.unfinished = Some((frame, at));
+                self.batch.unfinished = Some(UnfinishedFrame { frame, taken_bytes: at });
                 return;
             }
             // The dispatcher has checked every event already.
@@ -237,8 +250,9 @@ impl<C: Clock> Publishing<C> {
             match taken {
                 Ok(end) => at = end,
                 Err(code) => {
-                    let refusal = cx.refusal_of_puts.as_ref().filter(|(refused, _)| *refused == code);
-                    refuse_events(&frame, sequence, code, refusal.map(|(_, text)| text[..].into()), cx);
+                    let refusal = cx.refusal_of_puts.as_ref().filter(|refusal| refusal.code == code);
+                    let text = refusal.map(|refusal| refusal.text[..].into());
+                    refuse_events(&frame, sequence, code, text, cx);
                     break;
                 }
             }
@@ -271,15 +285,16 @@ impl<C: Clock> Publishing<C> {
         let admit = self.producers.classify(id, frame.epoch, event.sequence);
         let key = frame.id_bytes.and_then(|_| ids::first_key(event.encoded));
         if (key.is_some() || matches!(admit, Admit::Skipped { .. }))
-            && self.take_by_id(frame, event, (admit, key), cx)
+            && self.take_by_id(frame, event, admit, key, cx)
         {
             return Ok(end);
         }
+
         let run = match admit {
             Admit::Append if frame.rows == Rows::None => {
-                return Ok(end + self.add_to_batch(frame, (event, key), &frame.events[end..], cx)?);
+                return Ok(end + self.add_to_batch(frame, event, key, &frame.events[end..], cx)?);
             }
-            Admit::Append => return self.add_rows(frame, (event, key), end, cx),
+            Admit::Append => return self.add_rows(frame, event, key, end, cx),
             Admit::DuplicatePending { offset, index } => {
                 cx.counters.duplicates.increment();
                 // The original may still be in the open batch.
@@ -309,16 +324,17 @@ impl<C: Clock> Publishing<C> {
     fn add_rows(
         &mut self,
         frame: &PublishFrame,
-        (event, key): (&EventView<'_>, Option<IdKey>),
+        event: &EventView<'_>,
+        key: Option<IdKey>,
         end: usize,
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
-        if let Some((code, _)) = cx.find_refusal_of_rows(event.encoded) {
-            return Err(*code);
+        if let Some(refusal) = cx.find_refusal_of_rows(event.encoded) {
+            return Err(refusal.code);
         }
         let following = if cx.refusal_of_puts.is_some() { &[] } else { &frame.events[end..] };
         self.begin_tables(cx);
-        let bytes = self.add_to_batch(frame, (event, key), following, cx)?;
+        let bytes = self.add_to_batch(frame, event, key, following, cx)?;
         self.note_rows(frame.producer_id, &frame.events[end - event.encoded.len()..end + bytes], cx);
         Ok(end + bytes)
     }
@@ -327,7 +343,8 @@ impl<C: Clock> Publishing<C> {
     fn add_to_batch(
         &mut self,
         frame: &PublishFrame,
-        (event, key): (&EventView<'_>, Option<IdKey>),
+        event: &EventView<'_>,
+        key: Option<IdKey>,
         following: &[u8],
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
@@ -342,14 +359,16 @@ impl<C: Clock> Publishing<C> {
         if self.batch.events.is_empty() {
             self.batch_clock.open(frame.received_ns, cx.now_ns);
         }
+
         let name = self.producers.name_of(id).ok_or(PublishErrorCode::UnknownProducer)?;
         let before = self.batch.events.event_count();
         let pushed = self.batch.events.push(cx.now_ns, ProducerRef { id, epoch, name }, event.encoded);
         pushed.map_err(|_| PublishErrorCode::EventTooLarge { limit_bytes: EVENT_BYTES_MAX as u32 })?;
         let bytes = match frame.id_bytes {
             None => self.batch.events.push_more(following),
-            Some(_) => self.push_more_with_ids(frame, (key, event.sequence), following),
+            Some(_) => self.push_more_with_ids(frame, key, event.sequence, following),
         };
+
         let count = (self.batch.events.event_count() - before) as u32;
         let first = ack_run(id, event.sequence, Offset(before as u64), AckKind::Written);
         self.batch.add_run(frame.connection, AckRun { count, ..first });
@@ -396,8 +415,9 @@ impl<C: Clock> Publishing<C> {
         }
         for (ReplyTo { connection, request_id }, first) in self.batch.outputs.drain(..) {
             let first_offset = context.base_offset.plus(first.0);
-            self.waiters.add(id.index, connection, WaitingRequest::Advance(request_id, first_offset));
+            self.waiters.add(id.index, connection, WaitingRequest::Advance { request_id, first_offset });
         }
+
         self.batch_clock.seal(id.index, context.base_offset, cx.now_ns);
         self.pipeline.note_seal(cx.now_ns);
         cx.counters.batches_sealed.increment();
@@ -464,10 +484,12 @@ impl<C: Clock> Publishing<C> {
     /// After a loss of leadership: tells waiting clients to retry with the next leader.
     pub fn stop_leading(&mut self, cx: &mut Context) {
         self.producers.drop_overlay();
-        (self.programs, self.states) = Default::default();
+        self.programs = Programs::default();
+        self.states = States::default();
         self.due.close();
         self.batch_clock.clear();
         self.pipeline = Pipeline::default();
+
         let mut connections = self.batch.clear();
         connections.extend(self.conditions.clear(cx));
         let mut changes = Vec::new();
@@ -477,10 +499,11 @@ impl<C: Clock> Publishing<C> {
                 _ => connections.push(connection),
             }
         }
-        if let Some((frame, _)) = self.batch.unfinished.take() {
+        if let Some(UnfinishedFrame { frame, .. }) = self.batch.unfinished.take() {
             connections.push(frame.connection);
             release(frame, cx);
         }
+
         connections.sort_unstable();
         connections.dedup();
         for connection in connections {
@@ -518,6 +541,7 @@ fn refuse_events(
     cx.reply(BatcherReply::PublishError { connection, producer_id, sequence, count, code, text });
 }
 
+/// Reports to the dispatcher that the bytes of this frame no longer wait for the batcher.
 fn release(frame: PublishFrame, cx: &mut Context) {
     cx.reply(BatcherReply::Taken { bytes: frame.events.len() });
 }

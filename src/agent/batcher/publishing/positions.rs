@@ -1,5 +1,8 @@
-//! The next `advance` entry: positions of consumers without outputs, and sequences that duplicates of ids and conflicts use up. It follows the
-//! events of the open batch.
+//! The next `advance` entry: positions of consumers without outputs, and sequences that duplicates of ids and conflicts use up.
+//! It follows the events of the open batch.
+//!
+//! These changes have no event that could carry them, but a new leader must know them. An entry for each would be costly, so they are
+//! collected like a batch, together with the clients that wait for them.
 
 use super::waiters::Waiter;
 use super::{Publishing, WaitingRequest};
@@ -88,11 +91,12 @@ impl<C: Clock> Publishing<C> {
         }
         // If leadership was lost in this turn, `stop_leading` drops them.
         let Ok(id) = cx.raft.propose() else { return };
+        assert!(self.batch.events.is_empty(), "positions follow the events that arrived before them");
         let OpenPositions { positions, waiters, .. } = std::mem::take(&mut self.batch.positions);
         let entry = encode_advance(&self.seal_context(id, cx), positions.into_iter());
-        waiters
-            .into_iter()
-            .for_each(|Waiter { connection, request }| self.waiters.add(id.index, connection, request));
+        for Waiter { connection, request } in waiters {
+            self.waiters.add(id.index, connection, request);
+        }
         self.append(entry, cx);
     }
 }

@@ -1,4 +1,8 @@
 //! Requests to open, list and delete producers.
+//!
+//! Opening and deleting are entries of the log, so each node has the same producers. The table has limits, and programs can end without
+//! deleting their producers. So before the leader refuses a new name, it deletes producers that nobody needs. For that, it tracks which
+//! producer each connection uses.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -21,6 +25,12 @@ const DELETED_PER_OPEN_MAX: usize = 32;
 /// The shortest time between two no-ops that move the log's time on.
 const TIME_ENTRY_INTERVAL_NS: u64 = NS_PER_S;
 
+/// The refusal of a deletion whose name belongs to the other kind: a consumer in place of a publisher, or the reverse.
+struct WrongKind {
+    code: RequestErrorCode,
+    text: &'static str,
+}
+
 impl<C: Clock> Publishing<C> {
     pub fn open_producer(&mut self, reply_to: ReplyTo, open: OpenProducer<'_>, cx: &mut Context) {
         let ReplyTo { connection, request_id } = reply_to;
@@ -41,6 +51,7 @@ impl<C: Clock> Publishing<C> {
             let text = format!("it belongs to a {kind}; choose another name");
             return cx.refuse(reply_to, RequestErrorCode::BadProducerName, &text);
         }
+
         if let Err(error) = self.make_space_for(open, cx) {
             return match self.find_abandoned() {
                 Some(_) => cx.refuse(
@@ -54,6 +65,7 @@ impl<C: Clock> Publishing<C> {
         if open.is_anonymous {
             self.note_publisher(connection, open.name);
         }
+
         let known = self.producers.find(open.name).filter(|_| open.consumer == Some(Offset::ZERO));
         let uncounted = known.is_some_and(|known| !self.programs.open(known.id, cx.now_ns));
         // Older builds refuse an entry with the flag.
@@ -63,7 +75,8 @@ impl<C: Clock> Publishing<C> {
             .append_request(cx, |context| encode_open_producer(context, open).expect("the name is valid"));
         match appended {
             Some(index) => {
-                let request = WaitingRequest::OpenProducer(request_id, u32::from(uncounted));
+                let request =
+                    WaitingRequest::OpenProducer { request_id, uncounted_attempts: u32::from(uncounted) };
                 self.waiters.add(index, connection, request);
             }
             None => cx.reply(BatcherReply::NotLeader { connection }),
@@ -93,7 +106,7 @@ impl<C: Clock> Publishing<C> {
                 let known = (is_needed && has_waited).then(|| self.find_abandoned())??;
                 (known.idle_ns >= ABANDONED_AFTER_NS).then_some(known.id)
             };
-            // Its first event may be on its way.
+            // The first event of a producer in use may be on its way, so an abandoned producer goes first.
             let is_spared =
                 |id: &ProducerId| is_needed && self.is_in_use(*id) && self.find_abandoned().is_some();
             let dispensable = self.producers.find_dispensable(refusal).filter(|id| !is_spared(id));
@@ -143,23 +156,29 @@ impl<C: Clock> Publishing<C> {
 
     pub fn delete_producer(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
         // Older clients don't know the code for this case.
-        let refusal = (RequestErrorCode::BadProducerName, "it is a consumer; use `tercet consumer delete`");
+        let refusal = WrongKind {
+            code: RequestErrorCode::BadProducerName,
+            text: "it is a consumer; use `tercet consumer delete`",
+        };
         let is_publisher = |known: &KnownProducer<'_>| known.consumer.is_none();
         let reply = |known: Option<KnownProducer<'_>>| ServerMessage::Producers {
             request_id: reply_to.request_id,
             producers: known.map(row).into_iter().collect(),
         };
-        self.delete(reply_to, name, (is_publisher, refusal), reply, cx);
+        self.delete(reply_to, name, is_publisher, refusal, reply, cx);
     }
 
     pub fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
-        let refusal = (RequestErrorCode::OtherKindOfName, "it is a publisher; use `tercet producer delete`");
+        let refusal = WrongKind {
+            code: RequestErrorCode::OtherKindOfName,
+            text: "it is a publisher; use `tercet producer delete`",
+        };
         let is_consumer = |known: &KnownProducer<'_>| known.consumer.is_some();
         let reply = |known: Option<KnownProducer<'_>>| ServerMessage::Consumers {
             request_id: reply_to.request_id,
             consumers: known.map(consumer_row).into_iter().collect(),
         };
-        self.delete(reply_to, name, (is_consumer, refusal), reply, cx);
+        self.delete(reply_to, name, is_consumer, refusal, reply, cx);
     }
 
     /// Deletes a name of the right kind. `reply` makes the answer from what is deleted.
@@ -167,7 +186,8 @@ impl<C: Clock> Publishing<C> {
         &mut self,
         reply_to: ReplyTo,
         name: &str,
-        (is_right, refusal): (impl Fn(&KnownProducer<'_>) -> bool, (RequestErrorCode, &str)),
+        is_right_kind: impl Fn(&KnownProducer<'_>) -> bool,
+        refusal: WrongKind,
         reply: impl Fn(Option<KnownProducer<'_>>) -> ServerMessage<'static>,
         cx: &mut Context,
     ) {
@@ -179,8 +199,8 @@ impl<C: Clock> Publishing<C> {
             return cx.refuse(reply_to, RequestErrorCode::NotReady, text);
         }
         let known = self.producers.find(name);
-        if known.is_some_and(|known| !is_right(&known)) {
-            return cx.refuse(reply_to, refusal.0, refusal.1);
+        if known.is_some_and(|known| !is_right_kind(&known)) {
+            return cx.refuse(reply_to, refusal.code, refusal.text);
         }
         let id = known.map(|known| known.id);
         let reply = reply(known);

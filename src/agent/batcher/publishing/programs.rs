@@ -1,8 +1,11 @@
-//! The programs of the consumers, as far as this leader knows them.
+//! Decides whether the end of a consumer's program counts as a failed attempt at its current event.
 //!
-//! A program stores that it starts an event, because the event may kill it. But its end has another reason if it was replaced, has
-//! run for a while, or was waiting for the cluster. Then the next program gets one attempt fewer. So does it if this leader has
-//! not seen the end: a bad event then needs one more crash, but an outage of the cluster never makes a dead letter.
+//! An event can crash its program, and becomes a dead letter after too many attempts. So a program stores an attempt before it handles
+//! the event. But the event is not to blame if the program was replaced, had run for a while, or was waiting for the cluster. The leader
+//! sees that from the connections, and then reports one attempt fewer to the next program.
+//!
+//! This state is only in the leader's memory, and an end that this leader has not seen doesn't count. A bad event then needs one more
+//! crash, but an outage of the cluster never makes a dead letter.
 
 use std::collections::BTreeMap;
 

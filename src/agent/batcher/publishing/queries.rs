@@ -1,4 +1,7 @@
 //! Replies that wait until a quorum has confirmed this leader.
+//!
+//! A leader may have been replaced without knowing it, and would then answer with old data. So it asks the Raft core for a confirmation
+//! first (Raft's ReadIndex), which needs no entry. This file keeps the queries meanwhile.
 
 use super::Publishing;
 use crate::agent::batcher::context::Context;
@@ -16,13 +19,23 @@ pub enum Query {
     Commit,
     Terms,
     /// A consumer has sent this position, when the log had this last event. A deposed leader may only lack the events.
-    BeyondEnd(Offset, Offset),
+    BeyondEnd {
+        position: Offset,
+        last: Offset,
+    },
+}
+
+#[derive(Debug)]
+struct WaitingQuery {
+    /// The Raft core reports the outcome under this number.
+    token: u64,
+    reply_to: ReplyTo,
+    query: Query,
 }
 
 #[derive(Debug, Default)]
 pub struct Queries {
-    /// Each query has its token of the Raft core.
-    waiting: Vec<(u64, ReplyTo, Query)>,
+    waiting: Vec<WaitingQuery>,
     next_token: u64,
 }
 
@@ -41,7 +54,7 @@ impl<C> Publishing<C> {
             finish(reply_to, query, false, cx);
             return;
         }
-        queries.waiting.push((queries.next_token, reply_to, query));
+        queries.waiting.push(WaitingQuery { token: queries.next_token, reply_to, query });
         cx.raft.read_index(queries.next_token);
         queries.next_token += 1;
     }
@@ -54,8 +67,10 @@ impl<C> Publishing<C> {
         cx: &mut Context,
     ) -> Option<(ReplyTo, Box<ClientRead>)> {
         let waiting = &mut self.queries.waiting;
-        let (_, reply_to, query) = waiting.swap_remove(waiting.iter().position(|query| query.0 == token)?);
-        Some((reply_to, finish(reply_to, query, is_confirmed, cx)?))
+        let place = waiting.iter().position(|query| query.token == token)?;
+        let WaitingQuery { reply_to, query, .. } = waiting.swap_remove(place);
+        let read = finish(reply_to, query, is_confirmed, cx)?;
+        Some((reply_to, read))
     }
 }
 
@@ -68,7 +83,7 @@ fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context)
         Query::Terms => {
             cx.answer(connection, &ServerMessage::Terms { request_id, terms: cx.rings.terms.list() })
         }
-        Query::BeyondEnd(position, last) => {
+        Query::BeyondEnd { position, last } => {
             let text = format!(
                 "position {position} is beyond the end of the log: the last event is {last}, so the cluster has lost events; \
                  open the consumer again"

@@ -1,4 +1,11 @@
 //! Rows of tables: the entry that begins the tables, and rows with a condition (decision 0028).
+//!
+//! A condition (compare-and-set) needs the row's current version. Only the tables know it, but they run on another thread, and lag behind
+//! the log. So the frame waits here, and the tables answer when they have applied all events that the leader had taken at the question.
+//!
+//! Other events continue meanwhile, so the leader counts the changes of each key for which a condition waits. If the version matches and
+//! the key is unchanged, the row joins the open batch. If it matches but the key has changed, the leader asks again. Another version is a
+//! conflict. That uses up the event's sequence, so that a retry can't store the row later.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,6 +40,13 @@ struct WantedKey {
     changes: u64,
 }
 
+/// The answer of the tables for the condition with this number.
+struct AnsweredCondition {
+    number: u64,
+    /// The row's version. Zero: the key has no row.
+    version: Offset,
+}
+
 /// The conditions that wait for this leader's tables.
 #[derive(Default)]
 pub(super) struct Conditions {
@@ -41,8 +55,7 @@ pub(super) struct Conditions {
     last_number: u64,
     keys: BTreeMap<u64, WantedKey>,
     unasked: VecDeque<u64>,
-    /// Each has the row's version, or zero.
-    answered: VecDeque<(u64, Offset)>,
+    answered: VecDeque<AnsweredCondition>,
 }
 
 pub(super) fn hash_of(row: &RowChange<'_>) -> u64 {
@@ -116,7 +129,7 @@ impl<C: Clock> Publishing<C> {
     }
 
     /// An event after which only this consumer has written the table.
-    pub fn find_other_write(&mut self, table: &str, consumer: &str, cx: &Context) -> Offset {
+    pub fn watch_other_writes(&mut self, table: &str, consumer: &str, cx: &Context) -> Offset {
         let last = self.last_taken();
         self.states.ask(table, consumer, last, cx.now_ns)
     }
@@ -131,6 +144,7 @@ impl<C: Clock> Publishing<C> {
         if !self.is_new(&frame, cx) {
             self.take_events(frame, 0, cx);
         } else if self.producers.can_begin_tables() {
+            // The tables have not begun, so no key has a row.
             self.decide(frame, if_offset == Offset::ZERO, cx);
         } else {
             self.conditions.add(frame, if_offset);
@@ -163,7 +177,7 @@ impl<C: Clock> Publishing<C> {
     /// Without a version, the tables have given up the question.
     pub fn note_version(&mut self, number: u64, version: Option<Offset>) {
         match version {
-            Some(version) => self.conditions.answered.push_back((number, version)),
+            Some(version) => self.conditions.answered.push_back(AnsweredCondition { number, version }),
             None => self.conditions.unasked.push_back(number),
         }
     }
@@ -173,7 +187,7 @@ impl<C: Clock> Publishing<C> {
         let mut work = 0;
         while !self.conditions.answered.is_empty()
             && self.has_capacity(cx)
-            && let Some((number, version)) = self.conditions.answered.pop_front()
+            && let Some(AnsweredCondition { number, version }) = self.conditions.answered.pop_front()
         {
             work += 1;
             let Some(condition) = self.conditions.waiting.get(&number) else { continue };
@@ -188,12 +202,14 @@ impl<C: Clock> Publishing<C> {
                 self.decide(frame, holds, cx);
             }
         }
+
         while let Some((&number, oldest)) = self.conditions.waiting.first_key_value()
             && cx.now_ns > oldest.frame.received_ns + WAIT_NS_MAX
         {
             work += 1;
             let text = "the leader could not check the condition within 1s; see `tercet status`".to_owned();
-            Self::refuse_frame(self.conditions.remove(number), PublishErrorCode::TablesBehind, text, cx);
+            let frame = self.conditions.remove(number);
+            Self::refuse_frame(frame, PublishErrorCode::TablesBehind, text, cx);
         }
         work
     }

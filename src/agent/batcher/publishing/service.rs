@@ -1,4 +1,7 @@
 //! The entries of the service: its name, its outputs, and the parts of its state. No client waits for them.
+//!
+//! Every node computes the same outputs, with the same sequence numbers. The leader appends only those that continue the sequence in its
+//! log, so each output is stored once, also after an election.
 
 use super::consumers::{Outputs, count_dead_letters};
 use super::{Publishing, accepts_events};

@@ -1,6 +1,9 @@
 //! The tables that running consumers use as their state, and when another producer has last written them.
 //!
 //! A consumer remembers rows, and asks twice a second whether it must forget them (decision 0028).
+//!
+//! Only the leader keeps this record, in memory. It knows no writes from before a consumer's first question, so it then answers with its
+//! last event. That is always safe.
 
 use std::collections::BTreeMap;
 
@@ -23,27 +26,29 @@ struct Watch {
 
 /// The consumers of each table that have asked this leader.
 #[derive(Default)]
-pub(super) struct States(BTreeMap<Box<str>, Vec<Watch>>);
+pub(super) struct States {
+    by_table: BTreeMap<Box<str>, Vec<Watch>>,
+}
 
 impl States {
     /// Returns an event after which only this consumer has written the table. `last` is the last event that the leader has taken.
     pub fn ask(&mut self, table: &str, consumer: &str, last: Offset, now_ns: u64) -> Offset {
-        let mut known = self.0.get_mut(table).into_iter().flatten();
+        let mut known = self.by_table.get_mut(table).into_iter().flatten();
         if let Some(watch) = known.find(|watch| &*watch.consumer == consumer) {
             watch.asked_ns = now_ns;
             return watch.written;
         }
-        self.0.retain(|_, watches| {
+        self.by_table.retain(|_, watches| {
             watches.retain(|watch| now_ns < watch.asked_ns + IDLE_NS);
             !watches.is_empty()
         });
         let watch = Watch { consumer: consumer.into(), written: last, asked_ns: now_ns, next_warning_ns: 0 };
-        self.0.entry(table.into()).or_default().push(watch);
+        self.by_table.entry(table.into()).or_default().push(watch);
         last
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_table.is_empty()
     }
 
     /// The leader has taken these events of `writer`, up to the offset `last`.
@@ -54,7 +59,7 @@ impl States {
             if event.topic == done {
                 continue;
             }
-            let watches = self.0.get_mut(event.topic).into_iter().flatten();
+            let watches = self.by_table.get_mut(event.topic).into_iter().flatten();
             let mut others = watches.filter(|watch| &*watch.consumer != writer).peekable();
             if others.peek().is_some() && event.row().is_none() {
                 continue;

@@ -1,4 +1,6 @@
 //! Clients that wait until an entry is committed.
+//!
+//! Entries are committed in order. So a queue with one slot for each entry finds the clients of a commit without a search.
 
 use std::collections::VecDeque;
 
@@ -13,16 +15,25 @@ pub struct Waiter {
     pub request: WaitingRequest,
 }
 
-/// The request of a waiting client. The numbers are the client's request ids.
+/// The request of a waiting client. It has all that the reply needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitingRequest {
     Publish(AckRun),
-    /// Of a publisher or a consumer, and how many of the consumer's attempts don't count.
-    OpenProducer(u64, u32),
-    /// A consumer's new position, and the offset of the first output, or zero.
-    Advance(u64, Offset),
+    /// Opens a publisher or a consumer.
+    OpenProducer {
+        request_id: u64,
+        /// How many of the consumer's stored attempts don't count; see `programs.rs`.
+        uncounted_attempts: u32,
+    },
+    /// Stores a consumer's new position.
+    Advance {
+        request_id: u64,
+        /// The offset of the first output, or zero.
+        first_offset: Offset,
+    },
     /// Its reply is known already.
     Delete(Box<ServerMessage<'static>>),
+    /// The number is the client's request id.
     ChangeMember(u64),
 }
 
@@ -90,27 +101,31 @@ impl Waiters {
 
 #[cfg(test)]
 mod tests {
-    use super::{Waiters, WaitingRequest::OpenProducer};
+    use super::{Waiters, WaitingRequest};
     use crate::agent::rings::commands::ConnectionId;
     use crate::base::ids::LogIndex;
 
     const CONNECTION: ConnectionId = ConnectionId { slot: 0, generation: 0 };
 
+    const fn open(request_id: u64) -> WaitingRequest {
+        WaitingRequest::OpenProducer { request_id, uncounted_attempts: 0 }
+    }
+
     #[test]
     fn replies_leave_in_log_order_after_commit() {
         let mut waiters = Waiters::new(LogIndex(6));
         for (index, id) in [(7, 70), (9, 90), (7, 71), (12, 120)] {
-            waiters.add(LogIndex(index), CONNECTION, OpenProducer(id, 0));
+            waiters.add(LogIndex(index), CONNECTION, open(id));
         }
         let mut replies = Vec::new();
         waiters.complete(LogIndex(9), |index, waiter| replies.push((index.0, waiter.request)));
-        assert_eq!(replies, [(7, OpenProducer(70, 0)), (7, OpenProducer(71, 0)), (9, OpenProducer(90, 0))]);
-        waiters.add(LogIndex(10), CONNECTION, OpenProducer(100, 0));
+        assert_eq!(replies, [(7, open(70)), (7, open(71)), (9, open(90))]);
+        waiters.add(LogIndex(10), CONNECTION, open(100));
         replies.clear();
         waiters.complete(LogIndex(20), |index, waiter| replies.push((index.0, waiter.request)));
-        assert_eq!(replies, [(10, OpenProducer(100, 0)), (12, OpenProducer(120, 0))]);
+        assert_eq!(replies, [(10, open(100)), (12, open(120))]);
         assert_eq!(waiters.count(), 0);
-        waiters.add(LogIndex(40), CONNECTION, OpenProducer(1, 0));
+        waiters.add(LogIndex(40), CONNECTION, open(1));
         assert_eq!((waiters.abandon().count(), waiters.count()), (1, 0));
     }
 }

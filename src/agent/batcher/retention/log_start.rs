@@ -6,6 +6,9 @@
 //!
 //! The log writer also starts a segment when the first event in the last one is too old. This takes an entry, because all
 //! nodes do it by the log's time. So in a quiet log the leader appends no-ops until all events are deleted.
+//!
+//! A *mark* is the start of a segment. The *slack* is how much more than its limits the log may keep for readers that are behind. Without
+//! that bound, one stopped consumer would fill all disks. This file moves the log's start; the log writer removes the files later.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -49,6 +52,20 @@ impl fmt::Display for Excess {
     }
 }
 
+/// A mark before which the settings keep nothing.
+struct ExpiredMark {
+    /// Its position in [`Retention::marks`].
+    at: usize,
+    reason: Excess,
+}
+
+/// A trim entry of this leader that is appended, and not applied yet.
+#[derive(Clone, Copy, Debug)]
+struct PendingTrim {
+    index: LogIndex,
+    reason: Excess,
+}
+
 /// Where the log starts, and where it could start.
 #[derive(Debug)]
 pub struct Retention {
@@ -63,8 +80,7 @@ pub struct Retention {
     has_archive: bool,
     /// How the settings of the nodes differ, as last logged.
     differences: String,
-    /// A trim that is appended and not applied yet, and its reason.
-    trim_at: Option<(LogIndex, Excess)>,
+    pending_trim: Option<PendingTrim>,
     next_check_ns: u64,
     pub checkpoints: CheckpointSchedule,
 }
@@ -78,7 +94,7 @@ impl Retention {
             segment_age_ns: None,
             has_archive: false,
             differences: String::new(),
-            trim_at: None,
+            pending_trim: None,
             next_check_ns: 0,
             checkpoints: CheckpointSchedule::default(),
         };
@@ -128,12 +144,12 @@ impl Retention {
 
     /// This node has lost leadership, so its trim may never be applied.
     pub const fn forget_trim(&mut self) {
-        self.trim_at = None;
+        self.pending_trim = None;
     }
 
     /// Moves the log's start forward. False if it is there already.
     fn trim(&mut self, log_start: LogStart) -> bool {
-        self.trim_at = None;
+        self.pending_trim = None;
         if log_start.index <= self.log_start.index {
             return false;
         }
@@ -144,16 +160,16 @@ impl Retention {
     }
 
     /// The last mark before which the settings keep nothing.
-    fn last_unneeded(&self, log_time_ns: u64) -> Option<(usize, Excess)> {
+    fn last_unneeded(&self, log_time_ns: u64) -> Option<ExpiredMark> {
         let mut bytes_behind = 0;
         for (at, mark) in self.marks.iter().enumerate().rev() {
             // The segment that is being filled is not counted, so a little more is kept.
             if let Some(keep) = self.in_force.bytes.filter(|keep| bytes_behind >= *keep) {
-                return Some((at, Excess::Bytes(keep)));
+                return Some(ExpiredMark { at, reason: Excess::Bytes(keep) });
             }
             let age_ns = log_time_ns.saturating_sub(mark.log_time_ns);
             if let Some(keep_ns) = self.in_force.age_ns.filter(|keep_ns| age_ns > *keep_ns) {
-                return Some((at, Excess::Age(keep_ns)));
+                return Some(ExpiredMark { at, reason: Excess::Age(keep_ns) });
             }
             bytes_behind += mark.bytes_before;
         }
@@ -162,7 +178,7 @@ impl Retention {
 
     /// Where the log may start when members and consumers still need `needed` and what follows.
     fn trim_to(&self, log_time_ns: u64, needed: LogStart) -> Option<(LogStart, Excess)> {
-        let (mut at, reason) = self.last_unneeded(log_time_ns)?;
+        let ExpiredMark { mut at, reason } = self.last_unneeded(log_time_ns)?;
         let mut held_bytes = 0;
         let is_needed = |start: LogStart| start.index > needed.index || start.offset > needed.offset;
         while is_needed(self.marks[at].log_start) {
@@ -202,7 +218,7 @@ impl Retention {
     /// The events that the log has, and that the settings don't keep.
     pub fn find_expired(&self, log_time_ns: u64) -> Span {
         let start =
-            self.last_unneeded(log_time_ns).map_or(self.log_start, |(at, _)| self.marks[at].log_start);
+            self.last_unneeded(log_time_ns).map_or(self.log_start, |mark| self.marks[mark.at].log_start);
         Span::new(self.log_start.offset, start.offset)
     }
 
@@ -219,7 +235,7 @@ impl Retention {
 
     /// Whether the log is to be checked now. Not while a trim is in the log and not applied, or leadership is transferred.
     pub fn start_check(&mut self, is_transferring: bool, now_ns: u64) -> bool {
-        let is_due = now_ns >= self.next_check_ns && self.trim_at.is_none() && !is_transferring;
+        let is_due = now_ns >= self.next_check_ns && self.pending_trim.is_none() && !is_transferring;
         if is_due {
             self.next_check_ns = now_ns + CHECK_EVERY_NS;
         }
@@ -230,7 +246,7 @@ impl Retention {
     /// keep the thread awake.
     pub fn deadline_ns(&self, log: &LogTail) -> Option<u64> {
         let has_events = log.last().next_offset > self.log_start.offset;
-        let can_trim = self.in_force.age_ns.is_some() && has_events && self.trim_at.is_none();
+        let can_trim = self.in_force.age_ns.is_some() && has_events && self.pending_trim.is_none();
         can_trim.then_some(self.next_check_ns)
     }
 
@@ -273,7 +289,12 @@ impl Retention {
     ) -> Option<(LogStart, Excess)> {
         let (start, reason) = self.trim_to(log.log_time_ns(now_ns), needed)?;
         let start = self.last_mark_before(start, kept)?;
-        (start.index > self.log_start.index && start.index <= log.applied().index).then_some((start, reason))
+        assert!(start.index <= kept.index, "a trim keeps the entries that snapshots need");
+        assert!(start.offset <= kept.offset, "a trim keeps the events that wait for the archive");
+
+        let deletes_entries = start.index > self.log_start.index;
+        let is_applied = start.index <= log.applied().index;
+        (deletes_entries && is_applied).then_some((start, reason))
     }
 
     fn last_mark_before(&self, wanted: LogStart, kept: LogStart) -> Option<LogStart> {
@@ -297,7 +318,8 @@ impl Retention {
 
     /// Bytes of the segments that stay only because the entry `kept` must.
     pub fn count_unneeded_bytes(&self, kept: LogIndex, log_time_ns: u64) -> u64 {
-        let unneeded = self.marks.iter().take(self.last_unneeded(log_time_ns).map_or(0, |(at, _)| at + 1));
+        let count = self.last_unneeded(log_time_ns).map_or(0, |mark| mark.at + 1);
+        let unneeded = self.marks.iter().take(count);
         unneeded.filter(|end| end.log_start.index > kept).map(|end| end.bytes_before).sum()
     }
 
@@ -323,27 +345,26 @@ impl Retention {
 
     /// The entry at `index` trims the log once it is committed.
     pub const fn trim_appended(&mut self, index: LogIndex, reason: Excess) {
-        self.trim_at = Some((index, reason));
+        assert!(self.pending_trim.is_none(), "a leader appends one trim at a time");
+        self.pending_trim = Some(PendingTrim { index, reason });
     }
 
     pub fn trim_in_progress(&self) -> Option<LogIndex> {
-        self.trim_at.map(|(index, _)| index)
+        self.pending_trim.map(|trim| trim.index)
     }
 
     /// The trim entry at `index` is committed.
     pub fn apply_trim(&mut self, index: LogIndex, log_start: LogStart, cx: &mut Context) {
         let before = self.log_start.offset;
-        let own = self.trim_at.filter(|(trim, _)| *trim == index);
+        let own = self.pending_trim.filter(|trim| trim.index == index);
         if !self.trim(log_start) {
             return;
         }
         cx.raft.log_trimmed(log_start.index.prev());
         cx.rings.commit_tail.set_log_start(log_start.offset.0);
         if log_start.offset > before {
-            let reason = own.map_or_else(
-                || "the leader's log has the reason".to_owned(),
-                |(_, reason)| reason.to_string(),
-            );
+            let reason = own
+                .map_or_else(|| "the leader's log has the reason".to_owned(), |trim| trim.reason.to_string());
             tracing::info!("deleted the events {before} to {}: {reason}", log_start.offset.prev());
         }
     }
@@ -360,7 +381,7 @@ impl Retention {
         let log_time_ns = log.log_time_ns(now_ns);
         let mark = match needed {
             Some(needed) => self.trim_to(log_time_ns, needed).map(|(start, _)| start),
-            None => self.last_unneeded(log_time_ns).map(|(at, _)| self.marks[at].log_start),
+            None => self.last_unneeded(log_time_ns).map(|mark| self.marks[mark.at].log_start),
         };
         let mark = mark.and_then(|start| self.last_mark_before(start, kept));
         let start = mark.filter(|start| start.index <= log.applied().index);
@@ -448,7 +469,7 @@ mod tests {
         let keep = RetentionSettings { bytes: Some(100), slack_bytes: 1000, ..RetentionSettings::default() };
         // The log starts at 1 for a slow member, and would start at 81 without it.
         assert_eq!(first(&mut log, keep, 3), None);
-        let wanted = log.last_unneeded(100).map(|(at, _)| log.marks[at].log_start.index.0);
+        let wanted = log.last_unneeded(100).map(|mark| log.marks[mark.at].log_start.index.0);
         assert_eq!(wanted, Some(81));
     }
 

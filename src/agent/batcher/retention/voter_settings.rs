@@ -1,5 +1,8 @@
 //! The retention settings in force: for each setting the largest value among this node and the connected voters. So the
 //! settings file of one node never deletes what another one keeps.
+//!
+//! A voter that restarts must still count, but a dead one could fill the disks of the others. So an absent voter counts for 30 seconds.
+//! This file only judges and describes settings; `log_start.rs` puts them in force.
 
 use crate::agent::batcher::peers::PeerRetention;
 use crate::base::clock::NS_PER_S;
@@ -20,31 +23,50 @@ pub enum VoterSettings {
     Ignored,
 }
 
-/// `link`: the peer's start, whether it sends its settings, and since when it is connected.
+/// This node's connection to a voter.
+#[derive(Clone, Copy)]
+pub struct VoterLink {
+    /// The start of the voter's process.
+    pub start: StartId,
+    /// False for releases that don't report their settings.
+    pub sends_settings: bool,
+    pub linked_ns: u64,
+}
+
+/// Decides whether a voter's settings count. `sent` is its last report, and `started_ns` is when this node started.
 pub fn judge_voter(
     sent: Option<PeerRetention>,
-    link: Option<(StartId, bool, u64)>,
-    (started_ns, now_ns): (u64, u64),
+    link: Option<VoterLink>,
+    started_ns: u64,
+    now_ns: u64,
 ) -> VoterSettings {
     let is_recent = |at_ns: u64| now_ns < at_ns + ABSENCE_NS_MAX;
-    let sent = sent.filter(|sent| link.is_none_or(|(start, ..)| start == sent.start));
+    let sent = sent.filter(|sent| link.is_none_or(|link| link.start == sent.start));
     match (sent, link) {
         (Some(sent), _) if is_recent(sent.received_ns) => VoterSettings::Known(sent.settings),
-        (_, Some((_, false, _))) => VoterSettings::Ignored,
-        (_, Some((.., linked_ns))) if is_recent(linked_ns) => VoterSettings::Expected,
+        (_, Some(link)) if !link.sends_settings => VoterSettings::Ignored,
+        (_, Some(link)) if is_recent(link.linked_ns) => VoterSettings::Expected,
         (None, None) if is_recent(started_ns) => VoterSettings::Expected,
         _ => VoterSettings::Ignored,
     }
 }
 
+struct ShownSetting {
+    name: &'static str,
+    value: String,
+}
+
 /// The name and the value of each setting.
-fn describe(settings: &RetentionSettings) -> [(&'static str, String); 4] {
+fn describe(settings: &RetentionSettings) -> [ShownSetting; 4] {
     let shown = |value: Option<String>| value.unwrap_or_else(|| "not set".to_owned());
     [
-        ("log.retention_bytes", shown(settings.bytes.map(size_text))),
-        ("log.retention_age", shown(settings.age_ns.map(duration_text))),
-        ("log.retention_slack_bytes", size_text(settings.slack_bytes)),
-        ("log.retention_slack_age", shown(settings.slack_age_ns.map(duration_text))),
+        ShownSetting { name: "log.retention_bytes", value: shown(settings.bytes.map(size_text)) },
+        ShownSetting { name: "log.retention_age", value: shown(settings.age_ns.map(duration_text)) },
+        ShownSetting { name: "log.retention_slack_bytes", value: size_text(settings.slack_bytes) },
+        ShownSetting {
+            name: "log.retention_slack_age",
+            value: shown(settings.slack_age_ns.map(duration_text)),
+        },
     ]
 }
 
@@ -52,10 +74,10 @@ fn describe(settings: &RetentionSettings) -> [(&'static str, String); 4] {
 pub fn describe_differences(voters: &[(NodeId, RetentionSettings)], in_force: &RetentionSettings) -> String {
     let voters: Vec<_> = voters.iter().map(|(node, settings)| (node, describe(settings))).collect();
     let mut differences = Vec::new();
-    for (at, (name, largest)) in describe(in_force).into_iter().enumerate() {
-        if voters.iter().any(|(_, values)| values[at].1 != largest) {
+    for (at, ShownSetting { name, value: largest }) in describe(in_force).into_iter().enumerate() {
+        if voters.iter().any(|(_, values)| values[at].value != largest) {
             let nodes: Vec<String> =
-                voters.iter().map(|(node, values)| format!("node {node}: {}", values[at].1)).collect();
+                voters.iter().map(|(node, values)| format!("node {node}: {}", values[at].value)).collect();
             differences.push(format!("{name} is {largest} for the whole cluster ({})", nodes.join(", ")));
         }
     }
@@ -73,7 +95,7 @@ pub fn show_settings(settings: &RetentionSettings, counters: &Counters) {
 
 #[cfg(test)]
 mod tests {
-    use super::{ABSENCE_NS_MAX, PeerRetention, VoterSettings, describe_differences, judge_voter};
+    use super::{ABSENCE_NS_MAX, PeerRetention, VoterLink, VoterSettings, describe_differences, judge_voter};
     use crate::base::clock::NS_PER_S;
     use crate::base::ids::{NodeId, StartId};
     use crate::protocol::peer::RetentionSettings;
@@ -89,16 +111,25 @@ mod tests {
     #[test]
     fn voter_counts_while_it_is_connected_or_restarts() {
         let sent = Some(PeerRetention { start: start(1), settings: keep(1), received_ns: 100 });
-        let linked = |count, at_ns| Some((start(count), true, at_ns));
-        let soon = (0, 100 + ABSENCE_NS_MAX - 1);
-        let late = (0, 100 + ABSENCE_NS_MAX);
-        assert_eq!(judge_voter(sent, linked(1, 0), soon), VoterSettings::Known(keep(1)));
-        assert_eq!(judge_voter(sent, None, soon), VoterSettings::Known(keep(1)), "it may be restarting");
-        assert_eq!(judge_voter(sent, None, late), VoterSettings::Ignored, "it is down");
-        assert_eq!(judge_voter(sent, linked(1, 0), late), VoterSettings::Ignored, "the connection is dead");
-        assert_eq!(judge_voter(sent, linked(1, 200), late), VoterSettings::Expected, "it is connected again");
+        let linked =
+            |count, linked_ns| Some(VoterLink { start: start(count), sends_settings: true, linked_ns });
+        let soon = 100 + ABSENCE_NS_MAX - 1;
+        let late = 100 + ABSENCE_NS_MAX;
+        assert_eq!(judge_voter(sent, linked(1, 0), 0, soon), VoterSettings::Known(keep(1)));
+        assert_eq!(judge_voter(sent, None, 0, soon), VoterSettings::Known(keep(1)), "it may be restarting");
+        assert_eq!(judge_voter(sent, None, 0, late), VoterSettings::Ignored, "it is down");
         assert_eq!(
-            judge_voter(sent, linked(2, 200), soon),
+            judge_voter(sent, linked(1, 0), 0, late),
+            VoterSettings::Ignored,
+            "the connection is dead"
+        );
+        assert_eq!(
+            judge_voter(sent, linked(1, 200), 0, late),
+            VoterSettings::Expected,
+            "it is connected again"
+        );
+        assert_eq!(
+            judge_voter(sent, linked(2, 200), 0, soon),
             VoterSettings::Expected,
             "it has other settings now"
         );
@@ -106,16 +137,13 @@ mod tests {
 
     #[test]
     fn new_leader_waits_for_settings_of_voters() {
-        let soon = (50, 50 + ABSENCE_NS_MAX - 1);
-        let late = (50, 50 + ABSENCE_NS_MAX);
-        assert_eq!(judge_voter(None, None, soon), VoterSettings::Expected, "it may still connect");
-        assert_eq!(judge_voter(None, None, late), VoterSettings::Ignored);
-        assert_eq!(judge_voter(None, Some((start(1), true, 60)), late), VoterSettings::Expected);
-        assert_eq!(
-            judge_voter(None, Some((start(1), false, 60)), soon),
-            VoterSettings::Ignored,
-            "an old release"
-        );
+        let soon = 50 + ABSENCE_NS_MAX - 1;
+        let late = 50 + ABSENCE_NS_MAX;
+        let linked = |sends_settings| Some(VoterLink { start: start(1), sends_settings, linked_ns: 60 });
+        assert_eq!(judge_voter(None, None, 50, soon), VoterSettings::Expected, "it may still connect");
+        assert_eq!(judge_voter(None, None, 50, late), VoterSettings::Ignored);
+        assert_eq!(judge_voter(None, linked(true), 50, late), VoterSettings::Expected);
+        assert_eq!(judge_voter(None, linked(false), 50, soon), VoterSettings::Ignored, "an old release");
     }
 
     #[test]

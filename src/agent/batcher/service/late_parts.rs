@@ -31,7 +31,7 @@ impl LateParts {
     }
 
     /// The applied entry, if no late part follows the last event before it.
-    pub(super) fn find_clean_index(&self) -> Option<LogIndex> {
+    pub(super) fn clean_index(&self) -> Option<LogIndex> {
         (!self.may_follow_last_event()).then_some(self.applied)
     }
 }

@@ -1,5 +1,12 @@
-//! What the leader does for the service.
+//! The leader's decisions for a service: when it begins, who takes the next snapshot, and whether another node should lead.
+//!
+//! A snapshot (a *save*) lets retention trim the log, but is itself written to the log. So the leader requests one only for a reason, for
+//! example when the log has grown by several times its size. It prefers a follower, and puts the request into its own report. A running
+//! save has no timeout, because slow saves would then cancel each other.
+//!
+//! This file changes the schedules of saves and transfers, and appends the parts that arrive. `batcher/run_service.rs` does the rest.
 
+use super::save::SnapshotPart;
 use super::space::{GROWTH_FACTOR, LogClaim, Space};
 use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::Context;
@@ -18,6 +25,13 @@ const TRANSFER_NS_MAX: u64 = 60 * NS_PER_S;
 /// A successor with a working service is preferred if it lacks at most this many entries.
 const SUCCESSOR_LAG_MAX: u64 = 1000;
 
+#[derive(Clone, Copy)]
+struct SaveRequest {
+    saver: NodeId,
+    /// Reports repeat a request, so the saver recognizes a new one by this number. It is never zero.
+    number: u64,
+}
+
 /// When the next state is saved, and by whom. A node that has begun to save says so in its reports. It stays the saver
 /// until it fails or disconnects, also under a new leader.
 #[derive(Default)]
@@ -28,7 +42,7 @@ pub(super) struct SaveSchedule {
     /// Older nodes show only by their parts that they save.
     pause_end_ns: u64,
     /// The request that no save has followed yet.
-    request: Option<(NodeId, u64)>,
+    request: Option<SaveRequest>,
     /// The nodes that were asked for the next state.
     asked: Vec<NodeId>,
     /// The log has parts after the last valid state.
@@ -58,11 +72,19 @@ impl SaveSchedule {
 
 /// When a leader without a working service next tries to transfer leadership, and how long it has waited for that.
 #[derive(Default)]
-pub(super) struct TransferSchedule(Option<(u64, u64)>);
+pub(super) struct TransferSchedule {
+    next: Option<TransferAttempt>,
+}
+
+struct TransferAttempt {
+    due_ns: u64,
+    wait_ns: u64,
+}
 
 impl TransferSchedule {
     fn is_due(&mut self, now_ns: u64) -> bool {
-        let (due_ns, wait_ns) = self.0.get_or_insert((now_ns + TRANSFER_NS_MIN, TRANSFER_NS_MIN));
+        let first = TransferAttempt { due_ns: now_ns + TRANSFER_NS_MIN, wait_ns: TRANSFER_NS_MIN };
+        let TransferAttempt { due_ns, wait_ns } = self.next.get_or_insert(first);
         let is_due = now_ns >= *due_ns;
         if is_due {
             *wait_ns = (2 * *wait_ns).min(TRANSFER_NS_MAX);
@@ -85,17 +107,18 @@ impl Services {
             } else {
                 self.choose_saver(other, view);
             }
-            if let Some((saver, request)) = self.saves.request {
+            if let Some(SaveRequest { saver, number }) = self.saves.request {
                 report.saver = Some(saver);
-                report.request = request;
+                report.request = number;
             }
         } else {
             self.saves.request = None;
         }
+
         let leader = view.cx.raft.leader().and_then(|leader| view.peers.find(leader));
         let of_leader = leader
             .and_then(|leader| leader.services[self.kind as usize].as_ref())
-            .map_or(&*report, |(report, _)| report);
+            .map_or(&*report, |service| &*service.report);
         self.pace_save(other, view);
         let Some(local) = &mut self.local else { return };
         if has_other_saver {
@@ -128,7 +151,7 @@ impl Services {
         found.map(|(_, report)| report.name.clone())
     }
 
-    /// The snapshot of a standby node would cross its line twice, and retention would wait for that line.
+    /// The snapshot of a standby node would cross the WAN link twice, and retention would wait for that link.
     fn reports_of_savers<'a>(&'a self, view: &View<'a>) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
         let membership = view.cx.raft.membership();
         self.reports(view).filter(|(node, _)| !membership.is_standby(*node))
@@ -154,11 +177,12 @@ impl Services {
             self.saves.pause_end_ns = now_ns + self.limits.save_pause_ns;
             return;
         }
+
         let able = self
             .reports_of_savers(view)
             .filter(|(_, report)| matches!(report.condition, Running | Paused | Behind));
         let asked = &self.saves.asked;
-        // A follower, so that the leader's outputs don't wait for the copy.
+        // Nodes that were not asked yet come first. Followers are preferred, so that the leader's outputs don't wait for the copy.
         let rank = |(node, report): &(NodeId, &ServiceReport)| {
             (asked.iter().position(|asked| asked == node), report.condition == Behind, *node == own, *node)
         };
@@ -167,7 +191,7 @@ impl Services {
         let saves = &mut self.saves;
         saves.asked.retain(|asked| *asked != node);
         saves.asked.push(node);
-        saves.request = Some((node, fold64(view.cx.raft.term().0, now_ns) | 1));
+        saves.request = Some(SaveRequest { saver: node, number: fold64(view.cx.raft.term().0, now_ns) | 1 });
         saves.pause_end_ns = now_ns + self.limits.save_pause_ns;
     }
 
@@ -217,7 +241,7 @@ impl Services {
         let mut work = 0;
         while !self.parts.is_empty()
             && publishing.has_capacity(cx)
-            && let Some((part, bytes)) = self.parts.pop_front()
+            && let Some(SnapshotPart { part, bytes }) = self.parts.pop_front()
         {
             publishing.append_state_part(&part, &bytes, cx);
             work += 1;
@@ -243,7 +267,7 @@ impl Services {
             .map(|(node, _)| node)
             .min();
         if own.condition.is_working() || !view.cx.raft.is_leader() {
-            self.transfers.0 = None;
+            self.transfers.next = None;
         } else if let Some(target) = best
             && !view.cx.control.is_draining()
             && self.transfers.is_due(view.cx.now_ns)

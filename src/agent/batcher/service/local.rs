@@ -1,11 +1,18 @@
 //! This node's service: what it gets from the batcher, what it sends, and its condition.
+//!
+//! The service runs on another thread, and must not hold up the batcher. So it gets committed entries only up to a limit of bytes, and
+//! reads the rest from the files. Its *assignment* says which snapshot is valid, whether this node leads, and whether to save. It returns
+//! outputs, answers and snapshots, which this file passes to the open batch, the clients and the leader.
+//!
+//! From the service's progress, this file derives the condition that the node reports, whether the node is ready, and whether the tables
+//! refuse puts.
 
 use std::collections::VecDeque;
 
 use super::queries::{Asker, Reply, WaitingQueries, answer_not_yet};
-use super::save::Save;
+use super::save::{Save, SnapshotPart};
 use super::{Services, View, has_later_state};
-use crate::agent::batcher::context::Context;
+use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
 use crate::agent::rings::commands::{ReplyTo, SenderCommand};
@@ -35,26 +42,28 @@ pub(super) struct LocalService {
     kind: ServiceKind,
     pub(super) name: String,
     rings: BatcherServiceRings,
-    /// Bytes of all entries that it was sent.
+    /// Bytes of all entries that were sent to the service.
     sent_bytes: u64,
-    /// It has an entry that it should apply at once.
+    /// The service has an entry that it should apply at once.
     needs_wake: bool,
-    /// For tables: an entry after each `entries_bytes` that they have not applied, and the bytes since the last one.
-    backlog: (VecDeque<LogIndex>, u64),
+    /// For tables: one entry after each `entries_bytes` of the log, the newest first. They show how far the tables are behind.
+    backlog_marks: VecDeque<LogIndex>,
+    bytes_since_mark: u64,
     /// As sent last.
     assignment: Option<ServiceAssignment>,
-    /// Why it has stopped.
+    /// Why the service has stopped.
     defect: Option<String>,
-    /// That, or why it can't begin.
+    /// The defect, or why the service can't begin.
     pub(super) problem: Option<String>,
-    /// It is ready when it has applied this entry.
+    /// The service is ready when it has applied this entry.
     ready_at: LogIndex,
     /// A leader has confirmed that entry as the last committed one.
     is_confirmed: bool,
     is_ready: bool,
     lag: Lag,
     /// The output that the log must reach, and since when.
-    awaited_output: (Sequence, u64),
+    awaited_output: Sequence,
+    output_awaited_since_ns: u64,
     has_warned_of_upgrade: bool,
     queries: WaitingQueries,
     /// The number of the leader's last request to save.
@@ -89,14 +98,16 @@ impl Lag {
 impl LocalService {
     /// Without `ready_at`, the node's start doesn't wait for it.
     pub(super) fn new(
-        (kind, name): (ServiceKind, String),
+        kind: ServiceKind,
+        name: String,
         rings: BatcherServiceRings,
         ready_at: Option<LogIndex>,
     ) -> Self {
         Self {
             kind,
             needs_wake: false,
-            backlog: Default::default(),
+            backlog_marks: VecDeque::new(),
+            bytes_since_mark: 0,
             name,
             rings,
             sent_bytes: 0,
@@ -107,7 +118,8 @@ impl LocalService {
             is_confirmed: ready_at.is_none(),
             is_ready: ready_at.is_none(),
             lag: Lag::default(),
-            awaited_output: (Sequence::ZERO, 0),
+            awaited_output: Sequence::ZERO,
+            output_awaited_since_ns: 0,
             has_warned_of_upgrade: false,
             queries: WaitingQueries::default(),
             last_request: 0,
@@ -163,12 +175,11 @@ impl LocalService {
             || !self.queries.is_empty()
             || (cx.raft.is_leader() && entry.events().is_ok_and(|it| it.may_have_rows()));
         if self.kind == ServiceKind::Tables && part.is_none() {
-            let (marks, since) = &mut self.backlog;
-            *since += bytes;
-            if *since >= bytes_max {
-                marks.truncate(BACKLOG_FACTOR - 1);
-                marks.push_front(entry.index());
-                *since = 0;
+            self.bytes_since_mark += bytes;
+            if self.bytes_since_mark >= bytes_max {
+                self.backlog_marks.truncate(BACKLOG_FACTOR - 1);
+                self.backlog_marks.push_front(entry.index());
+                self.bytes_since_mark = 0;
             }
         }
         self.save.take_if(|save| !save.note_applied(entry, part, cx.now_ns));
@@ -186,7 +197,8 @@ impl LocalService {
 
     /// The state must contain the log up to `committed`. An earlier request keeps its entry, or a slow service would never save.
     pub(super) fn request_save(&mut self, request: u64, committed: LogIndex) {
-        if std::mem::replace(&mut self.last_request, request) != request {
+        if self.last_request != request {
+            self.last_request = request;
             self.save_at.get_or_insert(committed.next());
         }
     }
@@ -199,10 +211,11 @@ impl LocalService {
     /// For how long computed outputs have been missing in the log. `written` is the first one that it lacks.
     fn measure_outputs(&mut self, written: Option<Sequence>, now_ns: u64) -> u64 {
         let computed = self.rings.progress.next_output();
-        if written.is_none_or(|written| written >= computed.min(self.awaited_output.0)) {
-            self.awaited_output = (computed, now_ns);
+        if written.is_none_or(|written| written >= computed.min(self.awaited_output)) {
+            self.awaited_output = computed;
+            self.output_awaited_since_ns = now_ns;
         }
-        now_ns - self.awaited_output.1
+        now_ns - self.output_awaited_since_ns
     }
 
     /// The error says why the service answers no queries.
@@ -213,7 +226,9 @@ impl LocalService {
         question: Question,
         cx: &mut Context,
     ) -> Result<(), String> {
-        self.problem.clone().map_or(Ok(()), Err)?;
+        if let Some(problem) = &self.problem {
+            return Err(problem.clone());
+        }
         if !self.queries.add(Asker::Client(reply_to), offset, question, &mut self.rings, cx.now_ns) {
             answer_not_yet(reply_to, self.rings.progress.get().offset, cx);
         }
@@ -235,6 +250,7 @@ impl Services {
                 publishing.add_service_outputs(assignment.id, &outputs, cx);
             }
         }
+
         while cx.reply_backlog.is_empty()
             && let Some(event) = local.rings.events.pop()
         {
@@ -254,7 +270,7 @@ impl Services {
                     local.save = Some(Save::new(self.kind, started, self.limits.part_bytes, cx.now_ns));
                     local.save_at = None;
                 }
-                // Its state may be wrong, and its outputs may never be written.
+                // The state of a stopped service may be wrong, and its outputs may never be written.
                 ServiceEvent::Stopped(text) => {
                     local.defect = Some(text);
                     local.save = None;
@@ -276,7 +292,7 @@ impl Services {
         };
         self.counters.parts_sent_again.add(due.repeated);
         let work = due.parts.len();
-        for (part, bytes) in due.parts {
+        for SnapshotPart { part, bytes } in due.parts {
             match leader.and_then(|(leader, _)| peers.slot_of(leader)) {
                 Some(slot) => {
                     let command = SenderCommand::Report(Report::StatePart { part: Box::new(part), bytes });
@@ -316,7 +332,7 @@ impl Services {
     }
 
     /// Why these tables take no puts now. If they don't know their size, they could grow without a limit.
-    pub fn find_refusal_of_puts(&self, view: &View<'_>) -> Option<(PublishErrorCode, String)> {
+    pub fn find_refusal_of_puts(&self, view: &View<'_>) -> Option<Refusal<PublishErrorCode>> {
         let local = self.local.as_ref()?;
         let bytes_max = view.cx.settings.limits.tables_bytes_max;
         let ProgressView { phase, next_index, .. } = local.rings.progress.get();
@@ -324,7 +340,7 @@ impl Services {
         let is_new = view.stored()?.saved.first_part == LogIndex::ZERO && !view.lacks_state();
         let is_behind = (phase != Phase::Running && !is_new)
             || !local.is_ready
-            || local.backlog.0.get(BACKLOG_FACTOR - 1).is_some_and(|oldest| next_index <= *oldest);
+            || local.backlog_marks.get(BACKLOG_FACTOR - 1).is_some_and(|oldest| next_index <= *oldest);
         let node = view.cx.settings.node_id;
         let (code, text) = match () {
             () if local.problem.is_some() => {
@@ -339,7 +355,7 @@ impl Services {
                 ),
             ),
         };
-        Some((code, format!("the tables of node {node} {text}")))
+        Some(Refusal { code, text: format!("the tables of node {node} {text}") })
     }
 
     /// Whether this node leads, and these tables are full.
@@ -366,12 +382,13 @@ impl Services {
     pub fn update_local_service(&mut self, view: &View<'_>) -> ServiceReport {
         let Some(mut local) = self.local.take() else { return ServiceReport::default() };
         let ProgressView { phase, next_index, offset } = local.rings.progress.get();
-        let (mut condition, problem) = find_condition(&local, phase, view);
+        let Diagnosis { mut condition, problem } = diagnose_service(&local, phase, view);
         if let Some(text) = problem.as_ref().filter(|_| problem != local.problem && local.defect.is_none()) {
             tracing::warn!("{text}");
         }
         local.problem = problem;
         update_readiness(&mut local, condition, next_index, view);
+
         let committed = view.cx.log.applied().index;
         let reached = if condition == ServiceCondition::Running { next_index } else { committed.next() };
         let is_behind = local.lag.is_behind(reached, committed, view.cx.now_ns)
@@ -379,6 +396,7 @@ impl Services {
         if condition == ServiceCondition::Running && (is_behind || next_index <= local.ready_at) {
             condition = ServiceCondition::Behind;
         }
+
         let lacks_state = condition == ServiceCondition::LacksState;
         let report = ServiceReport {
             name: local.name.clone(),
@@ -402,8 +420,10 @@ impl Services {
         counters.condition.set(report.condition as u64);
         counters.offset.set(report.offset.0);
         let TotalSize { rows, bytes } = local.rings.progress.size();
-        let size = [rows, bytes, view.cx.settings.limits.tables_bytes_max, local.rings.progress.due_rows()];
-        counters.size.iter().zip(size).for_each(|(counter, value)| counter.set(value));
+        counters.rows.set(rows);
+        counters.bytes.set(bytes);
+        counters.bytes_max.set(view.cx.settings.limits.tables_bytes_max);
+        counters.timers.set(local.rings.progress.due_rows());
         counters.is_starting.set((!local.is_ready).into());
         counters.has_later_state.set(stored.is_some_and(|stored| has_later_state(report, &stored)).into());
         let saving_ms = local.save.as_ref().map(|save| (now_ns - save.started_ns) / NS_PER_MS + 1);
@@ -439,12 +459,18 @@ impl Services {
     }
 }
 
-fn find_condition(local: &LocalService, phase: Phase, view: &View<'_>) -> (ServiceCondition, Option<String>) {
+struct Diagnosis {
+    condition: ServiceCondition,
+    /// Why the service has stopped, or can't begin.
+    problem: Option<String>,
+}
+
+fn diagnose_service(local: &LocalService, phase: Phase, view: &View<'_>) -> Diagnosis {
     let producers = view.producers;
     let node = view.cx.settings.node_id;
     let name = &local.name;
     if local.defect.is_some() {
-        return (ServiceCondition::Stopped, local.defect.clone());
+        return Diagnosis { condition: ServiceCondition::Stopped, problem: local.defect.clone() };
     }
     let refusal = match (view.stored(), producers.find(name)) {
         (Some(stored), _) if stored.name != name => format!(
@@ -461,7 +487,8 @@ fn find_condition(local: &LocalService, phase: Phase, view: &View<'_>) -> (Servi
         (None, _) => {
             let obstacle = view.members.obstacle_to("services", SERVICES_SINCE, view.peers, view.cx);
             let obstacle = obstacle.filter(|_| view.confirmed_commit().is_some());
-            return (ServiceCondition::Waiting, obstacle.map(|(_, text)| text));
+            let problem = obstacle.map(|refusal| refusal.text);
+            return Diagnosis { condition: ServiceCondition::Waiting, problem };
         }
         (Some(_), _) => {
             let condition = match phase {
@@ -470,10 +497,10 @@ fn find_condition(local: &LocalService, phase: Phase, view: &View<'_>) -> (Servi
                 Phase::Running => ServiceCondition::Running,
                 Phase::Paused => ServiceCondition::Paused,
             };
-            return (condition, None);
+            return Diagnosis { condition, problem: None };
         }
     };
-    (ServiceCondition::Refused, Some(refusal))
+    Diagnosis { condition: ServiceCondition::Refused, problem: Some(refusal) }
 }
 
 fn update_readiness(

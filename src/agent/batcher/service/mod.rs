@@ -1,6 +1,10 @@
 //! A service, as the batcher sees it: that of the program, or the tables. Every node takes part, also one without a service of its
 //! own: it may lead.
 //!
+//! The state machine runs on its own thread, and can be slow or fail, so the batcher never waits for it. Each node reports the condition
+//! of its service to all others. The log can be trimmed only up to a snapshot (a *save*). Snapshots are stored in the log, in parts, so
+//! they need no replication, repair or backup of their own. [`Services`] has the batcher's state for one kind of service.
+//!
 //! | file | work |
 //! |---|---|
 //! | `local.rs` | feeds this node's service, and finds out its condition |
@@ -22,9 +26,10 @@ use std::collections::VecDeque;
 use self::late_parts::LateParts;
 use self::leading::{SaveSchedule, TransferSchedule};
 use self::local::LocalService;
+use self::save::SnapshotPart;
 use super::context::Context;
 use super::members::Members;
-use super::peers::Peers;
+use super::peers::{PeerService, Peers};
 use super::retention::log_start::Retention;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ReplyTo, SenderCommand};
@@ -66,12 +71,17 @@ struct ServiceCounters {
     states_saved: Counter,
     parts_sent_again: Counter,
     transfers: Counter,
-    /// Rows, bytes, the limit of bytes, and rows with a due time.
-    size: [Counter; 4],
+    /// The size of the tables, and its limit.
+    rows: Counter,
+    bytes: Counter,
+    bytes_max: Counter,
+    /// Rows with a due time.
+    timers: Counter,
 }
 
 impl ServiceCounters {
     fn new(kind: ServiceKind, counters: &Counters) -> Self {
+        // Each counter has one name for a program's service, and one for the tables. An empty name hides the counter.
         let add = |names: [&'static str; 2]| match names[kind as usize] {
             "" => Counter::detached(),
             name => counters.register(name),
@@ -90,8 +100,10 @@ impl ServiceCounters {
             states_saved: add(["service_states_saved", "tables_states_saved"]),
             parts_sent_again: add(["service_parts_sent_again", "tables_parts_sent_again"]),
             transfers: add(["service_transfers", "tables_transfers"]),
-            size: [names::TABLES_ROWS, names::TABLES_BYTES, names::TABLES_BYTES_MAX, names::TIMERS]
-                .map(|name| add(["", name])),
+            rows: add(["", names::TABLES_ROWS]),
+            bytes: add(["", names::TABLES_BYTES]),
+            bytes_max: add(["", names::TABLES_BYTES_MAX]),
+            timers: add(["", names::TIMERS]),
         }
     }
 }
@@ -158,7 +170,7 @@ pub struct Services {
     late_parts: LateParts,
     transfers: TransferSchedule,
     /// As leader: parts that wait for capacity.
-    parts: VecDeque<(StatePart, Vec<u8>)>,
+    parts: VecDeque<SnapshotPart>,
     counters: ServiceCounters,
 }
 
@@ -230,7 +242,7 @@ impl Services {
     /// A part for this node as leader.
     pub fn receive_part(&mut self, part: StatePart, bytes: Vec<u8>) {
         if self.parts.len() < PARTS_MAX {
-            self.parts.push_back((part, bytes));
+            self.parts.push_back(SnapshotPart { part, bytes });
         }
     }
 
@@ -251,17 +263,22 @@ impl Services {
     /// Gives this node a service. `at_start` is the last entry that is known to be committed.
     pub fn set_local(&mut self, name: String, rings: BatcherServiceRings, at_start: LogIndex) {
         // A node stays ready when the tables begin.
-        self.local = Some(LocalService::new((self.kind, name), rings, self.is_used.then_some(at_start)));
+        self.local = Some(LocalService::new(self.kind, name, rings, self.is_used.then_some(at_start)));
         self.counters.is_starting.set(self.is_used.into());
     }
 
-    /// The condition of this node's service, and its problem.
-    pub fn report(&self) -> (&ServiceReport, Option<&str>) {
-        (&self.report, self.local.as_ref().and_then(|local| local.problem.as_deref()))
+    /// The condition of this node's service.
+    pub const fn report(&self) -> &ServiceReport {
+        &self.report
+    }
+
+    /// Why this node's service has stopped, or can't begin.
+    pub fn problem(&self) -> Option<&str> {
+        self.local.as_ref().and_then(|local| local.problem.as_deref())
     }
 
     pub fn index_without_late_parts(&self) -> Option<LogIndex> {
-        self.late_parts.find_clean_index()
+        self.late_parts.clean_index()
     }
 
     /// Whether this node saves at less than the pace of the events.
@@ -296,9 +313,9 @@ impl Services {
 
     pub fn send_report(&mut self, report: ServiceReport, peers: &mut Peers, cx: &Context) {
         let Self { report: last, next_report_ns, .. } = self;
-        let is_news =
+        let has_changed =
             (last.condition, last.saver, last.request) != (report.condition, report.saver, report.request);
-        if is_news || (cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
+        if has_changed || (cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
             *next_report_ns = cx.now_ns + REPORT_EVERY_NS;
             for slot in 0..peers.len() {
                 let (feature, report) = match self.kind {
@@ -319,7 +336,7 @@ impl Services {
     fn reports<'a>(&'a self, view: &View<'a>) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
         let View { cx, peers, members, .. } = *view;
         let peers = peers.iter().filter(|peer| members.is_linked(peer)).filter_map(|peer| {
-            let (report, received_ns) = peer.services[self.kind as usize].as_ref()?;
+            let PeerService { report, received_ns } = peer.services[self.kind as usize].as_ref()?;
             (cx.now_ns < received_ns + REPORT_AGE_NS_MAX).then_some((peer.id(), &**report))
         });
         let all = std::iter::once((cx.settings.node_id, &self.report)).chain(peers);

@@ -1,5 +1,8 @@
 //! Queries that wait for this node's service. Those that it has not begun in time go to another node. The others never do,
 //! or one slow query would hold up all nodes.
+//!
+//! The service's thread and the batcher's timeout compete for a query; whoever takes its atomic `Claim` first decides. The leader's own
+//! questions to the tables, about conditions and due rows, wait here too.
 
 use std::collections::BTreeMap;
 

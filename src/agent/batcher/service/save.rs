@@ -1,4 +1,8 @@
 //! A save of this node's service. The parts go to the leader, and are sent again until this node's log has them in order.
+//!
+//! A save is a snapshot that is stored in the log. Sent at once, it would delay all events behind it. So the parts are paced: by short
+//! bursts in a quiet log, and otherwise in proportion to the other entries. An empty last part makes the snapshot valid. It is sent when
+//! all other parts, and all outputs before the snapshot, are committed. This file changes only [`Save`]; `local.rs` sends the parts.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::Receiver;
@@ -17,10 +21,17 @@ const BURST: usize = 4;
 const PAUSE_NS_MAX: u64 = 20 * NS_PER_MS;
 const RESEND_NS: u64 = NS_PER_S;
 
+/// One part of a snapshot: its description, and its bytes of the state.
+#[derive(Clone)]
+pub(super) struct SnapshotPart {
+    pub part: StatePart,
+    pub bytes: Vec<u8>,
+}
+
 /// Parts to send now.
 #[derive(Default)]
 pub(super) struct DueParts {
-    pub parts: Vec<(StatePart, Vec<u8>)>,
+    pub parts: Vec<SnapshotPart>,
     /// How many of them were sent before.
     pub repeated: u64,
 }
@@ -31,7 +42,7 @@ pub(super) struct Save {
     next: StatePart,
     /// `None`: the program has written the whole state.
     pieces: Option<Receiver<SavePiece>>,
-    unconfirmed: VecDeque<(StatePart, Vec<u8>)>,
+    unconfirmed: VecDeque<SnapshotPart>,
     /// Zero until the first part is in the log.
     first_part: LogIndex,
     /// Who has got the unconfirmed parts, and when they are sent again.
@@ -92,7 +103,7 @@ impl Save {
             // Of two saves, the later one continues.
             return part.position > 0 || self.first_part == LogIndex::ZERO;
         }
-        if self.unconfirmed.pop_front_if(|(oldest, _)| oldest == part).is_some() {
+        if self.unconfirmed.pop_front_if(|oldest| oldest.part == *part).is_some() {
             if self.first_part == LogIndex::ZERO {
                 self.first_part = entry.index();
             }
@@ -115,6 +126,7 @@ impl Save {
         if leader.is_none() {
             return Some(DueParts::default());
         }
+
         let sent = self.unconfirmed.len();
         if sent == 0 {
             self.busy_since_ns = now_ns;
@@ -126,8 +138,10 @@ impl Save {
         // If all nodes restart with this state, nobody computes the outputs before it again.
         let has_outputs = stored.next_output >= self.next.next_output;
         if self.pieces.is_none() && self.unconfirmed.is_empty() && has_outputs {
-            self.unconfirmed.push_back((StatePart { first_part: self.first_part, ..self.next }, Vec::new()));
+            let part = StatePart { first_part: self.first_part, ..self.next };
+            self.unconfirmed.push_back(SnapshotPart { part, bytes: Vec::new() });
         }
+
         if is_lost || sent == 0 {
             self.resend_ns = now_ns + RESEND_NS;
         }
@@ -149,7 +163,7 @@ impl Save {
                     let part = self.next;
                     self.next.position += bytes.len() as u64;
                     self.credit_bytes -= self.part_bytes;
-                    self.unconfirmed.push_back((part, bytes));
+                    self.unconfirmed.push_back(SnapshotPart { part, bytes });
                 }
                 SavePiece::End(Ok(())) => self.pieces = None,
                 SavePiece::End(Err(text)) => {

@@ -1,4 +1,8 @@
 //! What operators watch: values for `tercet status` and `/metrics` that no other agent or counter has.
+//!
+//! Other threads can't read the batcher's state, so it is copied into counters, usually every 10 ms. The same schedule starts the work of
+//! each second: the reports to the peers, and the ticks of the archive and of the topic lists. This file also remembers the leader's
+//! commit index, from which other parts learn whether this node has caught up.
 
 use crate::agent::batcher::{Batcher, Peer};
 use crate::agent::counter_set::counter_set;
@@ -60,6 +64,13 @@ counter_set!(GaugeCounters {
     updates = "gauge_updates",
 });
 
+#[derive(Clone, Copy, Debug)]
+struct SentHeartbeat {
+    term: Term,
+    round: u64,
+    sent_ns: u64,
+}
+
 /// The gauges, and what they are computed from.
 #[derive(Debug)]
 pub struct Gauges {
@@ -73,7 +84,7 @@ pub struct Gauges {
     leader_commit: (Term, LogIndex),
     is_caught_up: bool,
     /// As leader: the number of the last heartbeat, and when it was sent.
-    heartbeat: (Term, u64, u64),
+    heartbeat: SentHeartbeat,
 }
 
 impl Gauges {
@@ -86,21 +97,21 @@ impl Gauges {
             leaderless_since_ns: None,
             leader_commit: (Term::ZERO, LogIndex::ZERO),
             is_caught_up: false,
-            heartbeat: (Term::ZERO, 0, 0),
+            heartbeat: SentHeartbeat { term: Term::ZERO, round: 0, sent_ns: 0 },
         }
     }
 
     pub fn note_sent(&mut self, message: &Message, now_ns: u64) {
         if let Message::Heartbeat { term, round, .. } = *message
-            && (self.heartbeat.0, self.heartbeat.1) != (term, round)
+            && (self.heartbeat.term != term || self.heartbeat.round != round)
         {
-            self.heartbeat = (term, round, now_ns);
+            self.heartbeat = SentHeartbeat { term, round, sent_ns: now_ns };
         }
     }
 
     /// How long ago the heartbeat was sent to which `message` replies. `None` for other messages and older heartbeats.
     fn round_trip_ns(&self, message: &Message, now_ns: u64) -> Option<u64> {
-        let (term, round, sent_ns) = self.heartbeat;
+        let SentHeartbeat { term, round, sent_ns } = self.heartbeat;
         let is_reply = matches!(*message, Message::HeartbeatReply { term: in_term, round: to, .. }
             if (in_term, to) == (term, round) && round > 0);
         is_reply.then(|| now_ns.saturating_sub(sent_ns))
@@ -118,7 +129,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Sends this node's clock, its retention settings, its disk space and whether it has subscribers to all peers.
-    fn send_clock(&mut self) {
+    fn send_periodic_reports(&mut self) {
         let unix_ns = self.publishing.clock().unix_ns();
         self.cx.disk_space = find_disk_space(&self.cx.registry);
         for slot in 0..self.peers.len() {
@@ -136,7 +147,7 @@ impl<C: Clock> Batcher<C> {
             self.update_gauges_now();
             if self.cx.now_ns >= self.gauges.next_clock_ns {
                 self.gauges.next_clock_ns = self.cx.now_ns + CLOCK_EVERY_NS;
-                self.send_clock();
+                self.send_periodic_reports();
                 self.tick_archive();
                 self.tick_list_copies();
                 self.update_consumer_gauges();
@@ -188,6 +199,7 @@ impl<C: Clock> Batcher<C> {
         gauges.leaderless_since_ns =
             if leader.is_some() { None } else { gauges.leaderless_since_ns.or(Some(self.cx.now_ns)) };
         let leaderless_ns = gauges.leaderless_since_ns.map_or(0, |since_ns| self.cx.now_ns - since_ns);
+
         let counters = &gauges.counters;
         counters.term.set(term.0);
         counters.leader_id.set(leader.map_or(0, |leader| leader.0.into()));

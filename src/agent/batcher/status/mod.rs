@@ -1,4 +1,4 @@
-//! Figures and answers about the log for operators and clients. Nothing here changes the log.
+//! Figures and answers about the log for operators and clients. Only `write_times.rs` appends an entry: a no-op that ends a time window.
 
 pub(super) mod gauges;
 pub(super) mod stages;

@@ -18,7 +18,8 @@ pub struct BatchClock {
     opened_ns: u64,
     sealed: VecDeque<SealedBatch>,
     /// The node that has reported last how much of the log it has stored, and how long its disk took.
-    last_report: (NodeId, u64),
+    last_reporter: NodeId,
+    last_flush_ns: u64,
 }
 
 #[derive(Debug)]
@@ -32,7 +33,7 @@ struct SealedBatch {
 
 impl BatchClock {
     pub const fn new(own: NodeId) -> Self {
-        Self { received_ns: 0, opened_ns: 0, sealed: VecDeque::new(), last_report: (own, 0) }
+        Self { received_ns: 0, opened_ns: 0, sealed: VecDeque::new(), last_reporter: own, last_flush_ns: 0 }
     }
 
     /// The first event joins a batch.
@@ -56,12 +57,14 @@ impl BatchClock {
 
     /// `node` reports that it has stored more of the log. If that commits something, the events have waited for this node.
     pub const fn note_report(&mut self, node: NodeId, flush_ns: u64) {
-        self.last_report = (node, flush_ns);
+        self.last_reporter = node;
+        self.last_flush_ns = flush_ns;
     }
 
     /// Takes the batches up to `commit`, which were committed just now.
     pub fn commit(&mut self, commit: LogIndex, now_ns: u64) -> Vec<EventTimes> {
-        let (node_id, flush_ns) = self.last_report;
+        let node_id = self.last_reporter;
+        let flush_ns = self.last_flush_ns;
         let mut times = Vec::new();
         let mut report_network_ns = None;
         while let Some(batch) = self.sealed.pop_front_if(|batch| batch.index <= commit) {
@@ -81,10 +84,16 @@ impl BatchClock {
     }
 }
 
+#[derive(Debug)]
+struct ReceivedEntry {
+    index: LogIndex,
+    received_ns: u64,
+}
+
 /// As follower: the received entries that are not stable.
 #[derive(Debug, Default)]
 pub struct FlushClock {
-    received: VecDeque<(LogIndex, u64)>,
+    received: VecDeque<ReceivedEntry>,
     /// How long the entries have waited that the next message to the leader acknowledges.
     flush_ns: Option<u64>,
 }
@@ -92,15 +101,17 @@ pub struct FlushClock {
 impl FlushClock {
     pub fn receive(&mut self, index: LogIndex, now_ns: u64) {
         // After a truncation, the same indexes come again.
-        while self.received.pop_back_if(|(last, _)| *last >= index).is_some() {}
+        while self.received.pop_back_if(|last| last.index >= index).is_some() {}
         if self.received.len() < PENDING_MAX {
-            self.received.push_back((index, now_ns));
+            self.received.push_back(ReceivedEntry { index, received_ns: now_ns });
         }
     }
 
     /// Everything up to `stable` is stored. Entries up to `commit` don't count, because nobody waits for them.
     pub fn store(&mut self, stable: LogIndex, commit: LogIndex, now_ns: u64) {
-        while let Some((index, received_ns)) = self.received.pop_front_if(|(index, _)| *index <= stable) {
+        while let Some(ReceivedEntry { index, received_ns }) =
+            self.received.pop_front_if(|entry| entry.index <= stable)
+        {
             if index > commit {
                 self.flush_ns = self.flush_ns.max(Some(now_ns.saturating_sub(received_ns)));
             }

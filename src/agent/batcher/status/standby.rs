@@ -1,4 +1,7 @@
 //! How far standby nodes are (decision 0031). Each reports what it has stored, and the leader compares that with its own log.
+//!
+//! Raft's acknowledgements have only indexes. Operators need to know how many events and how much time a restore would lose, and whether
+//! it is possible. This file sends the reports and sets gauges; it changes nothing else.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +17,33 @@ use crate::protocol::client::standby_counters::{
 use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
 use crate::protocol::peer::{Report, StandbyReport};
 
-const PEER_COUNTERS: [&str; 5] = [IS_STANDBY, IS_KNOWN, CAN_BE_RESTORED, EVENTS_BEHIND, BEHIND_US];
+/// The gauges of one peer. Only a leader with a report of that peer knows more than `is_standby`.
+struct PeerCounters {
+    is_standby: Counter,
+    is_known: Counter,
+    can_be_restored: Counter,
+    events_behind: Counter,
+    behind_us: Counter,
+}
+
+impl PeerCounters {
+    fn new(counters: &Counters, node: NodeId) -> Self {
+        let register = |name| counters.register_instance(name, node.0);
+        Self {
+            is_standby: register(IS_STANDBY),
+            is_known: register(IS_KNOWN),
+            can_be_restored: register(CAN_BE_RESTORED),
+            events_behind: register(EVENTS_BEHIND),
+            behind_us: register(BEHIND_US),
+        }
+    }
+}
 
 pub(in super::super) struct StandbyGauges {
     is_standby: Counter,
     is_unrestorable: Counter,
-    /// The [`PEER_COUNTERS`] of each peer that has been a standby node since the start.
-    peers: BTreeMap<NodeId, [Counter; 5]>,
+    /// The gauges of each peer that has been a standby node since the start.
+    peers: BTreeMap<NodeId, PeerCounters>,
 }
 
 impl StandbyGauges {
@@ -47,7 +70,7 @@ impl<C: Clock> Batcher<C> {
             let next_offset = log
                 .entries()
                 .get(stable)
-                .map_or(log.readable().1.next(), |entry| entry.header().next_offset());
+                .map_or(log.readable().last_offset.next(), |entry| entry.header().next_offset());
             let can_be_restored = stable >= self.retention.log_start().index
                 && !self.publishing.is_ahead()
                 && self.archiving.is_complete()
@@ -75,30 +98,27 @@ impl<C: Clock> Batcher<C> {
         let gauges = &mut self.standby_gauges;
         gauges.is_standby.set(own.is_some().into());
         gauges.is_unrestorable.set(own.is_some_and(|own| !own.can_be_restored).into());
-        for node in self
-            .members
-            .configurations()
-            .newest()
-            .standbys
-            .iter()
-            .filter(|node| **node != self.cx.settings.node_id)
-        {
-            let register = || PEER_COUNTERS.map(|name| self.cx.registry.register_instance(name, node.0));
-            gauges.peers.entry(*node).or_insert_with(register);
+        let standbys = &self.members.configurations().newest().standbys;
+        for node in standbys.iter().filter(|node| **node != self.cx.settings.node_id) {
+            gauges.peers.entry(*node).or_insert_with(|| PeerCounters::new(&self.cx.registry, *node));
         }
         for (node, counters) in &self.standby_gauges.peers {
-            counters.iter().zip(self.measure_standby(*node)).for_each(|(counter, value)| counter.set(value));
+            self.measure_standby(*node, counters);
         }
     }
 
-    /// The values of the [`PEER_COUNTERS`].
-    fn measure_standby(&self, node: NodeId) -> [u64; 5] {
+    fn measure_standby(&self, node: NodeId, counters: &PeerCounters) {
         let is_standby = self.cx.raft.membership().is_standby(node);
         let report = self.peers.find(node).and_then(|peer| peer.standby);
-        let Some(report) = report.filter(|_| is_standby && self.cx.raft.is_leader()) else {
-            return [is_standby.into(), 0, 0, 0, 0];
-        };
-        let events = self.cx.log.applied().next_offset.0.saturating_sub(report.next_offset.0);
-        [1, 1, report.can_be_restored.into(), events, self.time_behind_ns(report.next_offset).div_ceil(1_000)]
+        let report = report.filter(|_| is_standby && self.cx.raft.is_leader());
+        let next_offset = self.cx.log.applied().next_offset;
+        let events_behind = report.map_or(0, |report| next_offset.0.saturating_sub(report.next_offset.0));
+        let behind_ns = report.map_or(0, |report| self.time_behind_ns(report.next_offset));
+
+        counters.is_standby.set(is_standby.into());
+        counters.is_known.set(report.is_some().into());
+        counters.can_be_restored.set(report.is_some_and(|report| report.can_be_restored).into());
+        counters.events_behind.set(events_behind);
+        counters.behind_us.set(behind_ns.div_ceil(1_000));
     }
 }

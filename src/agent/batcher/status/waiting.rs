@@ -1,4 +1,7 @@
 //! Whether events wait for consumers. The batcher knows their filters and positions, and the reader searches the log.
+//!
+//! A position behind the end of the log doesn't show that work waits: the later events may all have other topics. So the leader starts a
+//! search, for a client or for the metrics. It keeps only the last results for the metrics.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +29,7 @@ pub struct WaitingTimes {
 
 impl<C: Clock> Batcher<C> {
     /// As leader. `limited` learns only of its own consumers.
-    pub(in super::super) fn find_waiting(
+    pub(in super::super) fn start_waiting_search(
         &mut self,
         reply_to: ReplyTo,
         names: &str,
@@ -49,8 +52,11 @@ impl<C: Clock> Batcher<C> {
         if late.is_empty() {
             self.waiting_times.known.clear();
         } else if self.cx.now_ns >= self.waiting_times.next_ns {
-            let search =
-                self.plan_search(None, late.iter().map(|it| &*it.name), self.cx.log.readable().1.next());
+            let search = self.plan_search(
+                None,
+                late.iter().map(|it| &*it.name),
+                self.cx.log.readable().last_offset.next(),
+            );
             self.search_for_metrics(search);
         }
         let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
@@ -79,9 +85,9 @@ impl<C: Clock> Batcher<C> {
                 self.search_for_metrics(search);
             } else {
                 let to_known = |SearchedConsumer { name, result, .. }| {
-                    result
-                        .age_ns()
-                        .map(|age_ns| (name, (age_ns > 0).then(|| search.log_time_ns.saturating_sub(age_ns))))
+                    let age_ns = result.age_ns()?;
+                    let written_ns = (age_ns > 0).then(|| search.log_time_ns.saturating_sub(age_ns));
+                    Some((name, written_ns))
                 };
                 let known = search.consumers.into_iter().filter_map(to_known).collect();
                 self.waiting_times = WaitingTimes { known, next_ns: self.cx.now_ns + INTERVAL_NS };
@@ -100,14 +106,13 @@ impl<C: Clock> Batcher<C> {
         end: Offset,
     ) -> WaitingSearch {
         let plan = |name: &str| {
-            let (result, (filter, positions)) = match self.find_filter_and_positions(name) {
-                Some(found) => (Waiting::Searching, found),
-                None => (Waiting::Unknown, Default::default()),
-            };
-            let passing = self.find_passing(name, u64::MAX);
+            let found = self.find_filter_and_positions(name);
+            let result = if found.is_some() { Waiting::Searching } else { Waiting::Unknown };
+            let (filter, positions) = found.unwrap_or_default();
+            let passing = self.passing_of(name, u64::MAX);
             SearchedConsumer { name: name.to_owned(), filter, positions, passing, result }
         };
-        let upto = self.cx.log.readable().0;
+        let upto = self.cx.log.readable().index;
         let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
         WaitingSearch { reply_to, consumers: names.map(plan).collect(), upto, end, log_time_ns }
     }

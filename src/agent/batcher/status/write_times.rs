@@ -1,9 +1,14 @@
 //! Requests about times: which event was written at a time, and how long consumers are behind.
+//!
+//! The reader searches the files for a time. The end of a time window must also be final, so the leader first commits an entry with at
+//! least that time, if necessary a no-op. The lag of consumers is needed too often for a search. It comes from [`WriteTimes`], a bounded
+//! list of samples in memory.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::agent::batcher::Batcher;
+use crate::agent::batcher::log_tail::ReadableEnd;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, CatchUpPurpose, CatchUpRequest, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
@@ -30,8 +35,8 @@ pub struct WindowEnd {
 
 impl<C: Clock> Batcher<C> {
     /// Finds the first event that a leader wrote at this time or later, in this node's log. Every node does this, in any role.
-    pub(in super::super) fn find_time(&mut self, reply_to: ReplyTo, unix_ns: u64) {
-        let (upto, last_offset) = self.cx.log.readable();
+    pub(in super::super) fn start_time_search(&mut self, reply_to: ReplyTo, unix_ns: u64) {
+        let ReadableEnd { index: upto, last_offset } = self.cx.log.readable();
         let purpose = CatchUpPurpose::Time { reply_to, unix_ns, next_offset: last_offset.next() };
         let peer = self.cx.settings.node_id;
         let request = CatchUpRequest { purpose, peer, first: upto, upto, bytes_max: 0 };
@@ -81,10 +86,10 @@ impl<C: Clock> Batcher<C> {
     /// Answers the requests whose entries are committed and readable.
     pub(in super::super) fn answer_window_ends(&mut self) {
         let is_leader = self.cx.raft.is_leader();
-        let (readable, _) = self.cx.log.readable();
+        let readable = self.cx.log.readable().index;
         while let Some(end) = self.window_ends.pop_front_if(|end| !is_leader || end.after <= readable) {
             match is_leader {
-                true => self.find_time(end.reply_to, end.unix_ns),
+                true => self.start_time_search(end.reply_to, end.unix_ns),
                 false => self.cx.reply(BatcherReply::NotLeader { connection: end.reply_to.connection }),
             }
         }
@@ -192,11 +197,17 @@ impl<C: Clock> Batcher<C> {
     }
 }
 
+/// The first event of an entry, and the time of that entry.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    first: Offset,
+    log_time_ns: u64,
+}
+
 /// When events were written, in the log's time. Older samples are further apart, so that each age is accurate to 3 %.
 #[derive(Debug, Default)]
 pub struct WriteTimes {
-    /// The first event of an entry, and its time.
-    samples: VecDeque<(Offset, u64)>,
+    samples: VecDeque<Sample>,
 }
 
 impl WriteTimes {
@@ -214,31 +225,33 @@ impl WriteTimes {
 
     /// Events were written at this time, beginning with `first`.
     fn note(&mut self, first: Offset, log_time_ns: u64) {
-        let last = self.samples.back().map(|(_, at_ns)| *at_ns);
+        let last = self.samples.back().map(|sample| sample.log_time_ns);
         if last.is_some_and(|last_ns| log_time_ns < last_ns + Self::NEWEST_APART_NS) {
             return;
         }
         if self.samples.len() == Self::SAMPLES_MAX {
             self.thin_out(log_time_ns);
         }
-        self.samples.push_back((first, log_time_ns));
+        self.samples.push_back(Sample { first, log_time_ns });
     }
 
     /// Adds where older segments begin, which recovery knows without reading them.
     pub fn add_older(&mut self, segments: &[SegmentStart]) {
         let newer = self.samples.front().copied();
-        let older = segments.iter().map(|segment| (segment.log_start.offset, segment.log_time_ns));
-        let older = older.take_while(|(first, _)| newer.is_none_or(|(newest, _)| *first < newest));
+        let older = segments
+            .iter()
+            .map(|segment| Sample { first: segment.log_start.offset, log_time_ns: segment.log_time_ns });
+        let older = older.take_while(|sample| newer.is_none_or(|newer| sample.first < newer.first));
         self.samples = older.chain(std::mem::take(&mut self.samples)).collect();
     }
 
     fn thin_out(&mut self, now_ns: u64) {
         let mut kept_ns = None;
-        self.samples.retain(|(_, at_ns)| {
-            let apart_ns = now_ns.saturating_sub(*at_ns) / Self::ACCURACY;
-            let is_kept = kept_ns.is_none_or(|kept_ns| at_ns - kept_ns >= apart_ns);
+        self.samples.retain(|sample| {
+            let apart_ns = now_ns.saturating_sub(sample.log_time_ns) / Self::ACCURACY;
+            let is_kept = kept_ns.is_none_or(|kept_ns| sample.log_time_ns - kept_ns >= apart_ns);
             if is_kept {
-                kept_ns = Some(*at_ns);
+                kept_ns = Some(sample.log_time_ns);
             }
             is_kept
         });
@@ -246,8 +259,8 @@ impl WriteTimes {
 
     /// When the event at `offset` was written. `None`: it isn't known.
     pub fn at(&self, offset: Offset) -> Option<u64> {
-        let behind = self.samples.partition_point(|(first, _)| *first <= offset);
-        self.samples.get(behind.saturating_sub(1)).map(|(_, at_ns)| *at_ns)
+        let behind = self.samples.partition_point(|sample| sample.first <= offset);
+        self.samples.get(behind.saturating_sub(1)).map(|sample| sample.log_time_ns)
     }
 }
 

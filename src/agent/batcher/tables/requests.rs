@@ -1,5 +1,10 @@
 //! Connects the tables with requests of clients: reads, rows and their conditions.
+//!
+//! A read with an offset goes to this node's tables, which answer when they have applied that event. A read of the current value first
+//! waits until a quorum has confirmed the leader. Rows are checked here, and then published like other events; their conditions wait in
+//! `publishing/rows.rs`. This file has no state of its own.
 
+use crate::agent::batcher::context::Refusal;
 use crate::agent::batcher::publishing::Query;
 use crate::agent::batcher::{Batcher, Publishing};
 use crate::agent::connections::access::LimitedClient;
@@ -18,7 +23,7 @@ use crate::tables::ClientRead;
 
 impl<C: Clock> Batcher<C> {
     /// Why this leader has no tables yet.
-    pub(in super::super) fn obstacle_to_tables(&self) -> Option<(RequestErrorCode, String)> {
+    pub(in super::super) fn obstacle_to_tables(&self) -> Option<Refusal<RequestErrorCode>> {
         let obstacle = self.members.obstacle_to("tables", TABLES_SINCE, &self.peers, &self.cx);
         obstacle.filter(|_| self.cx.raft.is_leader())
     }
@@ -26,35 +31,44 @@ impl<C: Clock> Batcher<C> {
     pub(in super::super) fn obstacle_to_valid_rows(
         &mut self,
         frame: &PublishFrame,
-    ) -> Option<(RequestErrorCode, String)> {
-        frame.rows.are_valid().then(|| self.obstacle_to_times(frame).or_else(|| self.obstacle_to_tables()))?
+    ) -> Option<Refusal<RequestErrorCode>> {
+        if !frame.rows.are_valid() {
+            return None;
+        }
+        self.obstacle_to_times(frame).or_else(|| self.obstacle_to_tables())
     }
 
     /// Why this leader refuses the rows of a frame.
     pub(in super::super) fn obstacle_to_rows(
         &mut self,
         frame: &PublishFrame,
-    ) -> Option<(PublishErrorCode, String)> {
+    ) -> Option<Refusal<PublishErrorCode>> {
         match frame.rows {
             Rows::None => None,
-            Rows::BadKey => Some((
-                PublishErrorCode::Malformed,
-                format!("a row needs the attribute `key` with 1 to {KEY_BYTES_MAX} bytes"),
-            )),
-            Rows::Valid | Rows::Timed => self.obstacle_to_valid_rows(frame).map(|(code, text)| match code {
-                RequestErrorCode::NotAllowed => (PublishErrorCode::BadTime, text),
-                RequestErrorCode::NeedsUpgrade => (PublishErrorCode::NeedsUpgrade, text),
-                _ => (PublishErrorCode::TablesBehind, text),
+            Rows::BadKey => Some(Refusal {
+                code: PublishErrorCode::Malformed,
+                text: format!("a row needs the attribute `key` with 1 to {KEY_BYTES_MAX} bytes"),
             }),
+            Rows::Valid | Rows::Timed => {
+                let refusal = self.obstacle_to_valid_rows(frame)?;
+                let code = match refusal.code {
+                    RequestErrorCode::NotAllowed => PublishErrorCode::BadTime,
+                    RequestErrorCode::NeedsUpgrade => PublishErrorCode::NeedsUpgrade,
+                    _ => PublishErrorCode::TablesBehind,
+                };
+                Some(Refusal { code, text: refusal.text })
+            }
         }
     }
 
     pub(in super::super) fn take_condition(&mut self, frame: PublishFrame, if_offset: Offset) {
         let is_valid = frame.rows != Rows::None && frame.id_bytes.is_none();
-        let invalid =
-            || (PublishErrorCode::Malformed, "only a row without an id can have a condition".to_owned());
+        let invalid = || Refusal {
+            code: PublishErrorCode::Malformed,
+            text: "only a row without an id can have a condition".to_owned(),
+        };
         match self.obstacle_to_rows(&frame).or_else(|| (!is_valid).then(invalid)) {
-            Some((code, text)) => Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx),
+            Some(Refusal { code, text }) => Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx),
             None => self.publishing.take_condition(frame, if_offset, &mut self.cx),
         }
     }
@@ -80,7 +94,7 @@ impl<C: Clock> Batcher<C> {
         read: TableRead<'_>,
         limited: Option<&LimitedClient>,
     ) {
-        if let Some((code, text)) = self.obstacle_to_tables() {
+        if let Some(Refusal { code, text }) = self.obstacle_to_tables() {
             return self.cx.refuse(reply_to, code, &text);
         }
         if read.kind == ReadKind::Owners {
@@ -160,7 +174,8 @@ impl<C: Clock> Batcher<C> {
         }));
         if has_writes {
             for owner in &mut owners {
-                owner.other_write = self.publishing.find_other_write(&owner.table, &owner.consumer, &self.cx);
+                owner.other_write =
+                    self.publishing.watch_other_writes(&owner.table, &owner.consumer, &self.cx);
             }
         }
         let answer = &encode_list(owners, QUERY_BYTES_MAX);

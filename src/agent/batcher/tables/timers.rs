@@ -3,8 +3,8 @@
 //! A timer must outlive its leader and the log's retention. So it is a row of the tables, with a due time. A delayed event waits in the
 //! table `tercet.later.TOPIC`; a lock or any other row that expires takes the same way, without an event.
 //!
-//! 1. The client publishes a put with its time in an attribute (`client/due_time.rs`, `entry/row_time.rs`).
-//! 2. The tables of each node keep such rows in the order of their times, and report the earliest time (`tables/due_index.rs`).
+//! 1. The client publishes a put with its time in an attribute (`src/client/due_time.rs`, `src/entry/row_time.rs`).
+//! 2. The tables of each node keep such rows in the order of their times, and report the earliest time (`src/tables/due_index.rs`).
 //! 3. The leader compares that time with its two clocks (this file). A duration counts in log time. A time of day needs the wall clocks
 //!    of a majority, so one wrong clock fires nothing.
 //! 4. The leader asks its tables for the due rows. They answer when they have applied all events that the leader had taken by then.
@@ -14,6 +14,8 @@
 //! If an election loses that entry, the row still exists, and the next leader finds it. If the entry is committed, the row is gone.
 //! The tables can't write the delete themselves: they lag behind the log, so they could delete a lock that was just renewed.
 
+use crate::agent::batcher::context::Refusal;
+use crate::agent::batcher::peers::PeerClock;
 use crate::agent::batcher::{Batcher, Peer};
 use crate::agent::rings::commands::{PublishFrame, Rows};
 use crate::agent::service::Question;
@@ -48,7 +50,7 @@ impl<C: Clock> Batcher<C> {
         if node == self.cx.settings.node_id {
             return Some(self.publishing.clock().unix_ns());
         }
-        let (unix_ns, received_ns) = self.peers.find(node)?.clock?;
+        let PeerClock { unix_ns, received_ns } = self.peers.find(node)?.clock?;
         let age_ns = self.cx.now_ns.saturating_sub(received_ns);
         (age_ns <= CLOCK_AGE_NS_MAX).then(|| unix_ns.saturating_add(age_ns))
     }
@@ -79,6 +81,7 @@ impl<C: Clock> Batcher<C> {
         if !self.publishing.producers().may_have_times() {
             return work;
         }
+
         let waits_ns = first_due.iter().filter_map(|due| Some(due.ns.saturating_sub(now.get(due.clock)?)));
         match waits_ns.min() {
             Some(0) => self.ask_due_rows(now.plus(LOOKAHEAD_NS)),
@@ -122,16 +125,17 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader refuses the due times of a frame.
-    pub(super) fn obstacle_to_times(&mut self, frame: &PublishFrame) -> Option<(RequestErrorCode, String)> {
+    pub(super) fn obstacle_to_times(&mut self, frame: &PublishFrame) -> Option<Refusal<RequestErrorCode>> {
         if frame.rows != Rows::Timed || !self.cx.raft.is_leader() {
             return None;
         }
         // A delay counts from its entry, and the request may have arrived during a pause after this turn began.
         self.cx.now_ns = self.publishing.clock().now_ns().max(self.cx.now_ns);
         let rows = self.publishing.find_timed_rows(frame);
-        let old = self.members.obstacle_to("timers", TIMES_SINCE, &self.peers, &self.cx);
+        let old_version = self.members.obstacle_to("timers", TIMES_SINCE, &self.peers, &self.cx);
         let invalid = rows.iter().find_map(|(event, row)| self.publishing.check_timed_row(event, row).err());
-        old.filter(|_| !rows.is_empty()).or(invalid.map(|text| (RequestErrorCode::NotAllowed, text)))
+        let invalid = invalid.map(|text| Refusal { code: RequestErrorCode::NotAllowed, text });
+        old_version.filter(|_| !rows.is_empty()).or(invalid)
     }
 }
 

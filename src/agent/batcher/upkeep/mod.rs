@@ -1,6 +1,10 @@
 //! Keeps a cluster with an archive working when disks fail or fill, and takes erased events out of the log's files.
 //!
 //! The archive reports at least once a second, and each report starts this work. A cluster that has never had rules has no reports.
+//!
+//! The log is trimmed only after it is archived, and the archive needs space for that. So a full disk would never free itself. `space.rs`
+//! plans a reserve against that, and `handover.rs` chooses a successor for a leader that can't archive. This file collects their inputs,
+//! and acts: it sends commands to the log writer, requests a transfer of leadership, or lets publishers wait.
 
 mod handover;
 mod space;
@@ -38,7 +42,7 @@ struct ExtraTrim {
 pub(super) struct Upkeep {
     space: Space,
     handover: Handover,
-    /// The last one that the log writer has got.
+    /// The last request that the log writer has got.
     purge: PurgeRequest,
     extra_trim: Option<ExtraTrim>,
     /// While there are rules: the size of a segment.
@@ -65,7 +69,7 @@ impl<C: Clock> Batcher<C> {
     /// Call this after each report of this node's archive. `failure` is why it can't write.
     pub(super) fn keep_up_archive(&mut self, failure: Option<DiskErrorKind>, has_just_failed: bool) {
         self.upkeep.counters.failure.set(failure.map_or(0, |kind| kind as u64));
-        let has_rules = !self.archive_rules().0.rules.is_empty();
+        let has_rules = !self.archive_rules().rules.is_empty();
         self.retention.set_has_archive(has_rules);
         self.request_purge();
         self.trim_erased_events();
@@ -78,7 +82,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn request_purge(&mut self) {
-        let request = PurgeRequest::of(&self.archive_rules().0.erasures);
+        let request = PurgeRequest::of(&self.archive_rules().erasures);
         if request.since <= self.upkeep.purge.since {
             return;
         }
@@ -89,7 +93,8 @@ impl<C: Clock> Batcher<C> {
     /// As leader: a member's segment can end later than the leader's, for example after it was down. It then keeps erased events until
     /// the next trim, which a quiet log never gets. So the leader ends its own segment, and retention trims the log there.
     fn trim_erased_events(&mut self) {
-        let (rules, log_start) = self.archive_rules();
+        let rules = self.archive_rules();
+        let log_start = self.log_start_offset();
         let trimmed =
             rules.erasures.iter().map(|erasure| erasure.before).filter(|before| *before <= log_start);
         let erased_before = trimmed.max().unwrap_or_default();
@@ -113,6 +118,7 @@ impl<C: Clock> Batcher<C> {
         self.publishing.append_request(&mut self.cx, encode_noop);
     }
 
+    /// Requests a transfer of leadership, if a majority has archived more than this leader.
     fn hand_over(&mut self, failure: DiskErrorKind) {
         if self.transfer.is_requested() {
             return;
@@ -149,7 +155,7 @@ impl<C: Clock> Batcher<C> {
         let is_log_full = self.disk_watch.is_full();
         // A trim is an entry, so it frees no space in a full log.
         let can_allow_trim = !is_log_full && own.find_gap(expired.first) < expired.next;
-        let mut peers = self.peers.iter().filter_map(|peer| peer.archive.as_ref());
+        let mut peer_reports = self.peers.iter().filter_map(|peer| Some(&peer.archive.as_ref()?.report));
         let needs = Needs {
             has_rules,
             archive_bytes: own.bytes,
@@ -157,7 +163,7 @@ impl<C: Clock> Batcher<C> {
             is_archive_full,
             can_archive_free_space: own.clean_index < own.rules_index || can_allow_trim,
             is_log_full,
-            can_log_free_space: peers.any(|(report, ..)| {
+            can_log_free_space: peer_reports.any(|report| {
                 report.rules_index > own.rules_index
                     && report.bytes.saturating_add(segment_bytes) <= own.bytes
             }),
@@ -208,9 +214,10 @@ impl<C: Clock> Batcher<C> {
         let must_wait = self.upkeep.segment_bytes.is_some()
             && self.cx.raft.is_leader()
             && self.count_disks().must_events_wait(self.cx.raft.membership().quorum());
-        if std::mem::replace(&mut self.upkeep.must_events_wait, must_wait) == must_wait {
+        if self.upkeep.must_events_wait == must_wait {
             return;
         }
+        self.upkeep.must_events_wait = must_wait;
         self.upkeep.counters.events_wait.set(must_wait.into());
         if must_wait {
             tracing::warn!(
@@ -230,13 +237,10 @@ impl<C: Clock> Batcher<C> {
             Some(peer.disk_space.is_some_and(|space| space.free_bytes == 0))
         };
         let mut disks = VoterDisks::default();
-        self.cx
-            .raft
-            .membership()
-            .voters()
-            .iter()
-            .filter_map(|node| is_short(*node))
-            .for_each(|it| disks.add(it));
+        let voters = self.cx.raft.membership().voters();
+        for is_short in voters.iter().filter_map(|node| is_short(*node)) {
+            disks.add(is_short);
+        }
         disks
     }
 

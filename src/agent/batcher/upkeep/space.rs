@@ -33,7 +33,7 @@ pub(super) struct Needs {
 
 #[derive(Default)]
 pub(super) struct Space {
-    /// The last one that the log writer has got.
+    /// The last plan that the log writer has got.
     plan: Option<ReservePlan>,
     retry_ns: u64,
     loan_end_ns: u64,
@@ -59,7 +59,8 @@ impl Space {
             false => ReservePlan::default(),
         };
         let is_retry_due = self.refusal.is_some() && !needs.is_log_full && now_ns >= self.retry_ns;
-        if self.plan.replace(plan) == Some(plan) && !is_retry_due {
+        let last_plan = self.plan.replace(plan);
+        if last_plan == Some(plan) && !is_retry_due {
             return None;
         }
         self.retry_ns = now_ns + RETRY_NS;

@@ -77,7 +77,8 @@ impl Cluster {
         let Some(serving) = self.nodes[place].serving() else { return Ok(()) };
         let held = self.archives.held.entry(place).or_default();
         held.first_stored = held.first_stored.max(serving.reader.first_stored());
-        let (committed, log_start) = serving.batcher.archive_rules();
+        let committed = serving.batcher.archive_rules();
+        let log_start = serving.batcher.log_start_offset();
         // A slow member can get a log that begins after the last trim.
         let log_start = if serving.batcher.raft().is_leader() { log_start } else { self.archives.log_start };
         if committed.index > self.archives.rules.index {

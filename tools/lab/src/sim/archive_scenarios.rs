@@ -159,7 +159,7 @@ impl Cluster {
     }
 
     fn count_rules(&self, place: usize) -> usize {
-        self.nodes[place].serving().map_or(0, |it| it.batcher.archive_rules().0.rules.len())
+        self.nodes[place].serving().map_or(0, |it| it.batcher.archive_rules().rules.len())
     }
 
     fn find_next_offset(&self, place: usize) -> Offset {
@@ -418,7 +418,7 @@ fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
     })?;
     let before_loss = cluster.nodes[VOTER].disk.snapshot(0);
     let first_lost = cluster.find_next_offset(VOTER);
-    let chain = cluster.nodes[VOTER].serving().map_or(0, |it| it.batcher.applied().1);
+    let chain = cluster.nodes[VOTER].serving().map_or(0, |it| it.batcher.applied().chain);
 
     // A voter can lose only what it has not flushed. A trim would prove to the standby node that it has.
     cluster.nodes[VOTER].disk.block_dir(&group_dir(Path::new(DATA_DIR), GroupId(0)).join(ARCHIVE_NAME));

@@ -340,7 +340,7 @@ impl Cluster {
         let outcome = node.run(now_ns, &self.shape);
         self.check_node(place)?;
         self.check_replies(place)?;
-        let is_ahead = |serving: &Serving| serving.batcher.state().0 > serving.batcher.applied().0;
+        let is_ahead = |serving: &Serving| serving.batcher.state().index > serving.batcher.applied().index;
         if self.nodes[place].serving().is_some_and(is_ahead) {
             self.adversary.while_catching_up(now_ns, &mut self.nodes[place]);
         }
@@ -438,9 +438,9 @@ impl Cluster {
             raft: serving.batcher.raft(),
             configurations: serving.batcher.configurations(),
             producers: serving.batcher.producers(),
-            applied: serving.batcher.applied(),
+            applied: (serving.batcher.applied().index, serving.batcher.applied().chain),
             applied_next_offset: serving.batcher.applied_next_offset(),
-            state: serving.batcher.state(),
+            state: (serving.batcher.state().index, serving.batcher.state().chain),
             flushed: serving.writer.store().flushed_index(),
             flushed_generation: serving.writer.store().generation(),
             started_after_repair: node.started_after_repair,

@@ -78,7 +78,7 @@ impl Cluster {
             let flushed = store.flushed_index();
             let is_of_this_log = store.generation() == raft.log_generation();
             let last = raft.last_id().index;
-            if serving.batcher.applied().0 != last || flushed != last || !is_of_this_log {
+            if serving.batcher.applied().index != last || flushed != last || !is_of_this_log {
                 return Some(format!(
                     "node {} ({:?}, term {}, leader {:?}) has {} appended, {flushed} flushed, {} committed",
                     node.id,

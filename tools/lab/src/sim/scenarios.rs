@@ -596,7 +596,7 @@ fn lose_terms_of_candidate(cluster: &mut Cluster) -> Result<(), Violation> {
 
 fn is_saver(node: &SimNode) -> bool {
     node.serving().is_some_and(|at| {
-        at.batcher.service_report(tercet::base::service::ServiceKind::Program).0.saver == Some(node.id)
+        at.batcher.service_report(tercet::base::service::ServiceKind::Program).saver == Some(node.id)
     })
 }
 
@@ -703,9 +703,9 @@ fn stop_while_catching_up(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.nodes[behind].restart_at_ns = Some(cluster.now_ns());
     cluster.reach("a log that catches up with its checkpoint", |cluster| {
         cluster.nodes[behind].serving().is_some_and(|at| {
-            let applied = at.batcher.applied().0;
+            let applied = at.batcher.applied().index;
             let flushed = at.writer.store().flushed_index();
-            at.batcher.state().0 > applied
+            at.batcher.state().index > applied
                 && applied.min(flushed) > at.batcher.raft().log().base().index.plus(20)
         })
     })?;

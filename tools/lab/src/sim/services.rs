@@ -18,7 +18,8 @@ impl Cluster {
         let node = &self.nodes[place];
         let Some((_, record)) = &self.shape.service else { return Ok(()) };
         let Some(serving) = node.serving() else { return Ok(()) };
-        let (report, problem) = serving.batcher.service_report(kind);
+        let report = serving.batcher.service_report(kind);
+        let problem = serving.batcher.service_problem(kind);
         if matches!(report.condition, ServiceCondition::Stopped | ServiceCondition::Refused) {
             return Err(Violation::new(
                 "services keep running",
@@ -43,7 +44,7 @@ impl Cluster {
     /// The last event that any service has applied, and the last committed one.
     pub(super) fn find_service_progress(&self) -> (Offset, Offset) {
         let batchers = || self.nodes.iter().filter_map(|node| Some(&node.serving()?.batcher));
-        let applied = batchers().map(|batcher| batcher.service_report(Kind::Program).0.offset).max();
+        let applied = batchers().map(|batcher| batcher.service_report(Kind::Program).offset).max();
         let committed = batchers().map(|batcher| batcher.applied_next_offset().prev()).max();
         (applied.unwrap_or_default(), committed.unwrap_or_default())
     }
@@ -61,7 +62,7 @@ impl Cluster {
         }
         nodes.into_iter().find_map(|(id, serving)| {
             let has_kept = serving.services[kind as usize].as_ref()?.runner.has_kept_outputs();
-            let (report, _) = serving.batcher.service_report(kind);
+            let report = serving.batcher.service_report(kind);
             let is_done = match report.condition {
                 ServiceCondition::Waiting => {
                     serving.batcher.configurations().newest().cluster_version < SERVICES_SINCE

@@ -122,7 +122,7 @@ impl Cluster {
             return Ok(());
         };
         let membership = leader.raft().membership();
-        let mut savers = ServiceKind::ALL.into_iter().filter_map(|kind| leader.service_report(kind).0.saver);
+        let mut savers = ServiceKind::ALL.into_iter().filter_map(|kind| leader.service_report(kind).saver);
         // A node that was a voter can finish its snapshot.
         let was_voter = self.operator.counts.promoted > 0;
         match savers.find(|saver| membership.is_standby(*saver) && !was_voter) {
@@ -194,7 +194,7 @@ fn take_over(cluster: &mut Cluster) -> Result<(), Violation> {
         cluster.run_for(prng.between(100, 1500) * NS_PER_MS)?;
     }
     cluster.reach("a standby node that can be restored", |cluster| {
-        let is_flushed = |at: &Serving| at.batcher.state().0 <= at.writer.store().flushed_index();
+        let is_flushed = |at: &Serving| at.batcher.state().index <= at.writer.store().flushed_index();
         cluster.nodes[FAR]
             .serving()
             .filter(|at| is_flushed(at))

@@ -58,7 +58,7 @@ fn leader(cluster: &Cluster) -> Option<usize> {
 }
 
 fn committed(cluster: &Cluster, position: usize) -> LogIndex {
-    cluster.nodes[position].serving().map_or(LogIndex::ZERO, |serving| serving.batcher.applied().0)
+    cluster.nodes[position].serving().map_or(LogIndex::ZERO, |serving| serving.batcher.applied().index)
 }
 
 fn term(cluster: &Cluster, position: usize) -> u64 {

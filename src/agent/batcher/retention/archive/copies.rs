@@ -1,4 +1,7 @@
-//! What the reports of the members say of the copies of archived events.
+//! Computes from the members' reports how many copies of archived events exist. These functions change no state.
+//!
+//! An archive can have gaps, for example after damage, so one end offset for each node would not be enough. Each report lists its gaps.
+//! From them follows how far the log may be trimmed, which events are lost, and whether a member may be removed.
 
 use crate::base::ids::Offset;
 use crate::entry::{NEVER, Span};
@@ -6,6 +9,7 @@ use crate::protocol::archive::ArchiveReport;
 
 /// The parts of a span that fewer than `count` of these archives have.
 fn find_rare(span: Span, reports: &[&ArchiveReport], count: usize) -> Vec<Span> {
+    // The number of copies changes only where a gap begins or ends. So one offset decides for each part between these ends.
     let gaps = reports.iter().flat_map(|report| &report.gaps);
     let mut ends: Vec<_> =
         gaps.flat_map(|gap| [gap.first, gap.next]).filter(|end| span.contains(*end)).collect();

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use self::changes::Place;
 use self::stale_reads::StaleReads;
 use crate::agent::batcher::Batcher;
+use crate::agent::batcher::peers::PeerArchive;
 use crate::agent::counter_set::counter_set;
 use crate::agent::rings::commands::{
     ArchiveAsker, ArchiveNews, ArchiveQuery, ArchiveTask, LogCommand, SenderCommand,
@@ -46,8 +47,8 @@ counter_set!(ArchiveCounters {
     is_failing = names::ARCHIVE_IS_FAILING,
 });
 
-pub(in super::super) struct Archiving {
-    /// The committed ones.
+pub(in super::super) struct ArchiveTracker {
+    /// The committed rules.
     rules: Arc<ArchiveRules>,
     /// The last report of this node's reader.
     own: Option<ArchiveReport>,
@@ -62,7 +63,7 @@ pub(in super::super) struct Archiving {
     counters: ArchiveCounters,
 }
 
-impl Archiving {
+impl ArchiveTracker {
     pub fn new(rules: Arc<ArchiveRules>, counters: &Counters) -> Self {
         Self {
             stale_reads: StaleReads::new(&rules, counters),
@@ -89,9 +90,14 @@ impl Archiving {
 }
 
 impl<C: Clock> Batcher<C> {
-    /// The committed rules, and the first event of the log.
-    pub fn archive_rules(&self) -> (&Arc<ArchiveRules>, Offset) {
-        (&self.archiving.rules, self.retention.log_start().offset)
+    /// The committed rules.
+    pub const fn archive_rules(&self) -> &Arc<ArchiveRules> {
+        &self.archiving.rules
+    }
+
+    /// The first event of the log. Earlier events are deleted, or in the archive.
+    pub const fn log_start_offset(&self) -> Offset {
+        self.retention.log_start().offset
     }
 
     /// Call this when a configuration is committed, before the other agents learn of that. `written_unix_ns` is the time of its
@@ -112,7 +118,7 @@ impl<C: Clock> Batcher<C> {
 
     /// Lets the reader look for work, and report. Call this every second.
     pub(in super::super) fn tick_archive(&mut self) {
-        let Archiving { rules, counters, step_ns, .. } = &mut self.archiving;
+        let ArchiveTracker { rules, counters, step_ns, .. } = &mut self.archiving;
         if rules.index == LogIndex::ZERO {
             return;
         }
@@ -125,11 +131,11 @@ impl<C: Clock> Batcher<C> {
         // A leader's first entry follows all that earlier ones have committed.
         let is_caught_up = raft.leader().is_some()
             && log.applied() == log.last()
-            && log.readable().0 == log.last().index
+            && log.readable().index == log.last().index
             && raft.term_at(log.last().index) == Some(raft.term())
             && self.known_commit().is_some_and(|commit| commit <= log.last().index);
         let tick = ArchiveTask::Tick { log_time_ns: log.log_time_ns(self.cx.now_ns), is_caught_up };
-        // The next one follows in a second.
+        // If the ring is full, the next tick follows in a second.
         let _ = self.cx.rings.archive.sender.push(tick);
     }
 
@@ -219,7 +225,7 @@ impl<C: Clock> Batcher<C> {
             self.archiving.own.as_ref()?
         } else {
             let peer = self.peers.find(node).filter(|peer| self.members.is_linked(peer))?;
-            let (report, start, received_ns) = peer.archive.as_ref()?;
+            let PeerArchive { report, start, received_ns } = peer.archive.as_ref()?;
             let is_current = peer.link?.start == *start && self.cx.now_ns < received_ns + REPORT_AGE_NS_MAX;
             is_current.then_some(&**report)?
         };
@@ -249,6 +255,7 @@ impl<C: Clock> Batcher<C> {
             self.warn_of_old_source(*holder);
             return self.send_report(*holder, Report::FetchArchive(request));
         }
+        // No peer has the piece. The reader gets an empty one, with the next offset at which a peer has events.
         let gaps = self.reports_of(others()).into_iter().flat_map(|report| &report.gaps);
         let boundary = gaps.filter(|gap| gap.contains(first)).map(|gap| gap.next).min().unwrap_or(NEVER);
         let none = Piece { span: Span::new(first, first), boundary, ..Piece::default() };
@@ -323,7 +330,7 @@ impl<C: Clock> Batcher<C> {
 
     fn is_ageing_due(&self) -> bool {
         let log_start = self.retention.log_start().offset;
-        let Archiving { rules, aged, step_ns, last_ageing_ns, .. } = &self.archiving;
+        let ArchiveTracker { rules, aged, step_ns, last_ageing_ns, .. } = &self.archiving;
         let has_aged =
             rules.rules.iter().zip(aged).any(|(rule, aged)| log_start.min(*aged) > rule.keeping.first_offset);
         let are_committed = rules.index == self.members.configurations().newest().archive.index;

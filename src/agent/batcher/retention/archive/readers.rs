@@ -2,6 +2,8 @@
 //!
 //! A consumer's program reads through a plain subscription, which doesn't know the consumer. So the leader stores what the consumer
 //! passes, and the program asks for that when it meets a missing event.
+//!
+//! To *pass* missing events means to skip them without an error. Only `place_consumer` changes state: it appends the consumer's position.
 
 use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::ReplyTo;
@@ -39,7 +41,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// What a consumer passes, or for a shared one, these of its partitions together.
-    pub(in super::super::super) fn find_passing(&self, consumer: &str, partitions: u64) -> Passing {
+    pub(in super::super::super) fn passing_of(&self, consumer: &str, partitions: u64) -> Passing {
         let find = |name: &str| self.publishing.producers().find(name)?.consumer;
         if let Some(state) = find(consumer) {
             return state.passing;
@@ -54,7 +56,7 @@ impl<C: Clock> Batcher<C> {
         if position >= log_start {
             return 0;
         }
-        let passing = self.find_passing(consumer, 0);
+        let passing = self.passing_of(consumer, 0);
         // A new consumer has its position before its filter.
         let filter = self.find_consumer_filter(consumer).unwrap_or("");
         let stop = self.archiving.rules.find_passable(filter, position, passing).next;
@@ -113,7 +115,7 @@ impl<C: Clock> Batcher<C> {
         let obstacle = self.members.obstacle_to(what, HISTORY_SINCE, &self.peers, &self.cx);
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
             // The client can do without, so it doesn't wait for a node that is down.
-            Some((_, text)) => self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &text),
+            Some(refusal) => self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &refusal.text),
             None => self.publishing.open_consumer(reply_to, open, is_new, &mut self.cx),
         }
     }

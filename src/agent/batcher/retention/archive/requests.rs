@@ -1,4 +1,9 @@
 //! The requests of clients about the archive.
+//!
+//! The committed rules answer most questions; the others go to the reader, which has the files. A new leader may not have applied the
+//! latest rules, so it answers only after it has committed an entry. Any node answers for the topics and events in its own files.
+//!
+//! A change (keep, erase, or accept a loss) makes new rules, which the leader appends in a configuration entry.
 
 use std::sync::Arc;
 
@@ -6,6 +11,8 @@ use super::changes::{self, Keep};
 use super::copies;
 use super::erasures::{self, Obstacle};
 use crate::agent::batcher::Batcher;
+use crate::agent::batcher::context::Refusal;
+use crate::agent::batcher::members::ConfigurationChange;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
 use crate::archive::list_selectors;
@@ -19,8 +26,6 @@ use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
 use crate::protocol::peer::RetentionSettings;
 use crate::stream::{StepQuestion, TopicFilter};
-
-type Refusal = (RequestErrorCode, String);
 
 /// The rules answer some questions. For the others, the reader must look at the files.
 enum Handled {
@@ -58,14 +63,14 @@ impl<C: Clock> Batcher<C> {
         let handled = match question {
             ArchiveQuestion::State {} => Handled::Answer(self.describe_archive(client, features)),
             ArchiveQuestion::Start { filter, consumer, unix_ns } => {
-                self.find_start(self.choose_filter(filter, consumer, client), unix_ns)
+                self.handle_start_question(self.choose_filter(filter, consumer, client), unix_ns)
             }
             ArchiveQuestion::Stored { filter, consumer, offset, unix_ns } => {
-                self.find_stored(self.choose_filter(filter, consumer, client), offset, unix_ns)
+                self.handle_stored_question(self.choose_filter(filter, consumer, client), offset, unix_ns)
             }
             ArchiveQuestion::Passing { consumer, partitions } => {
                 let may_use = client.is_none_or(|client| client.may_use(consumer));
-                let passing = if may_use { self.find_passing(consumer, partitions) } else { Passing::NONE };
+                let passing = if may_use { self.passing_of(consumer, partitions) } else { Passing::NONE };
                 Handled::Answer(ArchiveAnswer::Passing { passing })
             }
             ArchiveQuestion::Erased { topic, offset, has_key, key } => {
@@ -120,7 +125,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    fn find_start(&self, filter: Option<&str>, unix_ns: u64) -> Handled {
+    fn handle_start_question(&self, filter: Option<&str>, unix_ns: u64) -> Handled {
         let log_start = self.retention.log_start().offset;
         let first = filter.map_or(NEVER, |filter| self.archiving.rules.find_start(filter, Offset::ZERO));
         let span = Span::new(first.min(log_start), log_start);
@@ -136,7 +141,7 @@ impl<C: Clock> Batcher<C> {
         let future_ns = self.publishing.clock().unix_ns().saturating_add(CLOCK_ERROR_NS_MAX);
         let question = StepQuestion { unix_ns, future_ns, first_stored };
         let steps = self.publishing.producers().clock_steps();
-        let (_, last_readable) = self.cx.log.readable();
+        let last_readable = self.cx.log.readable().last_offset;
         let recorded = Span::new(steps.first_recorded().unwrap_or(last_readable), last_readable.next());
         match steps.find(question) {
             None if first_stored < recorded.first => {
@@ -146,7 +151,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    fn find_stored(&self, filter: Option<&str>, offset: Offset, unix_ns: u64) -> Handled {
+    fn handle_stored_question(&self, filter: Option<&str>, offset: Offset, unix_ns: u64) -> Handled {
         let rules = &self.archiving.rules;
         let log_start = self.retention.log_start().offset;
         let offset = offset.max(Offset(1));
@@ -228,7 +233,7 @@ impl<C: Clock> Batcher<C> {
         features: u64,
     ) {
         let obstacle = self.members.obstacle_to("kept topics", ARCHIVE_SINCE, &self.peers, &self.cx);
-        if let Some((code, text)) = obstacle.filter(|_| self.cx.raft.is_leader()) {
+        if let Some(Refusal { code, text }) = obstacle.filter(|_| self.cx.raft.is_leader()) {
             return self.cx.refuse(reply_to, code, &text);
         }
         // A new rule begins at the log's start, so that must not be moving.
@@ -236,8 +241,10 @@ impl<C: Clock> Batcher<C> {
         let checked = self.check_may_change().and(is_steady.then_some(()).ok_or(ChangeOutcome::NotReady));
         let next = match checked.map(|()| self.find_place()) {
             Ok(place) => match self.apply_change(change, place, features) {
-                Ok(rules) => Ok(self.with_rules(rules, place).map(|next| (next, "have changed"))),
-                Err((code, text)) => return self.cx.refuse(reply_to, code, &text),
+                Ok(rules) => Ok(self
+                    .with_rules(rules, place)
+                    .map(|next| ConfigurationChange { next, description: "have changed" })),
+                Err(Refusal { code, text }) => return self.cx.refuse(reply_to, code, &text),
             },
             Err(outcome) => Err(outcome),
         };
@@ -249,7 +256,7 @@ impl<C: Clock> Batcher<C> {
         change: ArchiveChange<'_>,
         place: changes::Place,
         features: u64,
-    ) -> Result<ArchiveRules, Refusal> {
+    ) -> Result<ArchiveRules, Refusal<RequestErrorCode>> {
         let mut next = self.copy_newest_rules();
         let changed = match change {
             ArchiveChange::Keep { pattern, age_ns, may_delete } => {
@@ -264,11 +271,13 @@ impl<C: Clock> Batcher<C> {
                 return self.add_erasure(next, erasure, place);
             }
             ArchiveChange::AcceptLoss {} => {
-                let lost = self.find_lost(&next, place).map_err(|text| (RequestErrorCode::NotReady, text))?;
+                let lost = self
+                    .find_lost(&next, place)
+                    .map_err(|text| Refusal { code: RequestErrorCode::NotReady, text })?;
                 changes::give_up(&mut next, &lost, place)
             }
         };
-        changed.map(|()| next).map_err(|text| (RequestErrorCode::BadFilter, text))
+        changed.map(|()| next).map_err(|text| Refusal { code: RequestErrorCode::BadFilter, text })
     }
 
     fn add_erasure(
@@ -276,12 +285,10 @@ impl<C: Clock> Batcher<C> {
         mut next: ArchiveRules,
         erasure: Erasure,
         place: changes::Place,
-    ) -> Result<ArchiveRules, Refusal> {
+    ) -> Result<ArchiveRules, Refusal<RequestErrorCode>> {
         if self.needs_history() {
-            return Err((
-                RequestErrorCode::NotReady,
-                "the leader upgrades the rules of the archive".to_owned(),
-            ));
+            let text = "the leader upgrades the rules of the archive".to_owned();
+            return Err(Refusal { code: RequestErrorCode::NotReady, text });
         }
         let members = self.list_member_reports();
         let limits = &self.cx.settings.limits.erasures;
@@ -289,9 +296,11 @@ impl<C: Clock> Batcher<C> {
         match erasures::add(&mut next, erasure, &members, limits) {
             Ok(()) => Ok(next),
             Err(obstacle @ Obstacle::NoHistory) => {
-                Err((RequestErrorCode::BadFilter, obstacle.explain(limits)))
+                Err(Refusal { code: RequestErrorCode::BadFilter, text: obstacle.explain(limits) })
             }
-            Err(obstacle) => Err((RequestErrorCode::NotReady, obstacle.explain(limits))),
+            Err(obstacle) => {
+                Err(Refusal { code: RequestErrorCode::NotReady, text: obstacle.explain(limits) })
+            }
         }
     }
 

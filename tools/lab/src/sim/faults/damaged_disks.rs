@@ -156,9 +156,9 @@ fn is_repaired(node: &SimNode, damage: &Damage, shape: &Shape) -> bool {
 
 /// Whether the node has an intact copy of each kept event before its log.
 fn has_intact_archive(node: &SimNode) -> bool {
-    let Some((rules, log_start)) = node.serving().map(|serving| serving.batcher.archive_rules()) else {
-        return false;
-    };
+    let Some(serving) = node.serving() else { return false };
+    let rules = serving.batcher.archive_rules();
+    let log_start = serving.batcher.log_start_offset();
     let is_intact = || {
         let mut archive = open_archive(node.disk.snapshot(0), Path::new(DATA_DIR), Arc::clone(rules)).ok()?;
         // The node notices a deleted file only when it reads it.

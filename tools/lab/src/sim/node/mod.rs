@@ -234,7 +234,8 @@ impl SimNode {
     #[must_use]
     pub fn has_whole_archive(&self) -> bool {
         let Some(serving) = self.serving() else { return false };
-        let (rules, log_start) = serving.batcher.archive_rules();
+        let rules = serving.batcher.archive_rules();
+        let log_start = serving.batcher.log_start_offset();
         let report = || serving.reader.archive().report(log_start, log_start);
         rules.index == LogIndex::ZERO
             || report().is_some_and(|report| report.clean_index == rules.index && report.count_missing() == 0)

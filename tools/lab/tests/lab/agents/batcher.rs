@@ -122,7 +122,7 @@ fn pitfall_12_leader_with_hanging_disk_transfers_leadership() {
     let last = bench.batcher.raft().last_id().index.0;
     // Twice the limit.
     let told = run_with_replies(&mut bench, NS_PER_S, last);
-    assert_eq!(bench.batcher.applied().0, LogIndex(last), "the other nodes commit without this disk");
+    assert_eq!(bench.batcher.applied().index, LogIndex(last), "the other nodes commit without this disk");
     assert_ne!(bench.batcher.raft().role(), Role::Leader);
     assert!(told.contains(&Message::TimeoutNow { term: Term(term) }), "{told:?}");
 }
@@ -134,7 +134,7 @@ fn pitfall_12_hanging_disk_that_blocks_commits_ends_leadership() {
     let last = bench.batcher.raft().last_id().index.0;
     // One peer has everything. The other one lacks the last entry.
     run_with_stable_indexes(&mut bench, NS_PER_S, [last, last - 1]);
-    assert_eq!(bench.batcher.applied().0, LogIndex(last - 1));
+    assert_eq!(bench.batcher.applied().index, LogIndex(last - 1));
     assert_ne!(bench.batcher.raft().role(), Role::Leader);
 }
 
@@ -159,7 +159,7 @@ fn slow_disk_does_not_end_leadership() {
         assert_eq!(run_with_replies(&mut bench, 200 * NS_PER_MS, last), []);
         bench.disk_progress.record_step();
     }
-    assert_eq!(bench.batcher.applied().0, LogIndex(last), "the other nodes continue to commit");
+    assert_eq!(bench.batcher.applied().index, LogIndex(last), "the other nodes continue to commit");
     bench.flush();
     let raft = bench.batcher.raft();
     assert_eq!((raft.role(), raft.term()), (Role::Leader, Term(term)));
@@ -173,7 +173,7 @@ fn pitfall_12_disks_hanging_together_cause_no_election() {
     assert_eq!(bench.batcher.raft().role(), Role::Leader);
     // The peers' disks work again a little earlier.
     assert_eq!(run_with_replies(&mut bench, 100 * NS_PER_MS, last), []);
-    assert_eq!(bench.batcher.applied().0, LogIndex(last));
+    assert_eq!(bench.batcher.applied().index, LogIndex(last));
     bench.flush();
     assert_eq!(run_with_replies(&mut bench, NS_PER_S, last), []);
     let raft = bench.batcher.raft();
@@ -200,7 +200,7 @@ fn pitfall_26_acknowledgement_waits_for_the_commit() {
     // The event may still be committed. Then the next leader answers the client.
     let in_flight = bench.batcher.raft().last_id();
     bench.receive_entries(2, term + 1, in_flight, &[], in_flight.index.0);
-    assert_eq!(bench.batcher.applied().0, in_flight.index);
+    assert_eq!(bench.batcher.applied().index, in_flight.index);
     assert!(bench.replies().is_empty());
 }
 
@@ -234,7 +234,7 @@ fn pitfall_28_flush_report_before_truncation_is_ignored() {
     bench.receive_entries(2, 2, id(0, 1), &old, 1);
     bench.receive_entries(3, 3, id(0, 1), &new, 3);
     assert!(bench.written.iter().any(|c| matches!(c, LogCommand::TruncateFrom { generation: 1, .. })));
-    assert_eq!(bench.batcher.applied().0, LogIndex(3));
+    assert_eq!(bench.batcher.applied().index, LogIndex(3));
     bench.messages_to(3);
     // The flush of the old entries 2 and 3 is reported only now.
     bench.report(0, 3);
@@ -276,10 +276,10 @@ fn unknown_committed_entry_stops_the_node() {
     bench.receive_entries(2, 2, id(0, 1), &[noop, of_a_stranger, after], 4);
     let Some(Fatal::Unknown(reason)) = bench.control.fatal() else { panic!("the node must stop") };
     assert!(reason.contains("cannot apply the entry at"), "{reason}");
-    assert_eq!(bench.batcher.applied().0, LogIndex(2));
+    assert_eq!(bench.batcher.applied().index, LogIndex(2));
     bench.flush();
     bench.wait(NS_PER_S);
-    assert_eq!(bench.batcher.applied().0, LogIndex(2), "the node must apply nothing more");
+    assert_eq!(bench.batcher.applied().index, LogIndex(2), "the node must apply nothing more");
     assert_eq!(bench.delivery.commit_tail.commit_index(), 0, "that turn must publish nothing");
     let said = bench.messages_to(3);
     assert!(said.is_empty(), "the node must not campaign: {said:?}");
@@ -297,10 +297,10 @@ fn entry_with_wrong_chain_stops_the_node() {
     bench.receive_entries(2, 2, id(0, 1), std::slice::from_ref(&strange), 2);
     let Some(Fatal::Divergence(reason)) = bench.control.fatal() else { panic!("the node must stop") };
     assert!(reason.contains("the first entries of nodes 1 and 2 differ"), "{reason}");
-    assert_eq!(bench.batcher.applied().0, LogIndex(0));
+    assert_eq!(bench.batcher.applied().index, LogIndex(0));
     assert!(!bench.written.iter().any(|command| matches!(command, LogCommand::Append(_))));
     bench.wait(NS_PER_S);
-    assert_eq!((bench.batcher.applied().0, bench.acknowledged_to(2)), (LogIndex(0), None));
+    assert_eq!((bench.batcher.applied().index, bench.acknowledged_to(2)), (LogIndex(0), None));
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn pitfall_39_unfinished_checkpoint_delays_no_heartbeat() {
         let last = bench.batcher.raft().last_id().index.0;
         bench.report(0, last);
         run_with_replies(&mut bench, 100 * NS_PER_MS, last);
-        assert_eq!(bench.batcher.applied().0, LogIndex(last), "commits must continue");
+        assert_eq!(bench.batcher.applied().index, LogIndex(last), "commits must continue");
     }
     assert_eq!(bench.batcher.raft().term(), Term(term));
     assert_eq!(bench.batcher.raft().role(), Role::Leader, "the leader must keep sending heartbeats");
@@ -438,7 +438,7 @@ fn pitfall_49_stuck_peer_delays_no_other() {
                 reached += entries.len();
             }
         }
-        assert_eq!(bench.batcher.applied().0, LogIndex(last), "event {sequence}");
+        assert_eq!(bench.batcher.applied().index, LogIndex(last), "event {sequence}");
         assert_eq!(acknowledged(&bench.replies()).len(), 1, "event {sequence}");
     }
     assert!(bench.senders[1].from_batcher.peek().is_some());

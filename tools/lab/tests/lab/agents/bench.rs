@@ -474,7 +474,7 @@ impl Bench {
         self.flush();
         let last = self.batcher.raft().last_id().index.0;
         self.receive_acknowledgement(2, term, last);
-        assert_eq!(self.batcher.applied().0, LogIndex(last));
+        assert_eq!(self.batcher.applied().index, LogIndex(last));
     }
 
     /// The decoded messages among the [`replies`](Self::replies).

@@ -115,9 +115,9 @@ fn pitfall_48_other_incarnations_acknowledge_nothing() {
     bench.flush();
     let last = bench.batcher.raft().last_id().index;
     node_3_accepts(&mut bench, NEW, term, last.0);
-    assert!(bench.batcher.applied().0 < last, "another incarnation must not count for the quorum");
+    assert!(bench.batcher.applied().index < last, "another incarnation must not count for the quorum");
     node_3_accepts(&mut bench, pinned(3), term, last.0);
-    assert_eq!(bench.batcher.applied().0, last);
+    assert_eq!(bench.batcher.applied().index, last);
 }
 
 /// Connects both peers with these features, and elects this node.
@@ -183,7 +183,7 @@ fn replacement_is_in_force_before_its_commit() {
     node_3_accepts(&mut bench, pinned(3), term, last.0);
     node_3_accepts(&mut bench, NEW, term, last.0);
     assert!(
-        bench.batcher.applied().0 < last,
+        bench.batcher.applied().index < last,
         "neither the old incarnation nor a learner counts for the commit"
     );
     assert_eq!(answers(&mut bench), [], "the change is not committed yet");
@@ -192,7 +192,7 @@ fn replacement_is_in_force_before_its_commit() {
     assert_eq!(answers(&mut bench), [(3, ChangeOutcome::InProgress)]);
     ask(&mut bench, 4, ChangeKind::Replace, NEW);
     bench.receive_acknowledgement(2, term, last.0);
-    assert_eq!(bench.batcher.applied().0, last);
+    assert_eq!(bench.batcher.applied().index, last);
     assert_eq!(answers(&mut bench), [(2, ChangeOutcome::Done), (4, ChangeOutcome::Done)]);
     assert!(
         was_disconnected(&mut bench, 1) && !was_disconnected(&mut bench, 0),

@@ -38,7 +38,7 @@ pub fn round_to(bench: &mut Bench, peer: u16) -> Option<u64> {
 }
 
 pub fn receive_heartbeat_reply(bench: &mut Bench, from: u16, term: u64, round: u64) {
-    let stable = bench.batcher.applied().0;
+    let stable = bench.batcher.applied().index;
     bench.receive(from, Message::HeartbeatReply { term: Term(term), round, matched: stable, stable });
 }
 
@@ -52,7 +52,7 @@ fn leader() -> (Bench, u64, Option<(LogIndex, Offset)>, u64) {
     bench.settle(term);
     bench.wait(60 * NS_PER_MS);
     bench.replies();
-    let committed = Some((bench.batcher.applied().0, Offset(1)));
+    let committed = Some((bench.batcher.applied().index, Offset(1)));
     let round = round_to(&mut bench, 3).unwrap();
     round_to(&mut bench, 2);
     (bench, term, committed, round)
@@ -88,7 +88,7 @@ fn pitfall_45_answer_includes_earlier_commits() {
         ask(&mut bench, sequence);
         let round = round_to(&mut bench, 2).unwrap();
         receive_heartbeat_reply(&mut bench, 2, term, round);
-        let committed = Some((bench.batcher.applied().0, Offset(sequence)));
+        let committed = Some((bench.batcher.applied().index, Offset(sequence)));
         assert_eq!(answers(&mut bench), [(sequence, committed)]);
     }
 }
@@ -99,7 +99,7 @@ fn pitfall_45_deposed_leader_refuses_waiting_questions() {
     ask(&mut bench, 7);
     ask(&mut bench, 8);
     assert_eq!(answers(&mut bench), []);
-    let commit = bench.batcher.applied().0;
+    let commit = bench.batcher.applied().index;
     bench.receive(2, Message::Heartbeat { term: Term(term + 1), commit, round: 1 });
     assert_ne!(bench.batcher.raft().role(), Role::Leader);
     let mut refused = answers(&mut bench);

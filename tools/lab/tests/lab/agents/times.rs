@@ -69,8 +69,10 @@ fn deposed_leader_does_not_know_the_end_of_a_window() {
     bench.replies();
     bench.clock.unix_ns.set(NOON);
     ask(&mut bench, NOON);
-    bench
-        .receive(2, Message::Heartbeat { term: Term(term + 1), commit: bench.batcher.applied().0, round: 1 });
+    bench.receive(
+        2,
+        Message::Heartbeat { term: Term(term + 1), commit: bench.batcher.applied().index, round: 1 },
+    );
     let is_refusal = |reply: &BatcherReply| matches!(reply, BatcherReply::NotLeader { .. });
     assert_eq!(bench.replies().iter().filter(|reply| is_refusal(reply)).count(), 1);
     assert_eq!(searches(&mut bench), []);
