@@ -1,4 +1,7 @@
 //! Due times, and the rows that carry them. `agent/batcher/tables/timers.rs` describes the whole way of a timer.
+//!
+//! A delayed event needs no message of its own. The client turns it into a row of the topic's table of timers, with the due time as an
+//! attribute. The attribute names its producer, so a copy that another producer publishes doesn't fire. This file only rewrites events.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -153,7 +156,8 @@ impl Timing<'_> {
     pub(crate) fn apply<T>(
         self,
         event: Event<'_>,
-        (producer, now_unix_ns): (&str, u64),
+        producer: &str,
+        now_unix_ns: u64,
         unnamed: impl FnOnce() -> String,
         send: impl FnOnce(Event<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -167,8 +171,9 @@ impl Timing<'_> {
             warn_of_direct_write(event.topic, None);
             return send(event.with_attributes(&[&[time], event.attributes].concat()));
         };
+
         let table = later_table(event.topic)?;
-        // The time tells it from the timers of another cluster, and from those that a consumer has set before a reset.
+        // The time tells this timer from the timers of another cluster, and from those that a consumer has set before a reset.
         let generate = || format!("{UNNAMED_PREFIX}{}-{now_unix_ns:x}", unnamed()).into_bytes();
         let name = name.clone().unwrap_or_else(generate);
         check_timer_name(&name)?;

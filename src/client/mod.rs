@@ -6,7 +6,8 @@
 //!           ─▶ Consumer: Subscribers, and requests that store its positions and outputs
 //!                Publishers and consumers each have a queue: order, failover and timeouts of their requests.
 //!           ─▶ ServiceClient: queries, at any node
-//!           ─▶ admin (requests to the leader): query, transfer, members, times, topics, latency
+//!           ─▶ Table: reads through admin, and writes through a Publisher
+//!           ─▶ admin: single requests, such as those for members, consumers, topics and times
 //!                          │
 //!                          ▼
 //!                        links: one poll, a connection to each node, handshakes, reconnects, timeouts
@@ -80,9 +81,9 @@ pub(crate) use self::service::check_service_name;
 pub(crate) use self::subscriber::filter::Filter;
 pub use self::subscriber::position::Position;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
-#[cfg(feature = "cli")]
-pub(crate) use self::table::check_table_name;
 pub use self::table::{Change, Lock, Row, Table, TableStatus, Timer, Timers, Watcher};
+#[cfg(feature = "cli")]
+pub(crate) use self::table::{RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};
 #[cfg(feature = "cli")]
 pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport, PieceRequest, TopicPermissions};

@@ -1,4 +1,10 @@
-//! Queries of a service.
+//! Sends queries to the service that runs in each node.
+//!
+//! Any node can answer, but its service can be behind. So each query names an offset that the answer must include, and the client
+//! remembers the offset of the last answer.
+//!
+//! Retrying at the next node after each lost connection would let one bad query end all nodes. So a ping goes before the query. If its
+//! pong has arrived, the service may have begun the query, and a lost connection is an error of the call.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -7,7 +13,7 @@ use super::admin::{Admin, explain_old_node};
 use super::cluster::Cluster;
 use super::consumer::check_name;
 use super::error::Error;
-use super::links::{Flow, Handler, LinkRef, Links};
+use super::links::{Flow, Handler, LinkRef, Links, SentRequest};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
 use crate::base::limits::QUERY_BYTES_MAX;
@@ -88,8 +94,9 @@ impl ServiceClient {
         }
         let offset = match offset {
             Some(offset) => Offset(offset.min(COUNTER_MAX)),
-            None => self.admin.committed()?.1,
+            None => self.admin.committed()?.last_offset,
         };
+
         let mut round = Round {
             name: &self.name,
             offset: offset.max(self.seen),
@@ -105,7 +112,8 @@ impl ServiceClient {
         };
         let links = self.admin.links();
         let result = round.ask(links, || timeout.saturating_sub(started.elapsed()))?;
-        let (offset, answer) = result.unwrap_or_else(|| Err(round.explain_timeout(links, timeout)))?;
+        let Reply { offset, answer } =
+            result.unwrap_or_else(|| Err(round.explain_timeout(links, timeout)))?;
         self.seen = offset;
         Ok(answer)
     }
@@ -123,6 +131,24 @@ impl fmt::Debug for ServiceClient {
     }
 }
 
+struct Reply {
+    /// The last event that the answer includes.
+    offset: Offset,
+    answer: Vec<u8>,
+}
+
+struct Refusal {
+    server: usize,
+    error: Error,
+}
+
+/// The last event that the service of a node has applied. The furthest service sorts last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct NodeProgress {
+    applied: Offset,
+    node: NodeId,
+}
+
 /// One query, until it is settled.
 struct Round<'a> {
     name: &'a str,
@@ -130,20 +156,20 @@ struct Round<'a> {
     request: &'a [u8],
     server: &'a mut usize,
     /// The connection and id of the request that waits for its answer.
-    sent: Option<(LinkRef, u64)>,
+    sent: Option<SentRequest>,
     /// The node has got that request, so its service may have begun it.
     has_arrived: bool,
     sent_at: Instant,
     not_before_ns: u64,
     /// The servers whose services answer no queries.
-    refusals: Vec<(usize, Error)>,
+    refusals: Vec<Refusal>,
     /// The node whose service is furthest, and its last event.
-    behind: Option<(Offset, NodeId)>,
-    result: Option<Result<(Offset, Vec<u8>), Error>>,
+    behind: Option<NodeProgress>,
+    result: Option<Result<Reply, Error>>,
 }
 
 impl Question for Round<'_> {
-    type Answer = Result<(Offset, Vec<u8>), Error>;
+    type Answer = Result<Reply, Error>;
     const PAUSE: Duration = Duration::from_nanos(RETRY_NS);
 
     fn take_answer(&mut self, _: &Links) -> Option<Self::Answer> {
@@ -151,42 +177,47 @@ impl Question for Round<'_> {
     }
 
     fn send(&mut self, links: &mut Links) {
-        let is_waiting = self.sent.is_some_and(|(link, _)| links.is_live(link));
+        let is_waiting = self.sent.is_some_and(|sent| links.is_live(sent.link));
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
             return;
         }
-        if let Some((link, _)) = self.sent.filter(|_| self.has_arrived) {
+        if let Some(SentRequest { link, .. }) = self.sent.filter(|_| self.has_arrived) {
             *self.server = link.server() + 1;
             let text = format!(
                 "the connection to {} ended during the query; ask again, unless the query has ended that node",
                 links.address_of(link)
             );
-            return self.result = Some(Err(Error::NotReady { text }));
+            self.result = Some(Err(Error::NotReady { text }));
+            return;
         }
+
         // Other members stand in only while no listed one is connected.
         let may_use_all = !links.is_connecting() && links.ready().all(|link| !links.is_listed(link));
-        let has_refused = |link: &LinkRef| self.refusals.iter().any(|(server, _)| *server == link.server());
+        let has_refused =
+            |link: &LinkRef| self.refusals.iter().any(|refusal| refusal.server == link.server());
         let usable =
             links.ready().filter(|link| (may_use_all || links.is_listed(*link)) && !has_refused(link));
         let Some(link) = usable.min_by_key(|link| (link.server() < *self.server, link.server())) else {
             if !links.is_connecting() && self.behind.is_none() {
-                self.result = self.refusals.first().map(|(_, error)| Err(error.clone()));
+                self.result = self.refusals.first().map(|refusal| Err(refusal.error.clone()));
             }
             return;
         };
         *self.server = link.server();
         if links.credit_of(link).features & FEATURE_CLUSTER_VERSION_4 == 0 {
             let text = explain_old_node("services", SERVICES_SINCE, links.node_of(link).unwrap_or(NodeId(0)));
-            return self.refusals.push((link.server(), Error::NeedsUpgrade { text }));
+            self.refusals.push(Refusal { server: link.server(), error: Error::NeedsUpgrade { text } });
+            return;
         }
+
         let request_id = links.next_request_id();
         let Self { name, offset, request, .. } = &*self;
-        // Its answer shows that the node had not failed before.
+        // The pong shows that the node had not failed before the query.
         links.send(link, &ClientMessage::Ping { request_id });
         links.send(link, &ClientMessage::Query { request_id, name, offset: *offset, request });
         links.flush(link);
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
-        self.sent = Some((link, request_id));
+        self.sent = Some(SentRequest { link, request_id });
         self.has_arrived = false;
         self.sent_at = Instant::now();
     }
@@ -195,15 +226,19 @@ impl Question for Round<'_> {
 impl Round<'_> {
     fn take_outcome(&mut self, links: &Links, link: LinkRef, outcome: QueryOutcome<'_>) {
         match outcome {
-            QueryOutcome::Answered { offset, answer } => self.result = Some(Ok((offset, answer.to_vec()))),
+            QueryOutcome::Answered { offset, answer } => {
+                self.result = Some(Ok(Reply { offset, answer: answer.to_vec() }))
+            }
             QueryOutcome::Failed { text } => {
                 self.result = Some(Err(Error::QueryFailed { text: text.to_owned() }))
             }
             QueryOutcome::Unavailable { text } => {
-                self.refusals.push((link.server(), Error::NotReady { text: text.to_owned() }));
+                let error = Error::NotReady { text: text.to_owned() };
+                self.refusals.push(Refusal { server: link.server(), error });
             }
             QueryOutcome::NotYet { offset } => {
-                self.behind = self.behind.max(links.node_of(link).map(|node| (offset, node)));
+                let progress = links.node_of(link).map(|node| NodeProgress { applied: offset, node });
+                self.behind = self.behind.max(progress);
                 *self.server = link.server() + 1;
                 self.not_before_ns = links.now_ns() + RETRY_NS;
             }
@@ -211,28 +246,30 @@ impl Round<'_> {
     }
 
     fn explain_timeout(&mut self, links: &Links, waited: Duration) -> Error {
-        let sent = self.sent.filter(|(link, _)| links.is_live(*link));
+        let sent = self.sent.filter(|sent| links.is_live(sent.link));
         *self.server += 1;
         // Earlier answers don't explain a query that runs.
         let behind = self.behind.filter(|_| sent.is_none() || self.sent_at.elapsed() < 2 * QUICK);
         match (behind, self.refusals.pop(), sent) {
-            (Some((applied, node)), ..) if applied < self.offset => Error::NotReady {
+            (Some(NodeProgress { applied, node }), ..) if applied < self.offset => Error::NotReady {
                 text: format!(
                     "the service on node {node} has applied offset {applied}, not {}, after {waited:?}; ask another node",
                     self.offset
                 ),
             },
-            (Some((_, node)), ..) => Error::NotReady {
+            (Some(NodeProgress { node, .. }), ..) => Error::NotReady {
                 text: format!("the service on node {node} is still busy after {waited:?}; ask another node"),
             },
-            (None, _, Some((link, _))) if self.has_arrived => Error::NotReady {
+            (None, _, Some(SentRequest { link, .. })) if self.has_arrived => Error::NotReady {
                 text: format!(
                     "the service on node {} has the query, but no answer after {waited:?}; asking again can hold up another node",
                     links.node_of(link).unwrap_or(NodeId(0))
                 ),
             },
-            (None, _, Some((link, _))) => Error::NoAnswer { server: links.address_of(link), waited },
-            (None, Some((_, refusal)), None) => refusal,
+            (None, _, Some(SentRequest { link, .. })) => {
+                Error::NoAnswer { server: links.address_of(link), waited }
+            }
+            (None, Some(refusal), None) => refusal.error,
             (None, None, None) => links.explain_no_connection(waited),
         }
     }
@@ -242,10 +279,10 @@ impl Handler for Round<'_> {
     fn on_notice(&mut self, link: LinkRef, notice: &ServerMessage<'_>) {
         match (self.sent, notice) {
             (Some(sent), ServerMessage::Pong { request_id }) => {
-                self.has_arrived |= sent == (link, *request_id)
+                self.has_arrived |= sent == SentRequest { link, request_id: *request_id };
             }
             // An operator has stopped the node, and the query has not held it up.
-            (Some((sent, _)), _) if sent == link && self.sent_at.elapsed() < QUICK => {
+            (Some(sent), _) if sent.link == link && self.sent_at.elapsed() < QUICK => {
                 self.has_arrived = false
             }
             _ => {}
@@ -269,7 +306,8 @@ impl Handler for Round<'_> {
             // An answer to an earlier request.
             _ => return Ok(Flow::Next),
         };
-        if self.sent.take_if(|sent| *sent == (link, id)).is_some() {
+        if self.sent == Some(SentRequest { link, request_id: id }) {
+            self.sent = None;
             links.set_silence_limit(link, None);
             self.take_outcome(links, link, outcome);
         }

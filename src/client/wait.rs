@@ -1,4 +1,7 @@
 //! Waiting for several clients on one thread.
+//!
+//! Waiting only for their descriptors is not enough: a client can have buffered messages, unsent requests, or a deadline. So each
+//! client first sends what it has, and says how long the wait may take.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;

@@ -294,7 +294,7 @@ impl Duplicates {
             Ok(())
         };
         // The publisher has checked the time.
-        timing.apply(*event, ("", u64::MAX), String::new, record).expect("the event was sent");
+        timing.apply(*event, "", u64::MAX, String::new, record).expect("the event was sent");
     }
 
     fn record_stored(&mut self, sequence: u64, event: &Event<'_>) {

@@ -40,8 +40,8 @@ impl TableList {
     pub fn read(cluster: &Cluster) -> Result<Self, Error> {
         let tables = cluster.tables()?;
         let mut owners = BTreeMap::<_, Vec<_>>::new();
-        for (consumer, table) in cluster.find_states("", "")? {
-            owners.entry(table).or_default().push(consumer);
+        for owner in cluster.find_states("", "")? {
+            owners.entry(owner.table).or_default().push(owner.consumer);
         }
         let answers = cluster.clone().with_timeout(ANSWER_TIMEOUT).status().unwrap_or_default();
         let nodes = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());

@@ -10,6 +10,7 @@ use super::selection::Selection;
 use super::tables::Tables;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::cli::events::rows::{write_change, write_row};
+use crate::client::RowPage;
 use crate::http::{Exchange, Request};
 use crate::{Change, Cluster, Row, StartAt, Subscriber};
 use crate::{ReadFrom, Until};
@@ -102,7 +103,7 @@ impl<'a> Wanted<'a> {
         let after = after.unwrap_or_default();
         let count = count.unwrap_or(usize::MAX);
         let _opened = self.streams.open(false)?;
-        let (mut rows, offset, has_more) =
+        let RowPage { mut rows, offset, has_more } =
             self.tables.lend(self.name, false, |table| table.read_page(&self.prefix, &after))?;
         exchange.add_header("Tercet-Has-More", &(has_more || rows.len() > count).to_string());
         rows.truncate(count);
@@ -131,12 +132,8 @@ impl<'a> Wanted<'a> {
     }
 
     /// All rows. Only if the first page lacks some, the request waits for its turn.
-    fn complete(
-        &self,
-        cluster: &Cluster,
-        first_page: (Vec<Row>, u64, bool),
-    ) -> Result<Snapshot<'a>, WebError> {
-        if let (rows, offset, false) = first_page {
+    fn complete(&self, cluster: &Cluster, first_page: RowPage) -> Result<Snapshot<'a>, WebError> {
+        if let RowPage { rows, offset, has_more: false } = first_page {
             return Ok(Snapshot { rows, offset, _large: None });
         }
         drop(first_page);

@@ -1,4 +1,8 @@
-//! The rules of the archive, and what it has (decision 0033).
+//! Requests that read the state of the archive, change its rules, and place consumers before missing events.
+//!
+//! The archive stores the events of *kept* topics after retention has deleted them from the log. So before the log's start, a reader
+//! can find some of its events and lack others. A reader *passes* missing events if it skips them without an error. The leader knows
+//! the rules, so it says where a reader can start, and which events the reader passes (decision 0033).
 
 use super::members::judge_answer;
 use super::{Admin, Pending, Verdict, judge_consumer_error};
@@ -39,7 +43,15 @@ impl ArchiveState {
     }
 }
 
-/// Who wants to read.
+/// Where a reader that passes no missing events starts for a time.
+#[derive(Clone, Copy)]
+pub(in super::super) struct ArchiveStart {
+    pub offset: u64,
+    /// The archive has all of the reader's events from that time on.
+    pub is_complete: bool,
+}
+
+/// The reader that a question is about. Its filter decides which events count.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) enum Reader<'a> {
     Filter(&'a str),
@@ -58,7 +70,7 @@ impl<'a> Reader<'a> {
 }
 
 /// A cluster that is too old for an archive has none.
-pub(in super::super) fn unless_old<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
+pub(in super::super) fn none_if_too_old<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
     match answer {
         Err(Error::NeedsUpgrade { .. }) => Ok(None),
         answer => answer.map(Some),
@@ -72,7 +84,7 @@ impl Admin {
         &mut self,
         topic: &str,
     ) -> Result<Option<TopicPermissions>, Error> {
-        unless_old(self.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
+        none_if_too_old(self.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
             ArchiveAnswer::Permissions { permissions } => Some(Verdict::Done(*permissions)),
             _ => None,
         }))
@@ -115,22 +127,24 @@ impl Admin {
         })
     }
 
-    /// Where a reader finds the events from a time on if it passes nothing, and whether the archive has all of them.
+    /// Searches for a reader's first event from a time on. `None`: the leader is too old to say.
     pub(in super::super) fn find_in_archive(
         &mut self,
         reader: Reader<'_>,
         unix_ns: u64,
-    ) -> Result<Option<(u64, bool)>, Error> {
+    ) -> Result<Option<ArchiveStart>, Error> {
         let question =
             ArchiveQuestion::Start { filter: reader.filter(), consumer: reader.consumer(), unix_ns };
-        unless_old(self.ask_archive(question, |answer| match answer {
-            ArchiveAnswer::Start { offset, is_complete } => Some(Verdict::Done((offset.0, *is_complete))),
+        none_if_too_old(self.ask_archive(question, |answer| match answer {
+            ArchiveAnswer::Start { offset, is_complete } => {
+                Some(Verdict::Done(ArchiveStart { offset: offset.0, is_complete: *is_complete }))
+            }
             _ => None,
         }))
     }
 
     /// A reader's stored events from an offset or a time on. `None`: the leader is too old to say.
-    pub(in super::super) fn find_stored(
+    pub(in super::super) fn fetch_stored(
         &mut self,
         reader: Reader<'_>,
         offset: Offset,
@@ -138,14 +152,14 @@ impl Admin {
     ) -> Result<Option<StoredAnswer>, Error> {
         let question =
             ArchiveQuestion::Stored { filter: reader.filter(), consumer: reader.consumer(), offset, unix_ns };
-        unless_old(self.ask_archive(question, |answer| match answer {
+        none_if_too_old(self.ask_archive(question, |answer| match answer {
             ArchiveAnswer::Stored { answer } => Some(Verdict::Done(answer.clone())),
             _ => None,
         }))
     }
 
     /// What a consumer passes, or for a shared one, these of its partitions together.
-    pub(in super::super) fn find_passing(
+    pub(in super::super) fn fetch_passing(
         &mut self,
         consumer: &str,
         partitions: u64,
@@ -155,7 +169,7 @@ impl Admin {
                 ArchiveAnswer::Passing { passing } => Some(Verdict::Done(*passing)),
                 _ => None,
             });
-        Ok(unless_old(found)?.unwrap_or(Passing::NONE))
+        Ok(none_if_too_old(found)?.unwrap_or(Passing::NONE))
     }
 
     /// The same without waiting. `None`: call it again.
@@ -180,7 +194,7 @@ impl Admin {
                 _ => None,
             },
         );
-        Ok(unless_old(found)?.unwrap_or(Some(Passing::NONE)))
+        Ok(none_if_too_old(found)?.unwrap_or(Some(Passing::NONE)))
     }
 
     /// Gives a consumer a position from which it passes missing events. `is_new`: it is created, unless it has a position.
@@ -215,7 +229,7 @@ impl Admin {
                 }
                 _ => None,
             });
-            let Some((next_offset, rows)) = unless_old(part)? else { break };
+            let Some((next_offset, rows)) = none_if_too_old(part)? else { break };
             let _ = ArchivedTopics::visit(&rows, |topic, row, bytes| topics.add(topic, row, bytes));
             span.first = next_offset;
         }
@@ -232,10 +246,13 @@ impl Cluster {
 
     /// The offset before which the archived events have this age. `None`: the leader is too old to say.
     pub fn find_aged(&self, age_ns: u64) -> Result<Option<Offset>, Error> {
-        unless_old(Admin::new(self)?.ask_archive(ArchiveQuestion::Aged { age_ns }, |answer| match answer {
-            ArchiveAnswer::Aged { before } => Some(Verdict::Done(*before)),
-            _ => None,
-        }))
+        none_if_too_old(Admin::new(self)?.ask_archive(
+            ArchiveQuestion::Aged { age_ns },
+            |answer| match answer {
+                ArchiveAnswer::Aged { before } => Some(Verdict::Done(*before)),
+                _ => None,
+            },
+        ))
     }
 
     pub fn count_archived(&self, filter: &str, end: Offset) -> Result<ArchivedTopics, Error> {
@@ -253,7 +270,7 @@ impl Cluster {
                 ServerMessage::RequestError { code: RequestErrorCode::BadFilter, text, .. } => {
                     Some(Verdict::Failed(Error::BadName(text.to_owned())))
                 }
-                _ => judge_answer((NodeId(0), Incarnation(0)), answer),
+                _ => judge_answer(NodeId(0), Incarnation(0), answer),
             },
         )
     }

@@ -10,29 +10,31 @@ use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
 
 /// A connection that reads a cluster's log. It prefers a follower, to leave the leader alone.
-pub struct LogSource(Admin);
+pub struct LogSource {
+    admin: Admin,
+}
 
 impl Cluster {
     /// Connects when it is first used.
     pub(crate) fn log_source(&self) -> Result<LogSource, Error> {
-        Ok(LogSource(Admin::new(self)?))
+        Ok(LogSource { admin: Admin::new(self)? })
     }
 }
 
 impl LogSource {
     /// The cluster, after the first answer.
     pub const fn cluster_id(&self) -> Option<ClusterId> {
-        self.0.cluster_id()
+        self.admin.cluster_id()
     }
 
     /// The last committed index. The leader confirms with a majority that it still leads.
     pub fn commit_index(&mut self) -> Result<LogIndex, Error> {
-        self.0.committed().map(|(commit_index, _)| commit_index)
+        self.admin.committed().map(|committed| committed.index)
     }
 
     /// Committed entries from this index on, or from the start of the log if that is later. At least one.
     pub fn read_log(&mut self, first: LogIndex) -> Result<Vec<Entry>, Error> {
-        self.0.ask(
+        self.admin.ask(
             |request_id, _| ClientMessage::Copy { request_id, what: CopyKind::Log, from: first.0 },
             |answer| match answer {
                 ServerMessage::Copied { bytes: [], .. } => Some(Verdict::Retry(None)),
@@ -47,12 +49,12 @@ impl LogSource {
 
     /// The committed rules of the archive.
     pub fn read_rules(&mut self) -> Result<ArchiveRules, Error> {
-        self.0.archive_state().map(|state| state.rules)
+        self.admin.archive_state().map(|state| state.rules)
     }
 
     /// Events of the archive, from a node that has them. `None`: the rules have changed.
     pub fn read_archive(&mut self, request: PieceRequest) -> Result<Option<Piece>, Error> {
-        self.0.ask_archive(ArchiveQuestion::Events { request }, |answer| {
+        self.admin.ask_archive(ArchiveQuestion::Events { request }, |answer| {
             let ArchiveAnswer::Events { piece } = answer else { return None };
             let text = format!(
                 "no node has sent the archived events from offset {} on; see `tercet topic keep`",
@@ -68,7 +70,7 @@ impl LogSource {
 
     /// Whether a connected node is older than release 0.5.
     pub fn has_old_node(&mut self) -> bool {
-        let links = self.0.links();
+        let links = self.admin.links();
         links.ready().any(|link| links.credit_of(link).features & FEATURE_STORED == 0)
     }
 
@@ -77,7 +79,7 @@ impl LogSource {
         let mut image: Vec<u8> = Vec::new();
         loop {
             let from = image.len() as u64;
-            let (end, part) = self.0.ask(
+            let (end, part) = self.admin.ask(
                 |request_id, _| ClientMessage::Copy { request_id, what: CopyKind::Checkpoint, from },
                 |answer| match answer {
                     // The state is not available now, or another backup has begun.
@@ -86,6 +88,7 @@ impl LogSource {
                     _ => None,
                 },
             )?;
+            // The node can't continue this checkpoint, so the copy restarts from its first byte.
             if part.is_empty() {
                 image.clear();
                 continue;

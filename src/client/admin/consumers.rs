@@ -1,4 +1,7 @@
 //! The consumers that the cluster knows, and requests that change them.
+//!
+//! The leader has one row for each partition of a shared consumer. Users want one status for each name, so this file merges the rows. A
+//! leader of release 0.2 doesn't report how far a consumer is behind; then the client computes that from the log.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -76,6 +79,18 @@ impl ConsumerStatus {
     }
 }
 
+/// One answer of the leader with a part of its consumers.
+pub(in super::super) struct ConsumerPage {
+    pub consumers: Vec<ConsumerStatus>,
+    /// The name for the next request. It is empty after the last page.
+    pub next: String,
+}
+
+/// The partition that a row describes. A consumer that isn't shared has only partition 0.
+fn partition_of_row(row: &ConsumerStatus) -> usize {
+    split_partition(&row.name).map_or(0, |parts| parts.partition)
+}
+
 /// One row for each consumer, sorted by name.
 fn merge_partitions(rows: Vec<ConsumerStatus>) -> Vec<ConsumerStatus> {
     let mut all = BTreeMap::new();
@@ -118,7 +133,7 @@ impl Cluster {
         let mut after = String::new();
         loop {
             match admin.describe_consumers(&after, false) {
-                Ok((consumers, next)) => {
+                Ok(ConsumerPage { consumers, next }) => {
                     all.extend(consumers);
                     after = next;
                 }
@@ -129,7 +144,7 @@ impl Cluster {
             }
             if after.is_empty() {
                 let mut all = merge_partitions(all);
-                return admin.find_waiting(&mut all).map(|()| all);
+                return admin.add_waiting_times(&mut all).map(|()| all);
             }
         }
     }
@@ -140,11 +155,11 @@ impl Cluster {
     /// No consumer has this name, a node is too old for consumers, or there is no leader in time.
     pub fn consumer_status(&self, name: &str) -> Result<ConsumerStatus, Error> {
         let mut admin = Admin::new(self)?;
-        let mut rows = self.rows_of(&mut admin, name)?;
+        let mut rows = self.fetch_consumer_rows(&mut admin, name)?;
         if split_partition(name).is_none() {
             rows = merge_partitions(rows);
         }
-        admin.find_waiting(&mut rows)?;
+        admin.add_waiting_times(&mut rows)?;
         rows.pop().ok_or_else(|| Error::UnknownConsumer { name: name.to_owned(), is_deleted: false })
     }
 
@@ -155,24 +170,22 @@ impl Cluster {
     /// The name is not allowed, or there is no leader in time.
     pub fn consumer_workers(&self, name: &str) -> Result<Vec<WorkerStatus>, Error> {
         let mut admin = Admin::new(self)?;
-        let rows = self.rows_of(&mut admin, name)?;
+        let rows = self.fetch_consumer_rows(&mut admin, name)?;
         let describe = |worker: &WorkerRow<'_>| {
-            let is_own = |row: &&ConsumerStatus| {
-                worker.partitions & 1 << split_partition(&row.name).map_or(0, |parts| parts.partition) != 0
-            };
+            let is_own = |row: &&ConsumerStatus| worker.partitions & 1 << partition_of_row(row) != 0;
             let last = rows.iter().filter(is_own).max_by_key(|row| row.events_behind);
             WorkerStatus {
                 address: worker.address.to_string(),
                 started: UNIX_EPOCH + Duration::from_nanos(worker.started_unix_ns),
                 partitions: partitions_in(worker.partitions).map(|partition| partition as u8).collect(),
-                last_partition: last
-                    .map(|row| split_partition(&row.name).map_or(0, |parts| parts.partition as u8)),
+                last_partition: last.map(|row| partition_of_row(row) as u8),
                 events_behind: last.map_or(0, |row| row.events_behind),
                 time_behind: last.and_then(|row| row.time_behind),
                 event: (worker.offset > Offset::ZERO)
                     .then(|| (worker.offset.0, Duration::from_nanos(worker.running_ns))),
             }
         };
+
         let partition = split_partition(name).map(|parts| parts.partition);
         let is_wanted = |worker: &&WorkerRow<'_>| {
             partition.is_none_or(|partition| worker.partitions & 1 << partition != 0)
@@ -190,15 +203,15 @@ impl Cluster {
     }
 
     /// The row with this name, or those of its partitions.
-    fn rows_of(&self, admin: &mut Admin, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
+    fn fetch_consumer_rows(&self, admin: &mut Admin, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
         check_name(consumer_of(name))?;
         match admin.describe_consumers(name, true) {
             Err(Error::OldClusterVersion) => {
                 let all = self.consumers_of_old_leader(admin)?.into_iter();
                 Ok(all.filter(|row| row.name == name || consumer_of(&row.name) == name).collect())
             }
-            Ok((found, _)) if found.is_empty() => admin.partitions_of(name),
-            found => Ok(found?.0),
+            Ok(page) if page.consumers.is_empty() => admin.partitions_of(name),
+            found => Ok(found?.consumers),
         }
     }
 
@@ -212,8 +225,8 @@ impl Cluster {
             }
             all.extend(page);
         }
-        let (_, last_offset) = admin.committed()?;
-        all.iter_mut().for_each(|consumer| self.measure(consumer, last_offset));
+        let last_offset = admin.committed()?.last_offset;
+        all.iter_mut().for_each(|consumer| self.measure_lag(consumer, last_offset));
         Ok(all)
     }
 
@@ -234,7 +247,7 @@ impl Cluster {
 
     /// The first offset from this one on at which a reader can start who passes nothing.
     pub(in super::super) fn find_intact(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
-        match Admin::new(self)?.find_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)? {
+        match Admin::new(self)?.fetch_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)? {
             Some(answer) => Ok(answer.intact_from.0),
             None => Ok(self.first_offset_for(reader)?.max(offset)),
         }
@@ -269,7 +282,7 @@ impl Cluster {
     /// No consumer has this name, or there is no leader in time.
     pub fn delete_consumer(&self, name: &str) -> Result<ConsumerStatus, Error> {
         check_name(name)?;
-        // An error of the deletion says more.
+        // If both requests fail, the deletion has the more useful error. So this result is returned last.
         let status = self.consumer_status(name);
         let mut admin = Admin::new(self)?;
         for name in &admin.stored_names(name)? {
@@ -278,7 +291,7 @@ impl Cluster {
         status
     }
 
-    fn measure(&self, consumer: &mut ConsumerStatus, last_offset: Offset) {
+    fn measure_lag(&self, consumer: &mut ConsumerStatus, last_offset: Offset) {
         let Some(position) = consumer.position else { return };
         consumer.events_behind = (last_offset.0 + 1).saturating_sub(position);
         if consumer.events_behind == 0 {
@@ -305,18 +318,18 @@ impl Cluster {
 }
 
 impl Admin {
-    /// One consumer, or some of those with names after `name`. Also returns the name for the next request, empty at the end.
+    /// One consumer, or some of those with names after `name`.
     pub(in super::super) fn describe_consumers(
         &mut self,
         name: &str,
         is_single: bool,
-    ) -> Result<(Vec<ConsumerStatus>, String), Error> {
+    ) -> Result<ConsumerPage, Error> {
         self.ask(
             |request_id, _| ClientMessage::DescribeConsumers { request_id, is_single, name },
             |answer| match answer {
                 ServerMessage::ConsumerDetails { next, consumers, .. } => {
                     let consumers = consumers.iter().map(ConsumerStatus::from).collect();
-                    Some(Verdict::Done((consumers, next.to_string())))
+                    Some(Verdict::Done(ConsumerPage { consumers, next: next.to_string() }))
                 }
                 answer => judge_consumer_error(name, answer),
             },
@@ -324,7 +337,7 @@ impl Admin {
     }
 
     /// Adds how long events wait. It stays unknown with an older leader, or if the search takes too long.
-    fn find_waiting(&mut self, consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
+    fn add_waiting_times(&mut self, consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
         let started_ns = self.links().now_ns();
         for page in consumers.chunks_mut(SEARCHED_MAX) {
             let names = page.iter().map(|consumer| &*consumer.name).collect::<Vec<_>>().join("\n");
@@ -344,6 +357,7 @@ impl Admin {
                     found => break found?,
                 }
             };
+
             for (consumer, result) in page.iter_mut().zip(results) {
                 consumer.time_waiting = result.age_ns().map(Duration::from_nanos);
                 // After a start, the leader knows the times of archived events only from this search.
@@ -366,11 +380,11 @@ impl Admin {
 
     /// The partitions of a shared consumer. Empty: there is none with this name.
     pub(in super::super) fn partitions_of(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
-        // They follow this name, and fit into one page.
+        // The names of the partitions sort directly after this text, and fit into one page.
         let after = format!("{name}*");
         let mut page = match self.describe_consumers(&after, false) {
             Err(Error::OldClusterVersion) => self.list_consumers(&after)?,
-            found => found?.0,
+            found => found?.consumers,
         };
         page.retain(|row| row.is_shared && consumer_of(&row.name) == name);
         Ok(page)
@@ -391,7 +405,7 @@ impl Admin {
     pub(in super::super) fn position_of(&mut self, name: &str) -> Result<Option<u64>, Error> {
         match self.describe_consumers(name, true) {
             Err(Error::OldClusterVersion) => {}
-            found => return Ok(found?.0.iter().find_map(|known| known.position)),
+            found => return Ok(found?.consumers.iter().find_map(|known| known.position)),
         }
         // Without its last character, the name is sorted before itself, so the first page can contain it.
         let mut after = name.to_owned();

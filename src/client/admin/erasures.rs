@@ -1,6 +1,8 @@
-//! A client that may read all topics gets the erasures with the rules. Any other one gets none, and must ask for each event.
+//! Asks the leader whether an event was erased from the archive. It changes nothing in the cluster.
+//!
+//! A client that may read all topics gets the erasures with the archive's rules. Other clients don't, and must ask for each event.
 
-use super::archive::unless_old;
+use super::archive::none_if_too_old;
 use super::{Admin, Verdict};
 use crate::base::ids::{LogIndex, Offset};
 use crate::client::cluster::Cluster;
@@ -38,7 +40,7 @@ impl HiddenErasures {
         });
         match answer {
             Err(Error::Refused { .. }) => Ok(None),
-            answer => unless_old(answer),
+            answer => none_if_too_old(answer),
         }
     }
 }

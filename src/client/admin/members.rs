@@ -2,6 +2,9 @@
 //!
 //! Each request names the result, not the change. So it can be repeated after a lost reply, at a new leader, or by running
 //! the whole command again.
+//!
+//! A new node lacks the log, so as a voter it could hold up commits. It therefore joins as a learner. The client polls the leader until
+//! the learner has caught up, and then asks for its promotion.
 
 use std::time::{Duration, Instant};
 
@@ -162,7 +165,7 @@ impl Cluster {
         peer: &str,
         on_step: impl FnMut(MemberStep),
     ) -> Result<Members, Error> {
-        self.add(node, (client, peer), false, on_step)
+        self.add(node, client, peer, false, on_step)
     }
 
     /// Like [`add_member`](Self::add_member), but the node stays a learner: a *standby node*, usually at a second site. Nothing
@@ -178,13 +181,14 @@ impl Cluster {
         peer: &str,
         on_step: impl FnMut(MemberStep),
     ) -> Result<Members, Error> {
-        self.add(node, (client, peer), true, on_step)
+        self.add(node, client, peer, true, on_step)
     }
 
     fn add(
         &self,
         node: u16,
-        (client, peer): (&str, &str),
+        client: &str,
+        peer: &str,
         is_standby: bool,
         mut on_step: impl FnMut(MemberStep),
     ) -> Result<Members, Error> {
@@ -200,6 +204,7 @@ impl Cluster {
                 ));
             }
         }
+
         let members = admin.members()?;
         let known = members.member(node.0);
         if known.is_some_and(|member| !member.is_connected && member.new_incarnation.is_some()) {
@@ -212,6 +217,7 @@ impl Cluster {
             return Err(Error::BadAddress { address: client.to_owned(), text });
         }
         admin.check_cluster(node.0, client)?;
+
         let is_new = known.is_none();
         let is_voter = known.is_some_and(|member| member.is_voter);
         admin.ask(
@@ -219,7 +225,7 @@ impl Cluster {
                 true => ClientMessage::AddStandby { request_id, node, client, peer },
                 false => ClientMessage::AddMember { request_id, node, client, peer },
             },
-            |answer| judge_answer((node, Incarnation(0)), answer),
+            |answer| judge_answer(node, Incarnation(0), answer),
         )?;
         if is_voter {
             // Only its addresses have changed.
@@ -262,6 +268,8 @@ impl Cluster {
                 Err(error) => return Err(error),
                 Ok(()) => return admin.members(),
             }
+
+            // A leader doesn't remove itself, so another voter must lead first.
             let members = admin.members()?;
             let can_lead = |member: &&Member| {
                 member.node_id != node.0 && member.is_voter && member.is_connected && member.is_caught_up
@@ -288,11 +296,12 @@ impl Cluster {
         // incarnation that the leader has refused lately; then the learner again.
         let mut admin = Admin::new(self)?;
         let node = NodeId(node);
+        // The timeout restarts if the node comes back with another incarnation.
         let mut started = Instant::now();
         loop {
             let chosen = match incarnation {
                 Some(given) => given,
-                None => admin.new_incarnation(node, started, &mut on_step)?,
+                None => admin.wait_for_incarnation(node, started, &mut on_step)?,
             };
             match admin.change(MemberChange { kind: ChangeKind::Replace, node, incarnation: chosen }) {
                 Ok(()) => {
@@ -324,7 +333,7 @@ impl Cluster {
         if members.member(node.0).is_some_and(|member| member.is_voter) {
             return Ok(members);
         }
-        // Only now, so that a standby node that doesn't catch up stays one.
+        // The standby role ends only now, so a node that doesn't catch up keeps that role.
         let change = |kind| MemberChange { kind, node, incarnation: Incarnation(0) };
         admin.change(change(ChangeKind::EndStandby))?;
         admin.finish_joining(node, &mut on_step).inspect_err(|_| {
@@ -460,10 +469,12 @@ impl Admin {
                 on_step(MemberStep::Promoted);
                 return Ok(Some(members));
             }
-            // Its first report shows that it knows what it is.
+            // A standby node is ready after its first report, which shows that it knows its role.
             if member.is_caught_up && member.standby_progress.is_some() && members.is_committed {
                 return Ok(Some(members));
             }
+
+            // The node may have been reformatted once more. Then the caller starts again with the newer incarnation.
             if member.is_connected {
                 connected = Instant::now();
             }
@@ -473,6 +484,8 @@ impl Admin {
             if is_same && another.is_some() && is_absent {
                 return Ok(None);
             }
+
+            // A long log needs a long time, so the timeout counts from the last progress.
             let reached = Some((members.term, member.stable_index));
             if reached > furthest {
                 furthest = reached;
@@ -481,6 +494,7 @@ impl Admin {
                 let is_connected = member.is_connected;
                 on_step(MemberStep::CatchingUp { missing_entries, is_connected });
             }
+
             if (member.is_caught_up && !member.is_standby) || member.is_voter {
                 let incarnation = Incarnation(0);
                 match self.change(MemberChange { kind: ChangeKind::Promote, node, incarnation }) {
@@ -497,7 +511,8 @@ impl Admin {
         }
     }
 
-    fn new_incarnation(
+    /// Waits until the leader knows a data directory of this node that can replace the lost one.
+    fn wait_for_incarnation(
         &mut self,
         node: NodeId,
         started: Instant,
@@ -579,7 +594,7 @@ impl Admin {
     fn change(&mut self, change: MemberChange) -> Result<(), Error> {
         self.ask(
             |request_id, _| ClientMessage::ChangeMember { request_id, change },
-            |answer| judge_answer((change.node, change.incarnation), answer),
+            |answer| judge_answer(change.node, change.incarnation, answer),
         )
     }
 }
@@ -599,7 +614,7 @@ impl Cluster {
                 ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
                     Some(Verdict::Retry(None))
                 }
-                _ => judge_answer((NodeId(0), Incarnation(0)), answer),
+                _ => judge_answer(NodeId(0), Incarnation(0), answer),
             },
         );
         set.map_err(|error| match error {
@@ -614,9 +629,13 @@ impl Cluster {
     }
 }
 
-pub(super) fn judge_answer(member: (NodeId, Incarnation), answer: &ServerMessage<'_>) -> Option<Verdict<()>> {
+pub(super) fn judge_answer(
+    node: NodeId,
+    incarnation: Incarnation,
+    answer: &ServerMessage<'_>,
+) -> Option<Verdict<()>> {
     match answer {
-        ServerMessage::ChangeMemberReply { outcome, .. } => Some(judge_change(member, outcome)),
+        ServerMessage::ChangeMemberReply { outcome, .. } => Some(judge_change(node, incarnation, outcome)),
         ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {
             Some(Verdict::Failed(Error::NeedsUpgrade { text: (*text).to_owned() }))
         }
@@ -627,7 +646,7 @@ pub(super) fn judge_answer(member: (NodeId, Incarnation), answer: &ServerMessage
     }
 }
 
-fn judge_change((node, incarnation): (NodeId, Incarnation), outcome: &ChangeOutcome<'_>) -> Verdict<()> {
+fn judge_change(node: NodeId, incarnation: Incarnation, outcome: &ChangeOutcome<'_>) -> Verdict<()> {
     let node = node.0;
     Verdict::Failed(match outcome {
         ChangeOutcome::Done => return Verdict::Done(()),

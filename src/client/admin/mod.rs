@@ -1,4 +1,11 @@
-//! Requests to the leader. They are repeated, at a new leader if there is one, until an answer settles them.
+//! Single blocking requests to the cluster, such as a change of members or the read of a row.
+//!
+//! The leader can change while a request waits, and an answer can be lost. So [`Admin::ask`] repeats the request until an answer
+//! settles it, or the timeout ends. Each caller supplies two functions: one builds the message, and one turns an answer into a
+//! [`Verdict`]. A request can arrive twice, so it must be safe to repeat. Requests whose order matters use `requests/queue.rs` instead.
+//!
+//! An older node closes the connection at an unknown message, which would look like an outage. So the client checks the node's features
+//! first, and returns an error that asks for an upgrade.
 
 pub(super) mod archive;
 #[cfg(feature = "cli")]
@@ -18,7 +25,7 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::error::Error;
-use super::links::{Flow, Handler, LinkRef, Links};
+use super::links::{Flow, Handler, LinkRef, Links, SentRequest};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::client::cluster::notice::Notice;
@@ -49,6 +56,12 @@ pub(super) enum Verdict<T> {
     Retry(Option<Error>),
     /// Another node leads.
     LeaderIs(NodeId),
+}
+
+/// The end of the committed log.
+pub(super) struct Committed {
+    pub index: LogIndex,
+    pub last_offset: Offset,
 }
 
 /// A connection to the leader. Calls block.
@@ -83,13 +96,13 @@ impl Admin {
     }
 
     /// The last committed index and offset. The leader confirms with a majority that it still leads.
-    pub(super) fn committed(&mut self) -> Result<(LogIndex, Offset), Error> {
+    pub(super) fn committed(&mut self) -> Result<Committed, Error> {
         self.ask(
             |request_id, _| ClientMessage::CommitQuery { request_id, leader_required: true },
             |answer| match answer {
                 ServerMessage::CommitReply { answer, .. } => Some(match answer {
                     CommitAnswer::Committed { commit_index, last_offset, from_leader: true } => {
-                        Verdict::Done((*commit_index, *last_offset))
+                        Verdict::Done(Committed { index: *commit_index, last_offset: *last_offset })
                     }
                     _ => Verdict::Retry(None),
                 }),
@@ -112,10 +125,11 @@ impl Admin {
         if let Some(result) = round.ask(links, || timeout.saturating_sub(started.elapsed()))? {
             return result;
         }
-        let sent = round.sent.filter(|(link, _)| links.is_live(*link));
-        Err(match (round.last_error.take(), sent) {
+
+        let waiting_link = round.sent.map(|sent| sent.link).filter(|link| links.is_live(*link));
+        Err(match (round.last_error.take(), waiting_link) {
             (Some(error), _) => error,
-            (None, Some((link, _))) => Error::NoAnswer { server: links.address_of(link), waited: timeout },
+            (None, Some(link)) => Error::NoAnswer { server: links.address_of(link), waited: timeout },
             (None, None) => explain_no_answer(links, &self.cluster, timeout),
         })
     }
@@ -140,7 +154,7 @@ impl Admin {
 /// What a request remembers between two calls of [`Admin::poll`].
 #[derive(Default)]
 pub(super) struct Pending {
-    sent: Option<(LinkRef, u64)>,
+    sent: Option<SentRequest>,
     not_before_ns: u64,
 }
 
@@ -151,7 +165,7 @@ impl Cluster {
     /// # Errors
     /// There is no leader in time.
     pub fn last_offset(&self) -> Result<Option<u64>, Error> {
-        let (_, last_offset) = Admin::new(self)?.committed()?;
+        let last_offset = Admin::new(self)?.committed()?.last_offset;
         Ok((last_offset != Offset::ZERO).then_some(last_offset.0))
     }
 }
@@ -163,7 +177,7 @@ struct Round<'c, R, J, T> {
     request: R,
     judge: J,
     /// The connection and id of the request that waits for its answer.
-    sent: Option<(LinkRef, u64)>,
+    sent: Option<SentRequest>,
     is_repeated: bool,
     not_before_ns: u64,
     last_error: Option<Error>,
@@ -189,12 +203,14 @@ where
         }
     }
 
+    /// Sends the request, unless it waits for an answer, a pause or a connection.
     fn step(&mut self, links: &mut Links) {
-        let is_waiting = self.sent.is_some_and(|(link, _)| links.is_live(link));
+        let is_waiting = self.sent.is_some_and(|sent| links.is_live(sent.link));
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
             return;
         }
-        let leader = links.leader().0.unwrap_or(NodeId(0));
+
+        let leader = links.leader().unwrap_or(NodeId(0));
         let request_id = links.next_request_id();
         let mut message = (self.request)(request_id, leader);
         let Some(link) = self.choose_link(links, &message) else { return };
@@ -207,13 +223,14 @@ where
             self.result = Some(Err(error));
             return;
         }
+
         links.send(link, &message);
         links.flush(link);
-        self.sent = Some((link, request_id));
+        self.sent = Some(SentRequest { link, request_id });
     }
 
     fn choose_link(&self, links: &Links, message: &ClientMessage<'_>) -> Option<LinkRef> {
-        let leader = links.leader().0;
+        let leader = links.leader();
         let to_leader = leader.and_then(|leader| links.of_node(leader));
         match message {
             // Any node can answer. After the only listed node, or the leader, each one gets its turn.
@@ -256,14 +273,16 @@ where
             links.note_refusal(link, leader);
             return self.retry_later(links);
         }
+        // A status from an earlier term can name a leader that was replaced since.
         if let ServerMessage::Status(status) = answer {
-            if status.term < links.leader().1 {
+            if status.term < links.leader_term() {
                 return self.retry_later(links);
             }
             let term = status.term;
             let leader_id = status.leader_id;
             links.note_leader(link, &Leader { term, leader_id, address: "".into() });
         }
+
         match (self.judge)(answer) {
             Some(Verdict::Done(value)) => self.result = Some(Ok(value)),
             Some(Verdict::Failed(error)) => self.result = Some(Err(error)),
@@ -365,9 +384,9 @@ where
         link: LinkRef,
         message: &ServerMessage<'_>,
     ) -> Result<Flow, Error> {
-        let is_sent = |id| self.sent == Some((link, id));
+        let is_sent = |request_id| self.sent == Some(SentRequest { link, request_id });
         match message {
-            // It has no id.
+            // A redirect has no request id.
             ServerMessage::Redirect(_) => self.on_answer(links, link, message),
             _ => match request_id_of(message) {
                 Some(id) if is_sent(id) => self.on_answer(links, link, message),
@@ -383,7 +402,8 @@ where
 
 fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> Result<(), Error> {
     let node = links.node_of(link).unwrap_or(NodeId(0));
-    let text = match (required_feature(message) & !links.credit_of(link).features, message) {
+    let missing_feature = required_feature(message) & !links.credit_of(link).features;
+    let text = match (missing_feature, message) {
         (0, _) => return Ok(()),
         (FEATURE_CLUSTER_VERSION_3, ClientMessage::OffsetAt { .. }) => {
             explain_old_node("times", CONSUMERS_SINCE, node)
@@ -452,6 +472,7 @@ fn required_feature(message: &ClientMessage<'_>) -> u64 {
     }
 }
 
+/// The error text for a feature that needs a newer cluster version than this node supports.
 pub(super) fn explain_old_node(what: &str, version: u32, node: NodeId) -> String {
     format!(
         "{what} need cluster version {version}, which node {node} does not support; upgrade it, or remove cluster_version_max \

@@ -1,4 +1,7 @@
-//! The status of nodes, and the last committed offset.
+//! Asks each listed server for its status, all at once. This needs no leader, and changes nothing in the cluster.
+//!
+//! An old address can belong to a node of another cluster, and that node can answer first. So the client collects all answers, and
+//! reports a server as foreign if most servers belong to another cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -158,6 +161,13 @@ impl NodeStatus {
     }
 }
 
+/// The result for one server of the list.
+struct ServerStatus {
+    /// The address that was tried last. `None`: the host name has no address.
+    address: Option<SocketAddr>,
+    answer: Result<NodeStatus, Error>,
+}
+
 /// Collects one status from each server.
 struct StatusRound {
     answers: Vec<Option<NodeStatus>>,
@@ -256,7 +266,7 @@ impl Cluster {
     #[expect(clippy::type_complexity, reason = "an alias would only hide it")]
     pub fn status(&self) -> Result<Vec<(SocketAddr, Result<NodeStatus, Error>)>, Error> {
         let answers = self.status_of_all()?.into_iter();
-        Ok(answers.filter_map(|(address, answer)| Some((address?, answer))).collect())
+        Ok(answers.filter_map(|ServerStatus { address, answer }| Some((address?, answer))).collect())
     }
 
     #[cfg(feature = "cli")]
@@ -274,11 +284,12 @@ impl Cluster {
             _ => server.address.to_string(),
         };
         let answers = self.servers.iter().zip(self.status_of_all()?);
-        Ok(answers.map(|(server, (at, answer))| (name(server, at, answer.is_ok()), answer)).collect())
+        Ok(answers
+            .map(|(server, ServerStatus { address, answer })| (name(server, address, answer.is_ok()), answer))
+            .collect())
     }
 
-    #[expect(clippy::type_complexity, reason = "an alias would only hide it")]
-    fn status_of_all(&self) -> Result<Vec<(Option<SocketAddr>, Result<NodeStatus, Error>)>, Error> {
+    fn status_of_all(&self) -> Result<Vec<ServerStatus>, Error> {
         let timeout = self.timeout.min(self.connect_timeout);
         let mut links = Links::new(&self.for_control(), Purpose::Control, INBOX_BYTES, false)?;
         links.tolerate_refusals();
@@ -287,6 +298,7 @@ impl Cluster {
         let mut round = StatusRound { answers: vec![None; count], clusters: vec![None; count] };
         let started = self.start_stopwatch();
         round.ask(&mut links, || timeout.saturating_sub(started.elapsed()))?;
+
         let answer_of = |slot: usize| {
             let Some(server) = links.tried_address(slot) else {
                 let servers = self.servers[slot].address.to_string();
@@ -299,7 +311,9 @@ impl Cluster {
             let failure = || links.failure_at(slot).unwrap_or(Error::NoAnswer { server, waited: timeout });
             round.answers[slot].clone().ok_or_else(failure)
         };
-        Ok((0..count).map(|slot| (links.tried_address(slot), answer_of(slot))).collect())
+        Ok((0..count)
+            .map(|slot| ServerStatus { address: links.tried_address(slot), answer: answer_of(slot) })
+            .collect())
     }
 }
 

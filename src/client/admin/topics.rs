@@ -1,4 +1,7 @@
-//! Which topics the log has.
+//! Counts the events of each topic, in the log and in the archive. It changes nothing in the cluster.
+//!
+//! A node answers for one part of the log at a time, and the client adds the parts. Nodes can also know the topics of deleted events.
+//! Errors of consumers and backups use those counts.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -84,7 +87,8 @@ impl Cluster {
     /// When the event before `log_start` was written. `None`: the node has no topic list for it.
     pub(in super::super) fn time_of_last_deleted(&self, log_start: u64) -> Option<u64> {
         let last = Offset(log_start).prev();
-        let mut rows = self.count_topics("", last, last.next()).ok()?.0.into_rows().into_iter();
+        let (counts, _) = self.count_topics("", last, last.next()).ok()?;
+        let mut rows = counts.into_rows().into_iter();
         rows.find(|(_, row)| row.last_offset == last).map(|(_, row)| row.last_written_unix_ns)
     }
 
@@ -100,7 +104,7 @@ impl Cluster {
         let mut first = offset;
         let mut offset = offset;
         while offset < end {
-            let (first_offset, next_offset, rows) = admin.read_topics(filter, offset)?;
+            let TopicPart { first_offset, next_offset, rows } = admin.read_topics(filter, offset)?;
             if first_offset != offset {
                 counts = TopicCounts::default();
                 first = first_offset;
@@ -112,12 +116,17 @@ impl Cluster {
     }
 }
 
-/// The topics of a part of the log: its first event, the event after its last one, and the rows.
-type Part = (Offset, Offset, Vec<(String, TopicRow)>);
+/// The topics of a part of the log.
+pub(in super::super) struct TopicPart {
+    pub first_offset: Offset,
+    /// The offset after the last event of this part.
+    pub next_offset: Offset,
+    pub rows: Vec<(String, TopicRow)>,
+}
 
 impl Admin {
     /// The part begins after `offset` if the node knows nothing of that deleted event.
-    pub(in super::super) fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<Part, Error> {
+    pub(in super::super) fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<TopicPart, Error> {
         let not_ready = |text: &str| {
             let text = format!("cannot count the topics: {text}; try again, and check `tercet status`");
             Verdict::Retry(Some(Error::NotReady { text }))
@@ -131,7 +140,7 @@ impl Admin {
                 ServerMessage::TopicRows { first_offset, next_offset, bytes, .. } => {
                     let rows = TopicRow::parse_all(bytes).ok()?.into_iter();
                     let rows: Vec<_> = rows.map(|(topic, row)| (topic.to_owned(), row)).collect();
-                    Some(Verdict::Done((first_offset, next_offset, rows)))
+                    Some(Verdict::Done(TopicPart { first_offset, next_offset, rows }))
                 }
                 ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
                     Some(not_ready(text))
@@ -148,17 +157,22 @@ impl Cluster {
     /// encoded rows.
     pub(crate) fn read_deleted_topics(&self, end: Offset) -> Result<Vec<(Offset, Vec<u8>)>, Error> {
         let mut admin = Admin::with_purpose(self, Purpose::Subscriber)?;
-        // A node knows them without gaps, from some event on.
+        // A node knows the topics without gaps from some event on, so a binary search finds that event.
         let mut unknown = Offset::ZERO;
         let mut offset = end;
         while unknown.next() < offset {
             let middle =
                 if unknown == Offset::ZERO { Offset(1) } else { Offset(unknown.0.midpoint(offset.0)) };
-            *(if admin.read_topics("", middle)?.0 == middle { &mut offset } else { &mut unknown }) = middle;
+            if admin.read_topics("", middle)?.first_offset == middle {
+                offset = middle;
+            } else {
+                unknown = middle;
+            }
         }
+
         let mut parts = Vec::new();
         while offset < end {
-            let (first_offset, next_offset, rows) = admin.read_topics("", offset)?;
+            let TopicPart { first_offset, next_offset, rows } = admin.read_topics("", offset)?;
             if first_offset != offset {
                 return Ok(Vec::new());
             }
@@ -170,7 +184,8 @@ impl Cluster {
                 let last_offset = row.last_offset.min(last);
                 counts.add_row(&topic, TopicRow { first_offset, last_offset, ..row });
             }
-            parts.push((std::mem::replace(&mut offset, next_offset), counts.encode()));
+            parts.push((offset, counts.encode()));
+            offset = next_offset;
         }
         Ok(parts)
     }

@@ -1,4 +1,4 @@
-//! Transferring leadership.
+//! Moves leadership to another voter, and waits until a node's status confirms the new leader.
 
 use crate::base::ids::NodeId;
 use crate::client::admin::{Admin, Verdict};

@@ -1,4 +1,8 @@
-//! Which event was written at a time.
+//! Converts a time into the offset of the first event that was written then or later. It changes nothing in the cluster.
+//!
+//! A search of the log alone is not enough, for three reasons. First, the leader's clock may not have reached the time, so earlier
+//! events can still follow: the call waits. Second, retention may have deleted events of that time: the call searches the archive, and
+//! reports what is missing. Third, a leader's clock may have gone back, so that the times are out of order: the call warns.
 
 use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -111,11 +115,13 @@ impl Cluster {
             },
             Err(error) => return Err(error),
         };
+
+        // The log doesn't have all events from this time on, but the archive may have those of this reader.
         match Admin::new(self)?.find_in_archive(reader, unix_ns(time))? {
-            Some((offset, true)) => Ok(offset),
+            Some(start) if start.is_complete => Ok(start.offset),
             found => Err(Error::TimeTrimmed {
                 time,
-                first_offset: found.map_or(first_offset, |(offset, _)| offset),
+                first_offset: found.map_or(first_offset, |start| start.offset),
             }),
         }
     }
@@ -140,7 +146,7 @@ impl Cluster {
                 warnings.push(format!("cannot search the archive for events from this time on: {error}"));
                 Ok(None)
             }
-            found => Ok(found?.filter(|(archived, _)| *archived < log_start).map(|_| log_start)),
+            found => Ok(found?.filter(|archived| archived.offset < log_start).map(|_| log_start)),
         }
     }
 
@@ -209,10 +215,8 @@ impl Cluster {
     fn check_kept(&self, time: SystemTime, offset: u64) -> Result<(), Error> {
         let first_offset = if offset > 1 { self.first_offset()? } else { 1 };
         let is_earlier = |written_ns| written_ns < unix_ns(time);
-        if first_offset == 1
-            || offset > first_offset
-            || self.time_of_last_deleted(first_offset).is_some_and(is_earlier)
-        {
+        let is_covered_by_log = first_offset == 1 || offset > first_offset;
+        if is_covered_by_log || self.time_of_last_deleted(first_offset).is_some_and(is_earlier) {
             return Ok(());
         }
         Err(Error::TimeTrimmed { time, first_offset })
@@ -229,7 +233,7 @@ impl Cluster {
     pub(in super::super) fn first_offset_for(&self, reader: Reader<'_>) -> Result<u64, Error> {
         let log_start = self.first_offset()?;
         let archived = if log_start > 1 { Admin::new(self)?.find_in_archive(reader, 0)? } else { None };
-        Ok(archived.map_or(log_start, |(offset, _)| offset))
+        Ok(archived.map_or(log_start, |start| start.offset))
     }
 
     /// The oldest event that the leader keeps, or the next one.

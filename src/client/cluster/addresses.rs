@@ -2,6 +2,9 @@
 //!
 //! All clients of a [`Cluster`](crate::Cluster) share this. So a program that opens clients again and again needs the addresses of
 //! its list only for the first one.
+//!
+//! It also remembers which node processes the clients have seen. `links/copies.rs` uses them to tell the cluster from a copy of its
+//! data.
 
 use std::sync::{Arc, Mutex};
 
@@ -22,17 +25,39 @@ pub(in super::super) struct KnownAddresses(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The cluster's id for control connections, and the one for others.
-    cluster_ids: [Option<ClusterId>; 2],
+    /// The cluster's id as control connections get it.
+    control_id: Option<ClusterId>,
+    /// The cluster's id as publishers and subscribers get it.
+    stream_id: Option<ClusterId>,
     /// The node that answered last at an address of the client's list.
-    listed: Vec<(Address, NodeId)>,
+    listed: Vec<NodeAddress>,
     starts: Vec<ListedStarts>,
     /// The processes that belong to the cluster of the listed servers. The latest one is the last.
-    met: Vec<Option<MemberStart>>,
+    seen_processes: Vec<Option<MemberStart>>,
     /// A listed server reports another address for itself: it is behind a NAT or a balancer, or it is a copy.
     has_foreign_address: bool,
     /// The latest report is the last one.
-    reported: Vec<(NodeId, Address)>,
+    reported: Vec<NodeAddress>,
+}
+
+impl Known {
+    fn cluster_id(&self, purpose: Purpose) -> Option<ClusterId> {
+        if purpose == Purpose::Control { self.control_id } else { self.stream_id }
+    }
+
+    fn set_cluster_id(&mut self, purpose: Purpose, id: ClusterId) {
+        if purpose == Purpose::Control {
+            self.control_id = Some(id);
+        } else {
+            self.stream_id = Some(id);
+        }
+    }
+}
+
+#[derive(PartialEq, Eq, Debug)]
+struct NodeAddress {
+    node: NodeId,
+    address: Address,
 }
 
 /// The message `starts`. It tells the cluster from a copy of it.
@@ -63,7 +88,7 @@ impl KnownAddresses {
 
     /// The cluster to which the reports belong, as nodes name it to clients with this purpose.
     pub(in super::super) fn cluster_id(&self, purpose: Purpose) -> Option<ClusterId> {
-        self.read(|known| known.cluster_ids[place_of(purpose)])
+        self.read(|known| known.cluster_id(purpose))
     }
 
     /// Whether the cluster of an answer is the one to which the reports belong. `None`: its id isn't known. Control connections get
@@ -78,13 +103,17 @@ impl KnownAddresses {
 
     /// The node that answered last at an address of the client's list.
     pub(in super::super) fn node_at(&self, listed: &Address) -> Option<NodeId> {
-        self.read(|known| known.listed.iter().find(|(at, _)| at == listed).map(|(_, node)| *node))
+        self.read(|known| {
+            known.listed.iter().find(|answer| answer.address == *listed).map(|answer| answer.node)
+        })
     }
 
     /// Where this node is according to the others. The latest report comes first.
     pub(in super::super) fn of_node(&self, node: NodeId) -> Vec<Address> {
-        let is_wanted = |(of, _): &&(NodeId, Address)| *of == node;
-        self.read(|known| known.reported.iter().rev().filter(is_wanted).map(|(_, at)| at.clone()).collect())
+        self.read(|known| {
+            let reports = known.reported.iter().rev().filter(|report| report.node == node);
+            reports.map(|report| report.address.clone()).collect()
+        })
     }
 
     /// A node has answered at an address of the client's list.
@@ -96,16 +125,15 @@ impl KnownAddresses {
         cluster: ClusterId,
     ) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
-        let id = &mut known.cluster_ids[place_of(purpose)];
-        if id.replace(cluster).is_some_and(|before| before != cluster) {
+        if known.cluster_id(purpose).is_some_and(|before| before != cluster) {
             // A new cluster has replaced the old one.
             let starts = Vec::from_iter(known.starts.pop());
-            let met = starts.iter().flat_map(|last| last.starts.processes()).collect();
-            *known = Known { starts, met, ..Known::default() };
-            known.cluster_ids[place_of(purpose)] = Some(cluster);
+            let seen_processes = starts.iter().flat_map(|last| last.starts.processes()).collect();
+            *known = Known { starts, seen_processes, ..Known::default() };
         }
-        known.listed.retain(|(at, _)| at != listed);
-        known.listed.push((listed.clone(), node));
+        known.set_cluster_id(purpose, cluster);
+        known.listed.retain(|answer| answer.address != *listed);
+        known.listed.push(NodeAddress { node, address: listed.clone() });
     }
 
     pub(in super::super) fn note_starts(&self, starts: ListedStarts) {
@@ -122,39 +150,39 @@ impl KnownAddresses {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         known.has_foreign_address |= has_foreign_address;
         let processes = starts.processes();
-        known.met.retain(|old| !processes.contains(old));
-        known.met.extend(processes);
-        let excess = known.met.len().saturating_sub(REPORTS_MAX);
-        known.met.drain(..excess);
+        known.seen_processes.retain(|old| !processes.contains(old));
+        known.seen_processes.extend(processes);
+        let excess = known.seen_processes.len().saturating_sub(REPORTS_MAX);
+        known.seen_processes.drain(..excess);
     }
 
     pub(in super::super) fn has_foreign_address(&self) -> bool {
         self.read(|known| known.has_foreign_address)
     }
 
-    /// Whether the clients have met only other processes.
+    /// Whether the clients know processes of their cluster, but this message names none of them.
     pub(in super::super) fn is_stranger(&self, new: &Starts) -> bool {
-        self.read(|known| !known.met.is_empty() && !new.processes().iter().any(|it| known.met.contains(it)))
+        self.read(|known| {
+            !known.seen_processes.is_empty()
+                && !new.processes().iter().any(|it| known.seen_processes.contains(it))
+        })
     }
 
     pub(in super::super) fn note_report(&self, node: NodeId, address: Address) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         let reported = &mut known.reported;
-        let report = (node, address);
+        let report = NodeAddress { node, address };
         reported.retain(|known| *known != report);
         reported.push(report);
-        let is_same = |(of, _): &(NodeId, Address)| *of == node;
+        let is_same = |report: &NodeAddress| report.node == node;
         if reported.iter().filter(|report| is_same(report)).count() > REPORTS_PER_NODE {
-            let oldest = reported.iter().position(is_same);
-            oldest.map(|at| reported.remove(at));
+            if let Some(oldest) = reported.iter().position(is_same) {
+                reported.remove(oldest);
+            }
         } else if reported.len() > REPORTS_MAX {
             reported.remove(0);
         }
     }
-}
-
-const fn place_of(purpose: Purpose) -> usize {
-    matches!(purpose, Purpose::Control) as usize
 }
 
 #[cfg(test)]

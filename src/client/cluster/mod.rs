@@ -1,4 +1,7 @@
-//! A cluster as its clients see it. The files that carry out its calls define them.
+//! [`Cluster`]: the list of servers, and the settings that each client starts with. This file opens no connection.
+//!
+//! Methods such as `publisher` and `subscribe` are defined beside the clients that they open. Clones of a `Cluster` share the addresses
+//! that the nodes have reported, and the connections of open tables.
 
 pub(super) mod addresses;
 pub(super) mod check;
@@ -215,6 +218,7 @@ impl Cluster {
                 .map_err(Error::system("start a thread"))?;
         }
         drop(sender);
+
         let mut failures = Vec::new();
         loop {
             let has_address = self.servers.iter().any(|server| !server.known.is_empty());
@@ -321,7 +325,9 @@ impl Cluster {
         key: impl AsRef<Path>,
         ca: impl AsRef<Path>,
     ) -> Result<Self, Error> {
-        let [cert, key, ca] = [cert.as_ref(), key.as_ref(), ca.as_ref()].map(Path::to_owned);
+        let cert = cert.as_ref().to_owned();
+        let key = key.as_ref().to_owned();
+        let ca = ca.as_ref().to_owned();
         self.with_credentials(CredentialFiles { cert, key, ca })
     }
 

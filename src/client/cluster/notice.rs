@@ -1,4 +1,6 @@
-//! Says what a call waits for.
+//! Explains long waits. A call that silently retries until its timeout looks like a hang, so [`Notice`] logs the reason after a second.
+//!
+//! This file also adds the nodes' own reason to the error of a timeout, and decides whether a client that retries forever continues.
 
 use std::time::Duration;
 

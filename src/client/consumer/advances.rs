@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use super::outputs::Outputs;
+use super::partitions::Progress;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
@@ -26,7 +27,7 @@ struct Request {
     output_count: u16,
     outputs: Vec<u8>,
     /// The position and attempts that remain if its outputs are refused.
-    before: (Offset, u32),
+    before: Progress,
 }
 
 impl Request {
@@ -71,21 +72,27 @@ pub(super) struct Advances {
     producer_id: ProducerId,
     epoch: Epoch,
     next_sequence: Sequence,
-    /// Those of the lease when the partition was opened.
+    /// The lease's number of renewals when the partition was opened.
     renewals: u32,
     list: VecDeque<Request>,
     first_number: u64,
-    /// How many of them were sent on the current connection.
+    /// How many requests of `list` were sent on the current connection.
     sent: usize,
-    /// The first one that was never sent.
+    /// The number of the first request that was never sent.
     first_new_number: u64,
-    /// The leader has refused this one for now, on the current connection.
+    /// The leader has refused the request with this number for now, on the current connection.
     refused: Option<u64>,
 }
 
-/// The partition and the number in the id of a request.
-pub(super) const fn split_id(request_id: u64) -> (usize, u64) {
-    ((request_id % PARTITIONS as u64) as usize, request_id / PARTITIONS as u64)
+/// The parts of a request's id.
+pub(super) struct IdParts {
+    pub partition: usize,
+    /// Counts the requests of that partition.
+    pub number: u64,
+}
+
+pub(super) const fn split_id(request_id: u64) -> IdParts {
+    IdParts { partition: (request_id % PARTITIONS as u64) as usize, number: request_id / PARTITIONS as u64 }
 }
 
 impl Advances {
@@ -157,29 +164,26 @@ impl Advances {
         self.list.back_mut().filter(|_| is_new)
     }
 
-    /// A later answer has covered it, or it was sent after a refused one.
+    /// A later answer has covered this request, or the request was dropped.
     pub const fn is_settled(&self, number: u64) -> bool {
         number < self.first_number
     }
 
     /// `done` more events are done, and the next one was started `attempts` times.
-    pub fn add(
-        &mut self,
-        (position, attempts): (Offset, u32),
-        done: usize,
-        outputs: Option<Outputs>,
-        load: &mut Load,
-    ) {
-        let before = outputs.as_ref().map_or((position, attempts), Outputs::before);
+    pub fn add(&mut self, progress: Progress, done: usize, outputs: Option<Outputs>, load: &mut Load) {
+        let Progress { position, attempts } = progress;
+        let before = outputs.as_ref().map_or(progress, Outputs::before);
         let (output_count, outputs) = outputs.map_or((0, Vec::new()), Outputs::into_encoded);
         let next_sequence = self.next_sequence;
         self.next_sequence = next_sequence.plus(u64::from(output_count));
         load.done += done;
         load.bytes += outputs.len();
         let mut request = Request { position, attempts, done, next_sequence, output_count, outputs, before };
+
         // A position that was never sent is outdated now.
         if self.last_new().is_some_and(|last| last.output_count == 0) {
-            request.done += self.list.pop_back().map_or(0, |last| last.done);
+            let outdated = self.list.pop_back();
+            request.done += outdated.map_or(0, |last| last.done);
         }
         let added = match self.last_new() {
             Some(last) => last.extend(request),
@@ -190,9 +194,10 @@ impl Advances {
 
     /// `may_retry`: the pause after a refusal is over.
     pub fn send(&mut self, partition: usize, may_retry: bool, links: &mut Links, link: LinkRef) {
-        let end = self
-            .refused
-            .map_or(self.list.len(), |it| (it - self.first_number) as usize + usize::from(may_retry));
+        let end = match self.refused {
+            Some(refused) => (refused - self.first_number) as usize + usize::from(may_retry),
+            None => self.list.len(),
+        };
         for (number, request) in (self.first_number..).zip(&self.list).take(end).skip(self.sent) {
             let advance = Advance {
                 request_id: number * PARTITIONS as u64 + partition as u64,

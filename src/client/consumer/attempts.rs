@@ -89,7 +89,7 @@ impl Attempts {
 
     /// For a program that has found this count. A mark isn't the fault of one event, so it stays below the limit. A batch needs at
     /// least one mark.
-    pub fn care(&self, has_batches: bool) -> Care {
+    pub fn crash_counting(&self, has_batches: bool) -> Care {
         match self.max.unwrap_or(USUAL_MAX) {
             0 => Care::None,
             max if self.count < (max - 1).clamp(has_batches.into(), MARKS_MAX) => Care::Mark(self.count + 1),
@@ -99,10 +99,10 @@ impl Attempts {
 
     /// Otherwise the count was stored with the offset of its event.
     pub fn may_be_mark(&self, has_batches: bool) -> bool {
-        self.count == 0 || self.with_count(self.count - 1).care(has_batches) != Care::OneByOne
+        self.count == 0 || self.with_count(self.count - 1).crash_counting(has_batches) != Care::OneByOne
     }
 
-    const fn has_long_trouble(&self) -> bool {
+    const fn uses_outage_limit(&self) -> bool {
         self.max.is_none() && (self.is_outage || self.count > USUAL_MAX)
     }
 
@@ -110,7 +110,7 @@ impl Attempts {
     pub const fn are_exhausted(&self) -> bool {
         match self.max {
             Some(max) => max > 0 && self.count >= max,
-            None if self.has_long_trouble() => self.count >= OUTAGE_MAX,
+            None if self.uses_outage_limit() => self.count >= OUTAGE_MAX,
             None => self.count >= USUAL_MAX,
         }
     }
@@ -118,7 +118,7 @@ impl Attempts {
     /// The number after one more attempt.
     pub const fn next(&self) -> u32 {
         let next = self.count.saturating_add(1);
-        let is_left_out = self.has_long_trouble() && next >= USUAL_MAX && next < OUTAGE_MIN;
+        let is_left_out = self.uses_outage_limit() && next >= USUAL_MAX && next < OUTAGE_MIN;
         if is_left_out { OUTAGE_MIN } else { next }
     }
 

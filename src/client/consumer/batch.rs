@@ -1,4 +1,4 @@
-//! Several events in one attempt.
+//! The public calls that give a program several events in one attempt. `engine/attempt.rs` collects the events.
 
 use std::error::Error as StdError;
 use std::fmt;

@@ -1,4 +1,7 @@
 //! The attempts to process an event: begin, then commit or fail.
+//!
+//! These public calls lock the engine, which keeps the state of the attempt (`engine/attempt.rs`). Before a commit, they check that the
+//! outputs are valid, belong to the current attempt, and don't come from an old state (`standby.rs`).
 
 use std::error::Error as StdError;
 use std::time::Duration;
@@ -88,13 +91,14 @@ impl Consumer {
     /// Ends a program that has stood by, before it writes outputs from an old state.
     fn check_state(&mut self, outputs: &[Outputs]) -> Result<(), Error> {
         let has_asked = outputs.iter().any(Outputs::was_asked);
+        // The check runs once, at the first outputs. A program that calls `is_takeover` reloads its state, and needs no check.
         let standby = self.standby.take_if(|_| has_asked || !outputs.iter().all(Outputs::is_empty));
         let Some(standby) = standby.filter(|_| !has_asked) else { return Ok(()) };
-        let Some((position, filter)) = standby.read_until() else { return Ok(()) };
+        let Some(read) = standby.read_until() else { return Ok(()) };
         // Without the lock, so that the thread keeps the consumer meanwhile.
         let cluster = self.engine.lock()?.cluster().clone();
         // If the log can't be read, the state may be old.
-        if !cluster.has_events_of(&self.name, position, filter).unwrap_or(true) {
+        if !cluster.has_events_of(&self.name, read.position, read.filter).unwrap_or(true) {
             return Ok(());
         }
         warn(format_args!(
@@ -113,7 +117,7 @@ impl Consumer {
     /// * The consumer has ended, as for [`next`](Self::next).
     pub fn fail(&mut self, error: impl Into<Box<dyn StdError>>) -> Result<(), Error> {
         self.watch_event_time();
-        // It can run code of the program, so the lock comes later.
+        // Converting and formatting the error can run code of the program, so the lock comes later.
         let error = error.into();
         let text = explain(&*error);
         let is_rejected = has_rejected(&*error, &text);

@@ -1,9 +1,14 @@
 //! A consumer's queue to the leader: when it sends and receives, and how calls wait for it.
+//!
+//! This wraps the general [`Queue`], and adds the timers of a consumer. A system call for each event would be slow, so a busy consumer
+//! sends and receives (makes a *turn*) about once a millisecond. If the lease has ended and the leader stays silent, the connection is
+//! closed. `requests.rs` has the requests themselves.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::outputs::Outputs;
+use super::partitions::Progress;
 use super::requests::ConsumerRequests;
 use super::worker::Worker;
 use crate::base::clock::NS_PER_MS;
@@ -136,7 +141,7 @@ impl LeaderQueue {
         self.queue.for_adding().open(partitions);
     }
 
-    pub(super) fn add(&mut self, partition: usize, to: (Offset, u32), done: usize, outputs: Option<Outputs>) {
+    pub(super) fn add(&mut self, partition: usize, to: Progress, done: usize, outputs: Option<Outputs>) {
         self.queue.for_adding().add(partition, to, done, outputs);
     }
 

@@ -1,4 +1,8 @@
 //! The partitions that the leader has assigned to this program, and for how long it may rely on that (decision 0020).
+//!
+//! The leader gives the partitions of a silent program to others, and a program that is frozen or cut off doesn't learn of that. So an
+//! assignment ends by itself, before the leader's limit. Counting only from the reply would fail, because a frozen program reads its
+//! reply late. So the time also counts from the request. This file reads no clock and sends nothing.
 
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::protocol::client::WORKER_SILENCE_NS;
@@ -14,6 +18,14 @@ struct Sent {
     id: u64,
     at_ns: u64,
     held: u64,
+}
+
+/// A `work` request that is due.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct WorkRequest {
+    pub id: u64,
+    /// The leader may delay its reply.
+    pub can_wait: bool,
 }
 
 /// Decides when to send `work`, and whether events may start.
@@ -47,14 +59,16 @@ impl Lease {
         self.sent.map(|sent| sent.at_ns + WORKER_SILENCE_NS)
     }
 
-    /// The id of the request to send now, and whether its reply can wait. `held` contains the assigned partitions.
-    pub fn next_request(&mut self, held: u64, now_ns: u64) -> Option<(u64, bool)> {
+    /// The request to send now. `held` contains the assigned partitions.
+    pub fn next_request(&mut self, held: u64, now_ns: u64) -> Option<WorkRequest> {
         if self.sent.is_some_and(|sent| sent.held == held) {
             return None;
         }
         self.last_id += 1;
         self.sent = Some(Sent { id: self.last_id, at_ns: now_ns, held });
-        Some((self.last_id, std::mem::take(&mut self.can_wait) && self.is_valid(now_ns)))
+        let can_wait = self.can_wait && self.is_valid(now_ns);
+        self.can_wait = false;
+        Some(WorkRequest { id: self.last_id, can_wait })
     }
 
     /// False: it answers an earlier request. The leader may have given these partitions to others since.
@@ -76,7 +90,7 @@ impl Lease {
 
     /// Another program has opened these partitions, so the leader must assign them again.
     pub const fn forget(&mut self, partitions: u64) {
-        self.assigned = self.assigned & !partitions;
+        self.assigned &= !partitions;
         self.sent = None;
         self.can_wait = false;
     }
@@ -90,7 +104,7 @@ impl Lease {
 
 #[cfg(test)]
 mod tests {
-    use super::Lease;
+    use super::{Lease, WorkRequest};
     use crate::base::clock::NS_PER_MS;
 
     const fn ms(ms: u64) -> u64 {
@@ -100,12 +114,13 @@ mod tests {
     #[test]
     fn late_reply_starts_no_event() {
         let mut lease = Lease::default();
-        assert_eq!((lease.next_request(0, 0), lease.next_request(0, 0)), (Some((1, false)), None));
+        assert_eq!(lease.next_request(0, 0), Some(WorkRequest { id: 1, can_wait: false }));
+        assert_eq!(lease.next_request(0, 0), None);
         assert!(lease.on_reply(1, 6, ms(10)) && lease.is_valid(ms(2009)) && !lease.is_valid(ms(2010)));
-        assert_eq!(lease.next_request(6, ms(10)), Some((2, true)));
+        assert_eq!(lease.next_request(6, ms(10)), Some(WorkRequest { id: 2, can_wait: true }));
         // The program was frozen.
         assert!(lease.on_reply(2, 6, ms(3000)) && !lease.is_valid(ms(3000)));
-        assert_eq!(lease.next_request(6, ms(3000)), Some((3, false)));
+        assert_eq!(lease.next_request(6, ms(3000)), Some(WorkRequest { id: 3, can_wait: false }));
         assert!(lease.on_reply(3, 6, ms(3001)) && lease.is_valid(ms(3001)) && lease.renewals() > 1);
         lease.interrupt();
         assert_eq!((lease.is_valid(ms(3001)), lease.assigned()), (false, 6));
@@ -115,7 +130,7 @@ mod tests {
     fn only_the_last_request_counts() {
         let mut lease = Lease::default();
         lease.next_request(3, 0);
-        assert_eq!(lease.next_request(1, 0), Some((2, false)));
+        assert_eq!(lease.next_request(1, 0), Some(WorkRequest { id: 2, can_wait: false }));
         assert!(!lease.on_reply(1, 3, 0) && lease.on_reply(2, 1, 0));
         assert_eq!(lease.assigned(), 1);
     }

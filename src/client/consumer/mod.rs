@@ -1,12 +1,18 @@
-//! Programs whose position in the log the cluster stores.
+//! Consumers: readers whose position in the log the cluster stores.
+//!
+//! A program that publishes a result and then stores its position can crash in between, and would publish the result twice. So the
+//! results (*outputs*) and the position go to the leader in one request, and are stored together or not at all.
+//!
+//! A shared consumer has 64 *partitions*, each with its own position, and the leader divides them among the programs (*workers*). Any
+//! other consumer has one partition. A set of partitions is a `u64` with one bit for each partition.
 //!
 //! ```text
 //!   Consumer ─▶ readers: one or two Subscribers receive the events
 //!            ─▶ engine ◀─ background (the thread)
 //!                 ├─ attempt: the events that the program holds
-//!                 ├─ partitions: how far each one is
+//!                 ├─ partitions: how far each partition is
 //!                 └─ leader_queue ─▶ requests ─▶ worker, lease: which partitions this program has
-//!                                        ─▶ advances: positions and outputs
+//!                                             ─▶ advances: positions and outputs
 //! ```
 
 mod advances;

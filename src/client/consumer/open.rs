@@ -1,10 +1,14 @@
-//! Opens a consumer: checks the name and the start.
+//! Opens a consumer: checks the name, chooses the start, and creates the readers, the engine and the thread.
+//!
+//! The caller's start counts only for partitions without a stored position. The subscription comes before the name is opened, so a
+//! start or a filter that the cluster refuses leaves no consumer behind.
 
 use super::Consumer;
 use super::background::Handle;
 use super::engine::Engine;
 use super::leader_queue::LeaderQueue;
 use super::outputs::dead_letter_topic;
+use super::partitions::{BEHIND, FRONT};
 use super::readers::Readers;
 use super::worker::Worker;
 use crate::base::ids::Offset;
@@ -82,7 +86,8 @@ impl Cluster {
         self.open_consumer(name, true, &Read::new(filters, ReadFrom::At(start)))
     }
 
-    /// Opens a consumer, for each door. A new one starts as [`open_read`](Self::open_read) does. A consumer has no end.
+    /// Opens a consumer, for the library, the commands and the clients in other languages.
+    /// A new consumer starts as [`open_read`](Self::open_read) does. A consumer has no end.
     ///
     /// # Errors
     /// As for [`shared_consumer`](Self::shared_consumer).
@@ -211,45 +216,48 @@ fn begin_new(
 
 fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<Consumer, Error> {
     let Wanted { name, is_shared, table, .. } = *wanted;
-    let state = (!table.is_empty()).then(|| State::open(cluster, (name, is_shared), table)).transpose()?;
+    let state = (!table.is_empty()).then(|| State::open(cluster, name, is_shared, table)).transpose()?;
     let mut admin = Admin::new(cluster)?;
-    let start = find_start(&mut admin, name, is_shared, wanted.read.from)?;
+    let start = choose_start(&mut admin, name, is_shared, wanted.read.from)?;
     let reads_old_events = start == Some(wanted.read.from) && start != Some(ReadFrom::At(StartAt::Latest));
-    if reads_old_events && state.as_ref().is_some_and(|(_, has_rows)| *has_rows) {
+    if reads_old_events && state.as_ref().is_some_and(|opened| opened.has_rows) {
         warn(format_args!(
             "warning: the consumer '{name}' is new and reads old events, but its state '{table}' has rows already; if these include \
              those events, they count twice. Then use a new table, or start at the latest event"
         ));
     }
+
     let mut list = vec![match start {
         Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
         None => Subscriber::open(cluster, StartAt::Latest, filter.clone(), None)?,
     }];
     if start.is_none() {
-        list[0].forget_passed();
+        list[FRONT].forget_passed();
     }
-    let position = list[0].position();
-    // Before that offset, it gets only the kept tables.
-    let first_complete = position.offset.max(list[0].passing().before.0);
+    let position = list[FRONT].position();
+    // Before that offset, the consumer gets only the kept tables.
+    let first_complete = position.offset.max(list[FRONT].passing().before.0);
     if start == Some(ReadFrom::At(StartAt::Earliest)) && first_complete > 1 {
         let is_hidden = |other: &str| find_target(other).is_some() && !filter.names_timers(other);
         cluster
             .warn_of_deleted_rows(name, |other| other != table && filter.matches(other) && !is_hidden(other));
     }
+
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
     if is_shared {
         list.push(Subscriber::paused(&expected, filter.clone())?);
-        list[0].links().watch_other(list[1].links())?;
+        list[FRONT].links().watch_other(list[BEHIND].links())?;
         list.iter_mut().for_each(|reader| reader.exclude_outputs(name, None));
     }
     let worker =
         Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system).with_table(table);
     let leader = LeaderQueue::new(cluster, &expected, worker)?;
-    list[0].links().watch_other(leader.links())?;
+    list[FRONT].links().watch_other(leader.links())?;
+
     let waker = leader.waker();
     let mut readers = Readers::new(list);
     let mut engine =
-        Engine::new(leader, start.map(|_| Offset(position.offset)), state.map(|(state, _)| state));
+        Engine::new(leader, start.map(|_| Offset(position.offset)), state.map(|opened| opened.state));
     let standby =
         engine.wait_until_open(&mut readers, &mut admin, || Standby::add(position.cluster_id, name));
     // After an error, dropping the consumer stores what was opened.
@@ -267,7 +275,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
 }
 
 /// Where partitions without a position begin. `None`: all have one.
-fn find_start(
+fn choose_start(
     admin: &mut Admin,
     name: &str,
     is_shared: bool,
@@ -287,8 +295,8 @@ fn find_start(
         return Ok(None);
     }
     let Some(first) = positions.into_iter().min().map(StartAt::Offset) else { return Ok(Some(start)) };
-    // An earlier worker has stored only some.
-    Ok(Some(match admin.find_passing(name, u64::MAX)? {
+    // An earlier worker has stored the start of only some partitions. The other partitions must not begin later.
+    Ok(Some(match admin.fetch_passing(name, u64::MAX)? {
         Passing::NONE => ReadFrom::At(first),
         passing => ReadFrom::Passing(first, passing),
     }))

@@ -1,8 +1,13 @@
 //! The events that a consumer or a service publishes for one event.
+//!
+//! An attempt can still fail after the handler has called `send`. So [`Outputs`] only encodes the events into a buffer, which is sent
+//! at the commit. It remembers the first error, so a handler that ignores an error can't commit a part of its outputs. `get` looks into
+//! this buffer first, and then into the consumer's state (`table/state.rs`), which also learns of each put.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::partitions::Progress;
 use crate::base::ids::{Offset, Sequence};
 use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write};
@@ -43,11 +48,11 @@ pub struct Outputs {
     system: Option<Arc<dyn System>>,
     bytes: Vec<u8>,
     count: u16,
-    /// Where the last one starts.
+    /// Where the last output starts in `bytes`.
     last_at: usize,
     error: Option<Error>,
     is_takeover: bool,
-    /// The program has asked for that.
+    /// The program has called `is_takeover`.
     was_asked: AtomicBool,
     has_rows: bool,
     has_times: bool,
@@ -157,7 +162,7 @@ impl Outputs {
         let number = self.count;
         let now_unix_ns = self.find_unix_ns();
         let unnamed = || format!("{writer}-{offset}-{number}");
-        let added = timing.apply(event, (&writer, now_unix_ns), unnamed, |event| self.add(event, true));
+        let added = timing.apply(event, &writer, now_unix_ns, unnamed, |event| self.add(event, true));
         self.note_error(added)
     }
 
@@ -237,7 +242,7 @@ impl Outputs {
         }
     }
 
-    /// The tables that they change.
+    /// The tables that the outputs change.
     pub(super) fn tables(&self) -> impl Iterator<Item = &str> {
         let bytes = if self.has_rows { &self.bytes[..] } else { &[] };
         checked_events(bytes).filter_map(|event| event.row()).map(|row| row.table)
@@ -252,6 +257,7 @@ impl Outputs {
         if usize::from(self.count) == BATCH_EVENTS_MAX {
             return Err(exceeded);
         }
+
         let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
         warn_of_direct_write(event.topic, row.as_ref());
         if let Some(row) = row {
@@ -270,6 +276,8 @@ impl Outputs {
             self.has_rows = true;
             self.has_times = self.has_times || has_time;
         }
+
+        // Only the last output carries the position, so the attribute moves to the new output.
         if self.position.is_some() {
             self.unmark_last();
         }
@@ -301,15 +309,20 @@ impl Outputs {
         encode_event(&mut self.bytes, &parts).expect("it was valid before");
     }
 
-    /// They will be written, so later events must see their rows. In a batch, the sequences depend on the events before.
+    /// The outputs will be written, so later events must see their rows. In a batch, the sequences depend on the events before.
     pub(super) fn prepare_sending(&mut self, first: Sequence) {
-        if std::mem::replace(&mut self.first_sequence, first) != first {
+        if self.first_sequence != first {
+            self.first_sequence = first;
             let bytes = std::mem::take(&mut self.bytes);
-            (0..)
-                .zip(checked_events(&bytes))
-                .for_each(|(number, event)| self.add_again(&event, first.plus(number), 0));
+            for (number, event) in (0..).zip(checked_events(&bytes)) {
+                self.add_again(&event, first.plus(number), 0);
+            }
         }
-        self.state.iter().filter(|_| self.has_rows).for_each(|own| own.note_outputs(&self.bytes));
+        if self.has_rows
+            && let Some(state) = &self.state
+        {
+            state.note_outputs(&self.bytes);
+        }
     }
 
     /// Publishes the event itself, because its handler has failed. If its attributes don't fit, the largest ones are left out, and
@@ -335,7 +348,10 @@ impl Outputs {
                 letter.with_priority(event.priority).with_attributes(&[&own[..], &kept].concat()),
                 false,
             );
-            let largest = (0..kept.len()).max_by_key(|at| (kept[*at].0 != KEY_ATTRIBUTE, kept[*at].1.len()));
+            let largest = (0..kept.len()).max_by_key(|at| {
+                let (name, value) = kept[*at];
+                (name != KEY_ATTRIBUTE, value.len())
+            });
             let Some(largest) = largest.filter(|_| added.is_err()) else { return added.map(|()| text) };
             self.bytes = Vec::new();
             self.count = 0;
@@ -356,15 +372,16 @@ impl Outputs {
     }
 
     /// The position and the attempts that remain if the cluster refuses them.
-    pub(super) const fn before(&self) -> (Offset, u32) {
-        (self.event, self.attempts)
+    pub(super) const fn before(&self) -> Progress {
+        Progress { position: self.event, attempts: self.attempts }
     }
 
-    pub(super) const fn attempt(&self) -> (u64, Offset) {
-        (self.number, self.event)
+    /// Whether these are the outputs of this event, in the attempt with this number.
+    pub(super) fn belong_to(&self, attempt: u64, event: Offset) -> bool {
+        self.number == attempt && self.event == event
     }
 
-    /// Their number, and the encoded events.
+    /// The number of outputs, and the encoded events.
     pub(crate) fn into_encoded(self) -> (u16, Vec<u8>) {
         (self.count, self.bytes)
     }

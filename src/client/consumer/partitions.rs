@@ -6,6 +6,9 @@
 //!
 //! A consumer that isn't shared has one partition. A reader passes no event of its partitions that the program hasn't had. So the
 //! reader's place is also the position of those that are waiting for their next event.
+//!
+//! With a single reader, a partition that is far behind would hold up all others. So [`Partitions::plan`] gives such partitions to a
+//! second reader until they have caught up. This file only keeps the numbers; `readers.rs` moves the subscriptions.
 
 use super::attempts::MARKS_MAX;
 use crate::base::ids::Offset;
@@ -27,6 +30,29 @@ pub(super) enum State {
     Leaving,
 }
 
+/// How far a partition is, in the form that the cluster stores.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Progress {
+    /// The first event that isn't done.
+    pub position: Offset,
+    /// How often that event was started.
+    pub attempts: u32,
+}
+
+/// The events that may have killed an earlier program: those up to `last_offset` that start before `until_ns`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct CrashWindow {
+    pub until_ns: u64,
+    pub last_offset: Offset,
+}
+
+/// When the failed event of a partition comes again. The earliest time sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Retry {
+    pub at_ns: u64,
+    pub partition: usize,
+}
+
 /// The next event of a partition has failed.
 #[derive(Clone, Copy)]
 pub(super) struct Failure {
@@ -44,7 +70,7 @@ struct Partition {
     /// How often the next event was started and not finished.
     attempts: u32,
     /// The position and attempts of the last request.
-    requested: (Offset, u32),
+    requested: Progress,
     /// Events that were returned since then.
     returned: usize,
     /// This program knows why the next event has these attempts.
@@ -53,7 +79,7 @@ struct Partition {
     /// The attempts when it was opened. They decide how its events are counted.
     inherited: u32,
     /// The inherited attempts count until this time, and up to this event.
-    counted_until: (u64, Offset),
+    crash_window: CrashWindow,
     /// The position of the inherited attempts, until an event begins.
     attempted: Option<Offset>,
 }
@@ -63,11 +89,11 @@ pub(super) struct Partitions {
     list: Vec<Partition>,
     /// The partitions in each [`State`]. Each event needs these sets, so they aren't computed from the list.
     states: [u64; 4],
-    /// The program has an event of these. They can have been lost meanwhile.
+    /// The program has an event of these partitions. They can have been lost meanwhile.
     running: u64,
-    /// Those with a failure. No reader serves them.
+    /// The partitions with a failure. No reader serves them.
     failed: u64,
-    /// Those for whose first mark the program has waited.
+    /// The partitions for whose first mark the program has waited.
     marked: u64,
     /// The partitions of each reader.
     read_by: [u64; 2],
@@ -106,7 +132,7 @@ impl Partitions {
         assert_eq!(front & behind, 0, "a partition has one reader");
         assert_eq!(self.returned, self.list.iter().map(|partition| partition.returned).sum::<usize>());
         let ahead =
-            self.select(open, |partition| self.list[partition].requested.0 > self.position(partition));
+            self.select(open, |partition| self.list[partition].requested.position > self.position(partition));
         assert_eq!(ahead, 0, "no request passes an event that isn't done");
     }
 
@@ -145,14 +171,14 @@ impl Partitions {
 
     /// The attempts of earlier programs, if this event may have killed them.
     pub fn inherited(&self, partition: usize, offset: Offset, now_ns: u64) -> Option<u32> {
-        let Partition { inherited, counted_until: (until_ns, last), .. } = self.list[partition];
-        (now_ns < until_ns && offset <= last).then_some(inherited)
+        let Partition { inherited, crash_window, .. } = self.list[partition];
+        (now_ns < crash_window.until_ns && offset <= crash_window.last_offset).then_some(inherited)
     }
 
     /// Returns the attempts. Those of earlier programs don't count for an event that was written later.
     pub fn forget_old_attempts(&mut self, partition: usize) -> u32 {
         let is_waiting = (self.running | self.failed) & 1 << partition == 0;
-        if is_waiting && self.position(partition) > self.list[partition].counted_until.1 {
+        if is_waiting && self.position(partition) > self.list[partition].crash_window.last_offset {
             self.list[partition].attempts = 0;
         }
         self.list[partition].attempts
@@ -179,15 +205,21 @@ impl Partitions {
 
     #[cfg(test)]
     pub fn end_counting(&mut self) {
-        self.list.iter_mut().for_each(|partition| partition.counted_until.0 = 0);
+        self.list.iter_mut().for_each(|partition| partition.crash_window.until_ns = 0);
     }
 
     /// Those of `set` that are in the state `from` get the state `to`. To open one, use [`open`](Self::open).
     pub fn change(&mut self, set: u64, from: State, to: State) {
         let set = set & self.all_in(from);
         if from == State::Open && set != 0 {
-            let returned = partitions_in(set).map(|it| std::mem::take(&mut self.list[it].returned));
-            self.returned -= returned.sum::<usize>();
+            assert!(
+                to != State::Leaving || set & self.running == 0,
+                "a partition is given up only after its event"
+            );
+            for partition in partitions_in(set) {
+                self.returned -= self.list[partition].returned;
+                self.list[partition].returned = 0;
+            }
             self.detach(set);
             self.failed &= !set;
         }
@@ -201,18 +233,18 @@ impl Partitions {
         partition: usize,
         opened: &ConsumerOpened,
         position: Offset,
-        counted_until: (u64, Offset),
+        crash_window: CrashWindow,
     ) {
         assert_ne!(self.all_in(State::Opening) & 1 << partition, 0, "only requested partitions are opened");
         self.change(1 << partition, State::Opening, State::Open);
         let attempts = opened.attempts;
-        let requested = (opened.position, opened.attempts);
+        let requested = Progress { position: opened.position, attempts };
         self.list[partition] = Partition {
             position,
             attempts,
             requested,
             inherited: attempts,
-            counted_until,
+            crash_window,
             attempted: Some(opened.position),
             ..Partition::default()
         };
@@ -221,13 +253,13 @@ impl Partitions {
     }
 
     /// The position and attempts of the last request.
-    pub fn requested(&self, partition: usize) -> (Offset, u32) {
+    pub fn requested(&self, partition: usize) -> Progress {
         self.list[partition].requested
     }
 
     /// The position is requested with these attempts. Returns how many more events are done with that.
     pub fn note_request(&mut self, partition: usize, attempts: u32) -> usize {
-        self.list[partition].requested = (self.position(partition), attempts);
+        self.list[partition].requested = Progress { position: self.position(partition), attempts };
         let done = std::mem::take(&mut self.list[partition].returned);
         self.returned -= done;
         done
@@ -277,7 +309,7 @@ impl Partitions {
         state.position = offset.next();
         state.attempts = 0;
         state.is_resumed = true;
-        // More than the marks were stored for this event alone.
+        // A count above the highest mark belonged to this event alone, so later events don't inherit it.
         state.inherited = if state.inherited > MARKS_MAX { 0 } else { state.inherited };
     }
 
@@ -301,7 +333,9 @@ impl Partitions {
     /// The reader moves behind this event. False: it has done so already, or the event is a copy.
     pub fn note_passed(&mut self, reader: Option<usize>, offset: Offset) -> bool {
         let reader = reader.filter(|reader| self.read_at[*reader] <= offset);
-        reader.inspect(|reader| self.read_at[*reader] = offset.next()).is_some()
+        let Some(reader) = reader else { return false };
+        self.read_at[reader] = offset.next();
+        true
     }
 
     /// Whether this event is for the program, if this reader finds it.
@@ -312,7 +346,7 @@ impl Partitions {
     /// The next event that the program reads. `None`: it has no partitions.
     pub fn next_read(&self) -> Option<Offset> {
         let read = self.read_by.iter().zip(self.read_at).filter(|(set, _)| **set != 0);
-        read.map(|(_, at)| at).min().or_else(|| self.lowest().map(|(lowest, _)| lowest))
+        read.map(|(_, at)| at).min().or_else(|| self.lowest_position())
     }
 
     /// Whether each reader with partitions has passed this event.
@@ -335,13 +369,13 @@ impl Partitions {
     }
 
     /// The lowest position. `None`: no partition is open.
-    pub fn lowest(&self) -> Option<(Offset, usize)> {
-        partitions_in(self.all_in(State::Open)).map(|partition| (self.position(partition), partition)).min()
+    pub fn lowest_position(&self) -> Option<Offset> {
+        partitions_in(self.all_in(State::Open)).map(|partition| self.position(partition)).min()
     }
 
-    /// Those whose position is not the last one that was requested.
+    /// The partitions whose position is not the last one that was requested.
     pub fn moved(&self) -> u64 {
-        self.select(self.all_in(State::Open), |it| self.position(it) != self.list[it].requested.0)
+        self.select(self.all_in(State::Open), |it| self.position(it) != self.list[it].requested.position)
     }
 
     fn select(&self, set: u64, is_chosen: impl Fn(usize) -> bool) -> u64 {
@@ -366,8 +400,10 @@ impl Partitions {
     }
 
     /// The failed event that comes again first.
-    pub fn next_retry(&self) -> Option<(u64, usize)> {
-        let retry = |partition: usize| self.list[partition].failure.map(|it| (it.retry_ns, partition));
+    pub fn next_retry(&self) -> Option<Retry> {
+        let retry = |partition: usize| {
+            self.list[partition].failure.map(|failure| Retry { at_ns: failure.retry_ns, partition })
+        };
         partitions_in(self.failed & !self.running).filter_map(retry).min()
     }
 
@@ -434,8 +470,8 @@ mod tests {
         partitions.read_at[BEHIND] = partitions.read_at[FRONT];
         assert!(partitions.is_plan_due());
         assert_eq!(
-            (plan(partitions), partitions.lowest()),
-            (([14, 0], [3 * NEAR + 4, 0]), Some((Offset(100), 0)))
+            (plan(partitions), partitions.lowest_position()),
+            (([14, 0], [3 * NEAR + 4, 0]), Some(Offset(100)))
         );
     }
 

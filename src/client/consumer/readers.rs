@@ -1,9 +1,13 @@
 //! Where the events of a consumer come from: one or two subscriptions, and copies of events that have failed.
+//!
+//! Nodes send all events that match the filter, and a reader skips those of other partitions. A failed event waits for its next
+//! attempt. If it stayed in the subscription, it would hold up all partitions, so it is copied. This file moves the subscriptions, and
+//! notes their places in [`Partitions`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::partitions::{BEHIND, FRONT, NEAR, Partitions, State};
+use super::partitions::{BEHIND, FRONT, NEAR, Partitions, Retry, State};
 use crate::base::ids::Offset;
 use crate::client::error::Error;
 use crate::client::subscriber::{KeptEvent, Passed, StoredEvent, Subscriber};
@@ -73,7 +77,7 @@ impl Readers {
                 Some(lowest) if reader.is_paused() || !(at..=at + NEAR).contains(&lowest.0) => {
                     reader.seek(lowest)
                 }
-                // After a failed event, it continues there.
+                // The front reader stays subscribed while a failed event waits, because the partition continues there afterwards.
                 None if number == BEHIND || partitions.all_in(State::Open) == 0 => reader.pause(),
                 _ => {}
             }
@@ -83,8 +87,8 @@ impl Readers {
 
     /// The next event, without waiting. A failed event comes again if its pause ends at `now_ns` or earlier.
     pub fn search(&mut self, partitions: &mut Partitions, now_ns: u64) -> Result<Option<Found>, Error> {
-        if let Some((retry_ns, partition)) = partitions.next_retry()
-            && retry_ns <= now_ns
+        if let Some(Retry { at_ns, partition }) = partitions.next_retry()
+            && at_ns <= now_ns
         {
             return Ok(Some(Found { partition, offset: partitions.position(partition), reader: None }));
         }
@@ -107,9 +111,10 @@ impl Readers {
         let subscriber = &mut self.list[reader];
         loop {
             if !subscriber.has_event()? {
-                if std::mem::replace(&mut has_received, true) {
+                if has_received {
                     return Ok(None);
                 }
+                has_received = true;
                 subscriber.receive(Duration::ZERO)?;
                 continue;
             }
@@ -195,7 +200,9 @@ impl Readers {
     /// From their next subscriptions on, the readers pass these missing events. False: they have done that before.
     pub fn set_passing(&mut self, passing: Passing) -> bool {
         self.list.iter_mut().for_each(|reader| reader.set_passing(passing));
-        std::mem::replace(&mut self.passing, passing) != passing
+        let has_changed = self.passing != passing;
+        self.passing = passing;
+        has_changed
     }
 
     pub const fn has_gap(&self) -> bool {

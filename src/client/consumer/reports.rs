@@ -1,7 +1,7 @@
 //! Warnings about events that fail, and about other programs. A long outage doesn't flood the log.
 
 use super::readers::Found;
-use super::worker::Worker;
+use super::worker::{OtherProgram, Worker};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::client::error::warn::warn;
@@ -14,7 +14,7 @@ pub(super) struct Reports {
     next_ns: u64,
     next_batch_ns: u64,
     /// The partitions for which a failure was reported, and its end was not.
-    troubled: u64,
+    failing: u64,
     /// The program knows that it waits for another one.
     is_standing_by: bool,
 }
@@ -29,7 +29,7 @@ impl Reports {
     ) {
         if now_ns >= self.next_ns {
             self.next_ns = now_ns + INTERVAL_NS;
-            self.troubled |= 1 << partition;
+            self.failing |= 1 << partition;
             warn(format_args!("consumer '{consumer}' failed at offset {offset}, and will retry: {error}"));
         }
     }
@@ -43,9 +43,9 @@ impl Reports {
         }
     }
 
-    /// A rejected event is no trouble.
+    /// After a rejected event, the partition doesn't count as failing.
     pub fn on_dead_letter(&mut self, consumer: &str, found: Found, error: &str, is_rejected: bool) {
-        self.troubled |= u64::from(!is_rejected) << found.partition;
+        self.failing |= u64::from(!is_rejected) << found.partition;
         warn(format_args!(
             "consumer '{consumer}' gave up the event at offset {}; it is in '{consumer}.dead-letter': {error}",
             found.offset
@@ -53,8 +53,8 @@ impl Reports {
     }
 
     pub fn on_success(&mut self, consumer: &str, Found { partition, offset, .. }: Found) {
-        if self.troubled & 1 << partition != 0 {
-            self.troubled &= !(1 << partition);
+        if self.failing & 1 << partition != 0 {
+            self.failing &= !(1 << partition);
             warn(format_args!(
                 "consumer '{consumer}' works again: it has processed the event at offset {offset}"
             ));
@@ -62,8 +62,12 @@ impl Reports {
     }
 
     pub fn on_standby(&mut self, worker: &Worker) {
-        let Some((address, started_unix_ns)) = worker.other().filter(|_| !worker.is_shared()) else { return };
-        if !std::mem::replace(&mut self.is_standing_by, true) {
+        let Some(OtherProgram { address, started_unix_ns }) = worker.other().filter(|_| !worker.is_shared())
+        else {
+            return;
+        };
+        if !self.is_standing_by {
+            self.is_standing_by = true;
             let minutes = started_unix_ns / NS_PER_S / 60;
             let name = worker.name();
             let hour = minutes / 60 % 24;
@@ -75,7 +79,8 @@ impl Reports {
     }
 
     pub fn on_takeover(&mut self, consumer: &str, position: Offset) {
-        if std::mem::take(&mut self.is_standing_by) {
+        if self.is_standing_by {
+            self.is_standing_by = false;
             warn(format_args!("this program continues consumer '{consumer}' at offset {position}"));
         }
     }

@@ -1,9 +1,16 @@
 //! All requests of a consumer to the leader, without the connections: `work`, opening partitions, and their positions.
+//!
+//! The queue calls this file to send requests and to interpret answers. The engine later takes the results, such as opened and lost
+//! partitions. A request's id shows its kind and its partition.
+//!
+//! A publisher closes its connection after a temporary refusal. For a consumer, the leader would take that as the end of the worker. So
+//! the connection stays open, and the refused request is repeated after a pause.
 
 use std::time::Duration;
 
-use super::advances::{Advances, Load, split_id};
+use super::advances::{Advances, IdParts, Load, split_id};
 use super::outputs::Outputs;
+use super::partitions::Progress;
 use super::worker::{WORK_ID, Worker};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{NodeId, Offset, Term};
@@ -25,7 +32,8 @@ use crate::protocol::frame::{
 /// Marks the ids of requests that open a partition.
 const OPEN_ID: u64 = 1 << 62;
 /// The shortest and the longest pause before a refused request is repeated.
-const PAUSE_NS: [u64; 2] = [10 * NS_PER_MS, 500 * NS_PER_MS];
+const PAUSE_MIN_NS: u64 = 10 * NS_PER_MS;
+const PAUSE_MAX_NS: u64 = 500 * NS_PER_MS;
 
 /// The leader refuses requests for now. The connection stays open, because its end would be that of the worker.
 struct Hold {
@@ -57,9 +65,9 @@ pub(super) struct ConsumerRequests {
     refusal: Option<Error>,
     /// The positions are valid only in a log with this entry.
     passed: Passed,
-    /// The leader of this term has it.
+    /// The leader of this term has the entry of `passed`.
     checked_term: Term,
-    /// The leader is asked for that.
+    /// A request for the leader's terms waits for its answer.
     is_checking: bool,
     /// An output was a row.
     has_rows: bool,
@@ -96,6 +104,7 @@ impl Requests for ConsumerRequests {
         let may_retry = self.take_retry(links);
         self.worker.send(self.hold.is_some(), links, link);
         self.owners.send(links, link);
+
         // Opening a name takes it from the program that has it.
         let unsent = self.opening & !self.opening_sent & self.worker.lease().assigned();
         if unsent != 0 && may_retry && self.worker.is_allowed(links.now_ns()) {
@@ -115,6 +124,7 @@ impl Requests for ConsumerRequests {
             }
             self.opening_sent |= unsent;
         }
+
         let lacks = |feature| links.credit_of(link).features & feature == 0;
         let missing = match () {
             () if self.has_times && lacks(FEATURE_CLUSTER_VERSION_8) => Some(("timers", TIMES_SINCE)),
@@ -122,7 +132,7 @@ impl Requests for ConsumerRequests {
             () => None,
         };
         if let Some((what, version)) = missing {
-            // It would store rows or times that don't count.
+            // This leader would store rows or times that don't count.
             let text = explain_old_node(what, version, links.node_of(link).unwrap_or(NodeId(0)));
             self.obstacle = Some(Error::NeedsUpgrade { text });
         } else if self.storing != 0 && self.has_checked_log(links, link) {
@@ -140,7 +150,7 @@ impl Requests for ConsumerRequests {
     ) -> Result<Answer<'a>, Error> {
         let refused = |text: &str| Error::Refused { server: links.address_of(link), text: text.to_owned() };
         match *message {
-            // It is no progress of the other requests.
+            // An assignment doesn't count as progress, so the other requests still reach their timeout.
             ServerMessage::Assignment(ref reply) => {
                 self.worker.on_reply(reply, links.now_ns());
                 self.cancel_unwanted_opens();
@@ -249,7 +259,7 @@ impl ConsumerRequests {
 
     /// The leader has refused this request for now.
     fn hold(&mut self, request_id: u64, reason: &str, now_ns: u64) {
-        let (partition, number) = split_id(request_id);
+        let IdParts { partition, number } = split_id(request_id);
         match self.advances.get_mut(partition).filter(|_| request_id & OPEN_ID == 0) {
             Some(advances) => advances.on_refusal(number),
             None => self.opening_sent &= !(1 << partition),
@@ -257,10 +267,11 @@ impl ConsumerRequests {
         self.cancel_unwanted_opens();
         let hold = self.hold.get_or_insert(Hold {
             since_ns: now_ns,
-            retry_ns: now_ns + PAUSE_NS[0],
+            retry_ns: now_ns + PAUSE_MIN_NS,
             has_warned: false,
         });
-        if now_ns >= hold.since_ns + NS_PER_S && !std::mem::replace(&mut hold.has_warned, true) {
+        if now_ns >= hold.since_ns + NS_PER_S && !hold.has_warned {
+            hold.has_warned = true;
             warn(format_args!("consumer '{}' waits, and retries: {reason}", self.worker.name()));
         }
     }
@@ -275,14 +286,14 @@ impl ConsumerRequests {
             }
             self.hold = None;
         } else if now_ns >= hold.retry_ns {
-            hold.retry_ns = now_ns + ((now_ns - hold.since_ns) / 4).clamp(PAUSE_NS[0], PAUSE_NS[1]);
+            hold.retry_ns = now_ns + ((now_ns - hold.since_ns) / 4).clamp(PAUSE_MIN_NS, PAUSE_MAX_NS);
         } else {
             return false;
         }
         true
     }
 
-    /// The time until that. If it is over, the requests wait for a connection.
+    /// The time until refused requests are repeated. If it is over, the requests wait for a connection.
     pub fn until_retry(&self, now_ns: u64) -> Duration {
         let left_ns = self.hold.as_ref().and_then(|hold| hold.retry_ns.checked_sub(now_ns + 1));
         left_ns.map_or(Duration::MAX, |left_ns| Duration::from_nanos(left_ns + 1))
@@ -304,7 +315,7 @@ impl ConsumerRequests {
     }
 
     /// Adds a request for a position and its attempts, with which `done` more events are done. The outputs are written with it.
-    pub fn add(&mut self, partition: usize, to: (Offset, u32), done: usize, outputs: Option<Outputs>) {
+    pub fn add(&mut self, partition: usize, to: Progress, done: usize, outputs: Option<Outputs>) {
         for table in outputs.iter().flat_map(Outputs::tables) {
             self.has_rows = true;
             self.owners.note_row(table);
@@ -341,16 +352,17 @@ impl ConsumerRequests {
     /// False: the leader must first show that its log has the events that the readers have passed. Only a later term can lack them.
     fn has_checked_log(&mut self, links: &mut Links, link: LinkRef) -> bool {
         let is_checked = self.passed == Passed::default()
-            || self.passed.entry.term.max(self.checked_term) >= links.leader().1
+            || self.passed.entry.term.max(self.checked_term) >= links.leader_term()
             || links.credit_of(link).features & FEATURE_TERMS == 0;
-        if !is_checked && !std::mem::replace(&mut self.is_checking, true) {
+        if !is_checked && !self.is_checking {
+            self.is_checking = true;
             links.send(link, &ClientMessage::ListTerms { request_id: 0 });
         }
         is_checked
     }
 
     fn on_opened(&mut self, opened: ConsumerOpened) -> Answer<'static> {
-        let (partition, _) = split_id(opened.request_id);
+        let partition = split_id(opened.request_id).partition;
         if self.opening_sent & 1 << partition == 0 {
             return Answer::Unexpected;
         }
@@ -369,7 +381,7 @@ impl ConsumerRequests {
         now_ns: u64,
         refused: impl Fn(&str) -> Error,
     ) -> Result<Answer<'static>, Error> {
-        let (partition, number) = split_id(request_id);
+        let IdParts { partition, number } = split_id(request_id);
         let Some(advances) = self.advances.get_mut(partition) else { return Ok(Answer::Unexpected) };
         let worker = &mut self.worker;
         let was_always_allowed =
@@ -403,14 +415,17 @@ impl ConsumerRequests {
             }
         };
         if advances.is_empty() {
-            self.obstacle.take_if(|_| self.storing == 1 << partition && self.opening == 0);
+            let was_last_request = self.storing == 1 << partition && self.opening == 0;
+            if was_last_request {
+                self.obstacle = None;
+            }
             self.storing &= !(1 << partition);
         }
         Ok(answer)
     }
 
     fn on_refusal(&mut self, request_id: u64, error: Error) -> Result<(), Error> {
-        let (partition, number) = split_id(request_id);
+        let IdParts { partition, number } = split_id(request_id);
         let advances = self.advances.get_mut(partition).filter(|_| request_id & (WORK_ID | OPEN_ID) == 0);
         let Some(advances) = advances else { return Err(error) };
         if !advances.is_settled(number) {

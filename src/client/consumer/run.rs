@@ -1,4 +1,4 @@
-//! Calls a handler for each event, and publishes what it returns.
+//! The loop that calls a handler for each event and commits its outputs, and the rule for which errors get no retry.
 
 use std::error::Error as StdError;
 use std::time::Duration;

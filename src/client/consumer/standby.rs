@@ -27,7 +27,14 @@ struct Reading {
     has_taken_over: bool,
     open: usize,
     /// The position and filter of the closed one that has come furthest.
-    closed: Option<(u64, Filter)>,
+    closed: Option<ClosedRead>,
+}
+
+/// How far a subscriber had read when it was closed.
+#[derive(Clone)]
+pub(in super::super) struct ClosedRead {
+    pub position: u64,
+    pub filter: Filter,
 }
 
 impl Standby {
@@ -42,11 +49,13 @@ impl Standby {
     }
 
     pub fn note_takeover(&self) {
-        lock_unless_forked(&self.reading).iter_mut().for_each(|reading| reading.has_taken_over = true);
+        if let Some(mut reading) = lock_unless_forked(&self.reading) {
+            reading.has_taken_over = true;
+        }
     }
 
     /// How far the program has read the outputs, and with which filter. `None`: it has read none, or still reads.
-    pub fn read_until(&self) -> Option<(u64, Filter)> {
+    pub fn read_until(&self) -> Option<ClosedRead> {
         lock_unless_forked(&self.reading).filter(|reading| reading.open == 0)?.closed.clone()
     }
 
@@ -79,9 +88,9 @@ impl OutputWatch {
 
     fn compare(&mut self, cluster_id: Option<ClusterId>, producer: &str) {
         let added = ADDED.load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.added, added) != added
-            && let Some(all) = lock_unless_forked(&ALL)
-        {
+        let has_new_consumers = self.added != added;
+        self.added = added;
+        if has_new_consumers && let Some(all) = lock_unless_forked(&ALL) {
             let unread = all
                 .iter()
                 .filter(|it| !self.read.iter().any(|read| read.ptr_eq(it)))
@@ -90,7 +99,10 @@ impl OutputWatch {
             self.unread = own.map(|standby| (standby.name.clone(), Arc::downgrade(&standby))).collect();
         }
         for (_, standby) in self.unread.extract_if(.., |(name, _)| name == producer) {
-            self.read.extend(standby.upgrade().is_some_and(|it| it.begin_reading()).then_some(standby));
+            let has_begun = standby.upgrade().is_some_and(|standby| standby.begin_reading());
+            if has_begun {
+                self.read.push(standby);
+            }
         }
     }
 
@@ -99,8 +111,8 @@ impl OutputWatch {
         for standby in self.read.drain(..).filter_map(|standby| standby.upgrade()) {
             let Some(mut reading) = lock_unless_forked(&standby.reading) else { continue };
             reading.open -= 1;
-            if reading.closed.as_ref().is_none_or(|(furthest, _)| *furthest <= position) {
-                reading.closed = Some((position, filter.clone()));
+            if reading.closed.as_ref().is_none_or(|furthest| furthest.position <= position) {
+                reading.closed = Some(ClosedRead { position, filter: filter.clone() });
             }
         }
     }

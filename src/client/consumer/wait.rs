@@ -1,4 +1,4 @@
-//! Consumers in event loops.
+//! Lets `wait`, `arm` and event loops wait for a consumer. The descriptor of the front reader stands for all its connections.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;

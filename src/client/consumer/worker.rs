@@ -1,9 +1,13 @@
 //! The `work` requests: this program reports what it works on, and the leader replies what it should work on.
+//!
+//! The division of the partitions is only in the leader's memory. So each request repeats what this program holds, and a new leader
+//! learns the division from these reports. A request also says whether the program is free, and which event it handles. So the leader
+//! can let a free worker help a slow worker. [`Worker`] keeps these facts and the last reply; the engine opens the partitions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::lease::Lease;
+use super::lease::{Lease, WorkRequest};
 use super::takeover::Takeover;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::Offset;
@@ -22,6 +26,25 @@ const FREE_NS: u64 = 2 * NS_PER_S;
 /// After an event it still counts as free for this long, so that many short events don't hide its spare time.
 const BUSY_AFTER_NS: u64 = 20 * NS_PER_MS;
 
+/// Why the leader divides no work, and when to retry.
+struct Refusal {
+    text: String,
+    retry_ns: u64,
+}
+
+/// Another program that has partitions of this consumer.
+pub(super) struct OtherProgram {
+    pub address: String,
+    pub started_unix_ns: u64,
+}
+
+/// Counts the occasions on which others may have changed the stored positions.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct ChangeCounts {
+    lease_renewals: u32,
+    resets: u32,
+}
+
 pub(super) struct Worker {
     name: Arc<str>,
     is_shared: bool,
@@ -30,7 +53,7 @@ pub(super) struct Worker {
     id: u64,
     filter: String,
     table: String,
-    /// The program knows that another one has another filter.
+    /// The warning about different filters was logged.
     has_warned: bool,
     started_unix_ns: u64,
     lease: Lease,
@@ -41,14 +64,13 @@ pub(super) struct Worker {
     /// Until then, it counts as a worker with nothing to do.
     free_until_ns: u64,
     takeover: Takeover,
-    /// Why the leader divides no work, and when to ask again.
-    refusal: Option<(String, u64)>,
+    refusal: Option<Refusal>,
     /// From the last reply: the end of the log.
     last_offset: Offset,
     /// A number from the last reply that changes with each reset.
     resets: u32,
     /// The address and start of a program that has partitions, if this one has none.
-    other: Option<(String, u64)>,
+    other: Option<OtherProgram>,
 }
 
 impl Worker {
@@ -116,11 +138,11 @@ impl Worker {
 
     /// Why the leader divides no work.
     pub fn refusal(&self) -> Option<&str> {
-        self.refusal.as_ref().map(|(text, _)| &**text)
+        self.refusal.as_ref().map(|refusal| refusal.text.as_str())
     }
 
     /// If this program has no partitions: the address and start of one that has.
-    pub const fn other(&self) -> Option<&(String, u64)> {
+    pub const fn other(&self) -> Option<&OtherProgram> {
         self.other.as_ref()
     }
 
@@ -181,14 +203,14 @@ impl Worker {
     }
 
     /// If this changes, another program or an operator may have changed the positions.
-    pub const fn changes(&self) -> (u32, u32) {
-        (self.lease.renewals(), self.resets)
+    pub const fn changes(&self) -> ChangeCounts {
+        ChangeCounts { lease_renewals: self.lease.renewals(), resets: self.resets }
     }
 
     /// Sends a request if one is due. A worker that `is_held` by the cluster isn't slow, so it needs no help.
     pub fn send(&mut self, is_held: bool, links: &mut Links, link: LinkRef) {
         let now_ns = links.now_ns();
-        if self.refusal.as_ref().is_some_and(|(_, retry_ns)| now_ns < *retry_ns) {
+        if self.refusal.as_ref().is_some_and(|refusal| now_ns < refusal.retry_ns) {
             return;
         }
         if links.credit_of(link).features & FEATURE_WORKERS == 0 {
@@ -200,12 +222,13 @@ impl Worker {
             }
             return;
         }
+
         let assigned = self.lease.assigned();
         let held = self.held | self.lease.assigned();
-        let Some((id, can_wait)) = self.lease.next_request(held, now_ns) else { return };
+        let Some(WorkRequest { id, can_wait }) = self.lease.next_request(held, now_ns) else { return };
         let Self { is_shared, is_new, id: worker, started_unix_ns, running, .. } = *self;
-        let offset =
-            if is_shared && (is_held || self.takeover.excuses(now_ns)) { Offset::ZERO } else { self.offset };
+        let is_delay_excused = is_shared && (is_held || self.takeover.excuses(now_ns));
+        let offset = if is_delay_excused { Offset::ZERO } else { self.offset };
         let request_id = WORK_ID | id;
         let name = &*self.name;
         let is_free = now_ns < self.free_until_ns;
@@ -230,7 +253,8 @@ impl Worker {
     pub fn on_reply(&mut self, reply: &Assignment<'_>, now_ns: u64) {
         let all = if self.is_shared { u64::MAX } else { 1 };
         if self.lease.on_reply(reply.request_id & !WORK_ID, reply.partitions & all, now_ns) {
-            if reply.filters_differ && !std::mem::replace(&mut self.has_warned, true) {
+            if reply.filters_differ && !self.has_warned {
+                self.has_warned = true;
                 warn(format_args!(
                     "the programs of consumer '{}' have different filters, so each one skips events that only others want; use one \
                      filter, or two names",
@@ -240,15 +264,17 @@ impl Worker {
             self.refusal = None;
             self.last_offset = reply.last_offset;
             self.resets = reply.resets;
-            self.other =
-                (!reply.other.is_empty()).then(|| (reply.other.to_string(), reply.other_started_unix_ns));
+            self.other = (!reply.other.is_empty()).then(|| OtherProgram {
+                address: reply.other.to_string(),
+                started_unix_ns: reply.other_started_unix_ns,
+            });
         }
     }
 
     /// A node has an older release. Then each program takes the consumer from the one before.
     pub fn on_refusal(&mut self, text: &str, now_ns: u64) {
         self.lease.take_unasked(u64::from(!self.is_shared));
-        self.refusal = Some((text.to_owned(), now_ns + RETRY_NS));
+        self.refusal = Some(Refusal { text: text.to_owned(), retry_ns: now_ns + RETRY_NS });
     }
 
     /// The time until the leader counts as silent.
@@ -259,7 +285,7 @@ impl Worker {
 
     /// The time until a refused request is repeated. If that is over, it waits for a connection.
     pub fn until_retry(&self, now_ns: u64) -> Duration {
-        let retry_ns = self.refusal.as_ref().map(|(_, retry_ns)| *retry_ns).filter(|at_ns| *at_ns > now_ns);
+        let retry_ns = self.refusal.as_ref().map(|refusal| refusal.retry_ns).filter(|at_ns| *at_ns > now_ns);
         retry_ns.map_or(Duration::MAX, |at_ns| Duration::from_nanos(at_ns - now_ns))
     }
 }

@@ -1,8 +1,11 @@
-//! Counts topics again and again, on connections that stay open.
+//! Gives the Kafka gateway the last offset of each topic. It changes nothing in the cluster.
+//!
+//! The gateway asks often, so the connections stay open, and each count continues at an offset. Earlier counts can be wrong after a
+//! reconnect, so [`TopicCounter::has_reconnected`] reports that.
 
 use crate::base::ids::{ClusterId, Offset};
 use crate::client::admin::Admin;
-use crate::client::admin::archive::unless_old;
+use crate::client::admin::archive::none_if_too_old;
 use crate::client::admin::write_times::judge_offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
@@ -24,8 +27,10 @@ pub(crate) struct CountedPart {
 pub(crate) struct TopicCounter {
     control: Admin,
     reader: Admin,
-    /// The connections that these two have used last.
-    used: [Option<LinkRef>; 2],
+    /// The connection that `control` has used last.
+    control_link: Option<LinkRef>,
+    /// The connection that `reader` has used last.
+    reader_link: Option<LinkRef>,
     /// A node closes the connections of a client whose permissions change. So other topics may be left out from now on. Or the
     /// cluster has lost events meanwhile. It is true at the start, and only the caller clears it.
     pub has_reconnected: bool,
@@ -36,12 +41,12 @@ impl TopicCounter {
     pub fn new(cluster: &Cluster) -> Result<Self, Error> {
         let control = Admin::new(cluster)?;
         let reader = Admin::with_purpose(cluster, Purpose::Subscriber)?;
-        Ok(Self { control, reader, used: [None; 2], has_reconnected: true })
+        Ok(Self { control, reader, control_link: None, reader_link: None, has_reconnected: true })
     }
 
     /// The offset of the next event. The leader confirms it with a majority.
     pub fn log_end(&mut self) -> Result<u64, Error> {
-        let (_, last_offset) = self.control.committed()?;
+        let last_offset = self.control.committed()?.last_offset;
         self.note_links();
         Ok(last_offset.next().0)
     }
@@ -61,13 +66,13 @@ impl TopicCounter {
 
     /// The rules of the archive that concern this client.
     pub fn read_rules(&mut self) -> Result<ArchiveRules, Error> {
-        Ok(unless_old(self.control.archive_state())?.unwrap_or_default().rules)
+        Ok(none_if_too_old(self.control.archive_state())?.unwrap_or_default().rules)
     }
 
     /// The kept events that the leader's archive lacks, as far as it has reported them.
     pub fn find_archive_gaps(&mut self) -> Result<Vec<Span>, Error> {
-        let members = unless_old(self.control.archive_state())?.unwrap_or_default().members;
-        let (leader, _) = self.control.links().leader();
+        let members = none_if_too_old(self.control.archive_state())?.unwrap_or_default().members;
+        let leader = self.control.links().leader();
         let own = members.into_iter().find(|member| Some(member.node) == leader);
         Ok(own.map_or_else(Vec::new, |member| member.report.gaps))
     }
@@ -80,17 +85,17 @@ impl TopicCounter {
 
     /// Counts from a committed event on. Zero: from the oldest one that is kept.
     pub fn count(&mut self, offset: u64) -> Result<CountedPart, Error> {
-        let (first, next, rows) = self.reader.read_topics("", Offset(offset))?;
+        let part = self.reader.read_topics("", Offset(offset))?;
         self.note_links();
-        let last_offsets = rows.into_iter().map(|(topic, row)| (topic, row.last_offset.0)).collect();
-        Ok(CountedPart { first_offset: first.0, next_offset: next.0, last_offsets })
+        let last_offsets = part.rows.into_iter().map(|(topic, row)| (topic, row.last_offset.0)).collect();
+        Ok(CountedPart { first_offset: part.first_offset.0, next_offset: part.next_offset.0, last_offsets })
     }
 
     /// Fails unless the counts include this topic. Each node has its own clients file, so only the nodes that count can say.
     pub fn check_counted(&mut self, cluster: &Cluster, topic: &str) -> Result<(), Error> {
         let permissions = self.control.find_permissions(topic)?;
         self.note_links();
-        let [Some(control), reader] = self.used.map(|link| link.filter(|_| !self.has_reconnected)) else {
+        let Some(control) = self.control_link.filter(|_| !self.has_reconnected) else {
             return Err(Error::NotReady {
                 text: "the connection to the leader has changed; try again".to_owned(),
             });
@@ -101,7 +106,7 @@ impl TopicCounter {
                 format!("it may not read '{topic}' at the leader; give all nodes the same clients file");
             return Err(Error::Refused { server: leader, text });
         }
-        let counting = reader.map_or(leader, |link| self.reader.links().address_of(link));
+        let counting = self.reader_link.map_or(leader, |link| self.reader.links().address_of(link));
         if permissions.is_none() || counting != leader {
             let mut at_node = cluster.clone();
             at_node.servers = Cluster::at(&[counting])?.servers;
@@ -111,14 +116,15 @@ impl TopicCounter {
     }
 
     fn note_links(&mut self) {
-        let to_leader = |links: &Links| links.leader().0.and_then(|leader| links.of_node(leader));
+        let to_leader = |links: &Links| links.leader().and_then(|leader| links.of_node(leader));
         let control = self.control.links();
         let reader = self.reader.links();
-        for (used, link) in
-            self.used.iter_mut().zip([to_leader(control), reader.only_server().or(to_leader(reader))])
-        {
-            self.has_reconnected |= used.is_some() && *used != link;
-            *used = link;
-        }
+        let control_link = to_leader(control);
+        let reader_link = reader.only_server().or(to_leader(reader));
+
+        self.has_reconnected |= self.control_link.is_some() && self.control_link != control_link;
+        self.has_reconnected |= self.reader_link.is_some() && self.reader_link != reader_link;
+        self.control_link = control_link;
+        self.reader_link = reader_link;
     }
 }

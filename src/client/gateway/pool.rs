@@ -17,9 +17,14 @@ pub(crate) struct Pool<K, T> {
     started: Stopwatch,
 }
 
+struct IdleClient<T> {
+    client: T,
+    /// When the client was returned, counted from the start of the pool.
+    since: Duration,
+}
+
 struct State<K, T> {
-    /// Each with the time of its return.
-    idle: BTreeMap<K, (T, Duration)>,
+    idle: BTreeMap<K, IdleClient<T>>,
     /// The number of permits.
     taken: usize,
     leased: BTreeSet<K>,
@@ -37,8 +42,9 @@ pub(crate) struct Lease<'a, K: Ord + Clone, T> {
 
 impl<K: Ord + Clone, T> State<K, T> {
     fn remove_oldest(&mut self) -> Option<T> {
-        let oldest = self.idle.iter().min_by_key(|(_, (_, since))| *since)?.0.clone();
-        self.idle.remove(&oldest).map(|(client, _)| client)
+        let (oldest, _) = self.idle.iter().min_by_key(|(_, idle)| idle.since)?;
+        let oldest = oldest.clone();
+        self.idle.remove(&oldest).map(|idle| idle.client)
     }
 }
 
@@ -56,7 +62,7 @@ impl<K: Ord + Clone, T> Pool<K, T> {
 
     pub fn take(&self, key: &K) -> Option<(T, Permit<'_, K, T>)> {
         let mut state = self.state.lock();
-        let (client, _) = state.idle.remove(key)?;
+        let client = state.idle.remove(key)?.client;
         state.taken += 1;
         Some((client, Permit(self)))
     }
@@ -79,14 +85,14 @@ impl<K: Ord + Clone, T> Pool<K, T> {
             return None;
         }
         state.leased.insert(key.clone());
-        Some(Lease { pool: self, client: state.idle.remove(&key).map(|(client, _)| client), key })
+        let client = state.idle.remove(&key).map(|idle| idle.client);
+        Some(Lease { pool: self, client, key })
     }
 
     /// `is_unwanted` also gets the time since the last use.
     pub fn close_idle(&self, is_unwanted: impl Fn(&K, Duration) -> bool) {
         let now = self.started.elapsed();
-        let is_closed =
-            |key: &K, (_, since): &mut (T, Duration)| is_unwanted(key, now.saturating_sub(*since));
+        let is_closed = |key: &K, idle: &mut IdleClient<T>| is_unwanted(key, now.saturating_sub(idle.since));
         let closed: Vec<_> = self.state.lock().idle.extract_if(.., is_closed).collect();
         drop(closed);
     }
@@ -94,13 +100,15 @@ impl<K: Ord + Clone, T> Pool<K, T> {
     /// `visit` also gets the time since the last use.
     pub fn for_each_idle(&self, visit: impl Fn(&T, Duration)) {
         let now = self.started.elapsed();
-        self.state.lock().idle.values().for_each(|(client, since)| visit(client, now.saturating_sub(*since)));
+        self.state.lock().idle.values().for_each(|idle| visit(&idle.client, now.saturating_sub(idle.since)));
     }
 }
 
 impl<K: Ord, T> Permit<'_, K, T> {
     pub fn give_back(self, key: K, client: T) {
-        let replaced = self.0.state.lock().idle.insert(key, (client, self.0.started.elapsed()));
+        let pool = self.0;
+        let replaced =
+            pool.state.lock().idle.insert(key, IdleClient { client, since: pool.started.elapsed() });
         drop(replaced);
     }
 }
@@ -115,7 +123,9 @@ impl<K: Ord + Clone, T> Drop for Lease<'_, K, T> {
     fn drop(&mut self) {
         let pool = self.pool;
         let mut state = self.pool.state.lock();
-        state.idle.extend(self.client.take().map(|it| (self.key.clone(), (it, pool.started.elapsed()))));
+        if let Some(client) = self.client.take() {
+            state.idle.insert(self.key.clone(), IdleClient { client, since: pool.started.elapsed() });
+        }
         state.leased.remove(&self.key);
         let closed = (state.idle.len() > pool.open_max).then(|| state.remove_oldest());
         drop(state);

@@ -1,9 +1,12 @@
 //! Reads and stores the positions of many consumers, without subscriptions.
+//!
+//! A [`Consumer`](crate::Consumer) for each name would need its own connections and thread. [`PositionStore`] sends the same requests
+//! for all names through one queue, many at a time. It can create, advance, reset and delete consumers.
 
 use std::time::Duration;
 
 use crate::base::ids::Offset;
-use crate::client::admin::consumers::ConsumerStatus;
+use crate::client::admin::consumers::{ConsumerPage, ConsumerStatus};
 use crate::client::admin::members::Producer;
 use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
@@ -65,8 +68,8 @@ impl PositionStore {
         let mut all = Vec::new();
         let mut after = prefix.to_owned();
         loop {
-            let (page, next) = self.control.describe_consumers(&after, false)?;
-            all.extend(page.into_iter().filter(|consumer| consumer.name.starts_with(prefix)));
+            let ConsumerPage { consumers, next } = self.control.describe_consumers(&after, false)?;
+            all.extend(consumers.into_iter().filter(|consumer| consumer.name.starts_with(prefix)));
             if next.is_empty() || !next.starts_with(prefix) {
                 return Ok(all);
             }

@@ -78,7 +78,7 @@ impl Links {
     pub(super) fn check_for_stranger(&self, new: LinkRef, accept: &ClientHelloAccept<'_>) -> Option<String> {
         let link = &self.links[new.slot];
         if self.addresses.is_stranger(&link.starts) && !self.is_at_trusted_address(new, accept) {
-            // It may just have started, and the client doesn't need it yet.
+            // The node may just have started, and the client doesn't need it yet.
             if accept.leader_id.is_none() && self.ready().next().is_some() {
                 return Some("it knows no leader".to_owned());
             }
@@ -98,7 +98,7 @@ impl Links {
         let link = &self.links[slot];
         let new = ListedStarts { address: link.listed().clone(), starts: link.starts.clone() };
         let found = self.addresses.starts().iter().find_map(|known| {
-            // At a reported address, a twin can be the same node after a move. It counts as a stranger.
+            // At a reported address, a twin can be the same node after a move. It only counts as an unknown process.
             let node =
                 find_rival(&known.starts, &new.starts).or(find_twin(known, &new).filter(|_| is_chosen))?;
             Some((known.address.to_string(), node))
@@ -136,9 +136,8 @@ impl Links {
             "it knows another process as node {node} than {address} did, so one of them runs on a copy of the data"
         );
         let link = &mut self.links[new.slot];
-        if (is_chosen || link.failures >= FAILURES_BEFORE_WARNING)
-            && !std::mem::replace(&mut link.has_warned, true)
-        {
+        if (is_chosen || link.failures >= FAILURES_BEFORE_WARNING) && !link.has_warned {
+            link.has_warned = true;
             warn(format_args!(
                 "{}: {text}; check the list of servers, and use `tercet restore` for copies",
                 link.address

@@ -1,4 +1,4 @@
-//! Why a call found no connection, or no leader.
+//! Builds the error of a call that found no connection or no leader, from the last failure of each connection. It changes nothing.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ impl Links {
 
     /// The error of a call that found no leader.
     pub(in super::super) fn explain_no_leader(&self, waited: Duration) -> Error {
-        let (leader, _) = self.leader();
+        let leader = self.leader();
         let lost = self.links.iter().find(|link| link.node == leader && !link.is_ready());
         let last = match leader.zip(lost) {
             Some((leader, link)) if link.permanent_refusal().is_some() => {

@@ -1,4 +1,8 @@
-//! The handshake: hello and reply.
+//! The handshake: sends the hello, and decides from the reply whether the client uses the connection.
+//!
+//! An address can belong to another cluster, to a copy of this cluster, or to a node that is already connected. A wrong list of servers
+//! should fail at once, but one wrong node must not end a running client. So a permanent refusal is an error only at a listed address,
+//! and only while the policy is `strict`. Otherwise the connection is closed, and retried later.
 
 use super::link::{Link, Stage};
 use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
@@ -37,6 +41,7 @@ impl Links {
             }
             Err(error) => return self.on_stream_error(slot, &error).map(|()| false),
         }
+
         let mut offer = ProtocolOffer::OURS;
         offer.features |= REQUEST_STARTS;
         if self.policy.wants_shared_memory && stream.is_local() {
@@ -84,6 +89,7 @@ impl Links {
                 return self.refuse(link.slot, Error::Refused { server, text: (*text).to_owned() });
             }
         };
+
         let chosen =
             ProtocolOffer { protocol_min: accept.protocol, protocol_max: accept.protocol, features: 0 };
         if negotiate(ProtocolOffer::OURS, chosen).is_none() {
@@ -127,6 +133,8 @@ impl Links {
         found.has_tls_failed = false;
         found.refusal = None;
         self.note_members(link, accept);
+
+        // A member that is no server of this client was only asked for addresses. And one connection to each node is enough.
         let is_server = self.is_server(link.slot);
         if !is_server || (known_elsewhere && !self.policy.all_addresses) {
             let pause_ns = if is_server { ALIAS_PAUSE_NS } else { ASK_INTERVAL_NS };
@@ -134,6 +142,7 @@ impl Links {
             self.links[link.slot].is_alias = is_server;
             return Ok(None);
         }
+
         let found = &mut self.links[link.slot];
         if let Stage::Handshaking { deadline_ns } = found.stage {
             let sent_ns = deadline_ns.saturating_sub(self.policy.connect_timeout_ns);
@@ -212,10 +221,11 @@ impl Links {
         others.is_empty() || (self.policy.accepts_majority_refusal && is_majority)
     }
 
-    /// Only once, until a connection was useful again.
+    /// Warns only once, until a connection to this address has been stable again.
     fn warn_of_refusal(&mut self, slot: usize, text: &str) {
         let link = &mut self.links[slot];
-        if !std::mem::replace(&mut link.has_warned, true) {
+        if !link.has_warned {
+            link.has_warned = true;
             warn(format_args!("{} refuses this client: {text}; retrying", link.address));
         }
     }

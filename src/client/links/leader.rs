@@ -1,13 +1,18 @@
-//! What the nodes report of the leader.
+//! Takes the nodes' reports of the leader, and connects to a new leader at once. `leadership.rs` decides which report counts.
 
 use super::{LinkRef, Links};
 use crate::base::ids::{NodeId, Term};
 use crate::protocol::client::Leader;
 
 impl Links {
-    /// The leader and its term, as far as the nodes have reported them.
-    pub(in super::super) const fn leader(&self) -> (Option<NodeId>, Term) {
-        (self.leadership.leader, self.leadership.term)
+    /// The leader, as far as the nodes have reported it.
+    pub(in super::super) const fn leader(&self) -> Option<NodeId> {
+        self.leadership.leader
+    }
+
+    /// The newest term in which a node has reported a leader.
+    pub(in super::super) const fn leader_term(&self) -> Term {
+        self.leadership.term
     }
 
     /// A node reports who leads. True if there is another leader than before.
@@ -21,7 +26,7 @@ impl Links {
         let term_before = self.leadership.term;
         let is_new = self.leadership.note(self.node_of(link), leader.term, leader.leader_id);
         // The same node can lead again after a restart.
-        self.connect_if(is_new || self.leadership.term > term_before);
+        self.connect_to_leader_if(is_new || self.leadership.term > term_before);
         is_new
     }
 
@@ -30,7 +35,7 @@ impl Links {
         self.add_leader(link, leader);
         if let Some(node) = self.node_of(link) {
             let is_new = self.leadership.note_refusal(node, leader.term, leader.leader_id);
-            self.connect_if(is_new);
+            self.connect_to_leader_if(is_new);
         }
     }
 
@@ -40,7 +45,7 @@ impl Links {
         }
     }
 
-    fn connect_if(&mut self, is_new: bool) {
+    fn connect_to_leader_if(&mut self, is_new: bool) {
         if let Some(leader) = self.leadership.leader.filter(|_| is_new) {
             self.connect_soon(leader);
         }

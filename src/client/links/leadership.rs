@@ -1,4 +1,6 @@
 //! The leader, as the client knows it from all nodes.
+//!
+//! Reports arrive on several connections, so the latest report can be outdated. Their terms decide instead.
 
 use crate::base::ids::{NodeId, Term};
 

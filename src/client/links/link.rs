@@ -1,4 +1,4 @@
-//! The state of one connection.
+//! The state of one connection: its stage, its buffers, its last failure, and when a silent node gets a ping or is left.
 
 use std::net::SocketAddr;
 
@@ -52,7 +52,7 @@ pub(super) struct Link {
     pub(super) address: SocketAddr,
     /// The address of the client's list, then those that the nodes report now.
     pub(super) resolvers: Vec<Resolver>,
-    /// The one in use.
+    /// The place of the resolver that is in use.
     pub(super) place: usize,
     pub(super) generation: u32,
     pub(super) stage: Stage,

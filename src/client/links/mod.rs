@@ -8,6 +8,9 @@
 //!
 //! A connection that failed isn't read any more, so an old answer can't be taken for a new one. A [`LinkRef`] belongs to one
 //! connection and is invalid after it.
+//!
+//! Clients that write connect to all members, because any node can report a new leader before the old leader's silence shows. [`Links`]
+//! has no thread: [`Links::run_once`] does the work. The other files of this folder add methods to it.
 
 mod balancer;
 mod copies;
@@ -20,6 +23,7 @@ pub(super) mod leadership;
 mod link;
 mod members;
 mod publish;
+mod receive;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -40,13 +44,11 @@ use crate::base::ids::{ClusterId, GroupId, NodeId};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::Token;
 use crate::base::prng::Prng;
-use crate::base::tls::TlsError;
 use crate::client::cluster::addresses::{KnownAddresses, Starts};
 use crate::client::cluster::check::{CHECK_INTERVAL, Check};
 use crate::client::links::leadership::Leadership;
 use crate::net::{InBuffer, LookUp, Resolver};
 use crate::protocol::client::{ClientHelloAccept, ClientMessage, Purpose, ServerMessage};
-use crate::protocol::frame::{FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, split_frame_within};
 
 pub(super) use self::direct::DIRECT_READS_NS;
 pub(super) use self::link::Credit;
@@ -64,8 +66,6 @@ const FAILURES_OF_LOST_NODE: u32 = 4;
 const STABLE_AFTER_NS: u64 = NS_PER_S;
 /// Of a pause between two calls, this much counts as waiting. So a caller whose calls never wait gets its timeouts too.
 const PAUSE_COUNTED_NS: u64 = 10 * NS_PER_MS;
-/// Bytes that are read from one connection before the others get a turn.
-const READ_BUDGET: usize = 1 << 20;
 /// The failure of a connection that a node refuses for now starts like this.
 const REFUSED: &str = "refused: ";
 const GROUP: GroupId = GroupId(0);
@@ -84,6 +84,13 @@ impl LinkRef {
     pub(super) const fn server(self) -> usize {
         self.slot
     }
+}
+
+/// A request that waits for its answer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SentRequest {
+    pub link: LinkRef,
+    pub request_id: u64,
 }
 
 /// What to do after a message.
@@ -438,7 +445,9 @@ impl Links {
         // The call after a wait must take the events of the poll, or its descriptor stays readable.
         self.direct_until_ns = None;
         let now_ns = self.now_ns();
-        self.idle.total_ns += pause_ns(self.idle.since_ns.take(), now_ns);
+        self.idle.total_ns += pause_ns(self.idle.since_ns, now_ns);
+        self.idle.since_ns = None;
+
         self.search_leader(now_ns);
         self.connect_due(now_ns);
         for slot in 0..self.links.len() {
@@ -460,8 +469,9 @@ impl Links {
         self.check_process()?;
         let is_polling = timeout.is_zero();
         let timeout = if is_polling { timeout } else { timeout.min(self.run_check()?) };
-        let timeout =
-            if self.is_busy { self.prepare_wait_for_more() } else { self.prepare_wait() }.min(timeout);
+        let until_due = if self.is_busy { self.prepare_wait_for_more() } else { self.prepare_wait() };
+        let timeout = until_due.min(timeout);
+
         let result = self.wait(timeout).and_then(|()| {
             (0..self.links.len()).try_for_each(|slot| self.process(slot, handler))?;
             self.check_deadlines();
@@ -487,8 +497,9 @@ impl Links {
 
     pub(super) fn finish_wait(&mut self) {
         let now_ns = self.now_ns();
-        // `Some`: there was no need to wait.
-        self.idle.total_ns += pause_ns(self.idle.since_ns.replace(now_ns), now_ns);
+        // If the call had no need to wait, the last pause is not counted yet.
+        self.idle.total_ns += pause_ns(self.idle.since_ns, now_ns);
+        self.idle.since_ns = Some(now_ns);
     }
 
     fn until_deadline(&self, now_ns: u64) -> Duration {
@@ -542,146 +553,6 @@ impl Links {
         }
     }
 
-    fn process(&mut self, slot: usize, handler: &mut impl Handler) -> Result<(), Error> {
-        if matches!(self.links[slot].stage, Stage::Connecting { .. }) && !self.send_hello(slot)? {
-            return Ok(());
-        }
-        if matches!(self.links[slot].stage, Stage::Invited { .. }) && !self.continue_invitation(slot) {
-            return Ok(());
-        }
-        if self.links[slot].kept {
-            // This client doesn't read, so the node isn't silent.
-            let now_ns = self.now_ns();
-            self.links[slot].note_received(now_ns);
-        }
-        let mut budget = READ_BUDGET;
-        loop {
-            let link = &mut self.links[slot];
-            let generation = link.generation;
-            let until = link.read_until();
-            let Some(stream) = link.stream.as_mut() else { return Ok(()) };
-            let mut over = None;
-            if link.readable && budget > 0 && !link.kept {
-                match link.inbox.read_from(stream, budget, until) {
-                    Ok(outcome) => {
-                        budget -= outcome.bytes.min(budget);
-                        link.readable = !outcome.drained;
-                        over = outcome.closed.then(|| "the node closed the connection".to_owned());
-                    }
-                    Err(error) if TlsError::of(&error).is_some() => {
-                        return self.on_stream_error(slot, &error);
-                    }
-                    Err(error) => over = Some(error.to_string()),
-                }
-                if budget < READ_BUDGET {
-                    link.note_received(self.started.elapsed_ns());
-                }
-            }
-            self.process_frames(slot, handler)?;
-            let link = &self.links[slot];
-            if link.generation != generation {
-                return Ok(());
-            }
-            if let Some(why) = over {
-                self.lose(slot, why);
-                return Ok(());
-            }
-            // A large frame has released its memory. The next one needs none until the caller has used this one.
-            if !link.readable || link.kept || budget == 0 || link.inbox.capacity_bytes() == 0 {
-                self.write(slot);
-                return Ok(());
-            }
-        }
-    }
-
-    /// Takes the inbox out of the link, so that the handler can use `self` while it reads a message.
-    fn process_frames(&mut self, slot: usize, handler: &mut impl Handler) -> Result<(), Error> {
-        let link = &mut self.links[slot];
-        let generation = link.generation;
-        link.kept = false;
-        if link.inbox.is_empty() {
-            return Ok(());
-        }
-        let mut inbox = std::mem::replace(&mut link.inbox, InBuffer::new(1, 1));
-        let outcome = self.process_inbox(slot, &mut inbox, handler);
-        let link = &mut self.links[slot];
-        if link.generation == generation {
-            link.inbox = inbox;
-            if let Ok(Some(why)) = outcome {
-                self.fail(slot, why);
-                return Ok(());
-            }
-        }
-        outcome.map(|_| ())
-    }
-
-    /// `Some`: the reason to close the connection.
-    fn process_inbox(
-        &mut self,
-        slot: usize,
-        inbox: &mut InBuffer,
-        handler: &mut impl Handler,
-    ) -> Result<Option<String>, Error> {
-        let generation = self.links[slot].generation;
-        loop {
-            let ready = self.links[slot].is_ready();
-            let limit = if ready { FRAME_BYTES_MAX } else { HELLO_FRAME_BYTES_MAX };
-            let (message, consumed) = match decode(inbox.unread(), limit) {
-                Ok(Some(decoded)) => decoded,
-                Ok(None) => {
-                    // `decode_within` has checked the length.
-                    if let Ok(Some(header)) = FrameHeader::decode_within(inbox.unread(), limit) {
-                        let _ = inbox.reserve(header.length_bytes as usize);
-                    }
-                    return Ok(None);
-                }
-                Err(error) if ready => return Ok(Some(error.to_string())),
-                Err(error) => return self.on_bad_hello_reply(slot, inbox.unread(), &error),
-            };
-            let link = LinkRef { slot, generation };
-            let flow = match message {
-                ServerMessage::HelloReply(reply) if !ready => {
-                    if let Some(why) = self.on_hello_reply(link, &reply, handler)? {
-                        return Ok(Some(why));
-                    }
-                    Flow::Next
-                }
-                ServerMessage::Starts { cluster_id, members } if !ready => {
-                    self.links[slot].starts = Starts { cluster_id, members };
-                    Flow::Next
-                }
-                ServerMessage::Invitation(invitation) if !ready && self.policy.wants_shared_memory => {
-                    self.on_invitation(slot, invitation);
-                    Flow::Next
-                }
-                _ if !ready => return Ok(Some("its first message is not a hello reply".to_owned())),
-                ServerMessage::Pong { .. } => {
-                    handler.on_notice(link, &message);
-                    Flow::Next
-                }
-                ServerMessage::Goodbye { text, .. } => {
-                    handler.on_notice(link, &message);
-                    return Ok(Some(format!("the node closes the connection: {text}")));
-                }
-                ServerMessage::LeaderUpdate(leader) => {
-                    if self.note_leader(link, &leader) {
-                        handler.on_new_leader();
-                    }
-                    Flow::Next
-                }
-                message => handler.on_message(self, link, &message)?,
-            };
-            if flow == Flow::Keep {
-                self.links[slot].kept = true;
-                return Ok(None);
-            }
-            inbox.consume(consumed);
-            if self.links[slot].generation != generation {
-                return Ok(None);
-            }
-        }
-    }
-
     fn check_deadlines(&mut self) {
         let now_ns = self.now_ns();
         for slot in 0..self.links.len() {
@@ -730,7 +601,8 @@ impl Links {
     fn fail_after(&mut self, slot: usize, why: String, failures_min: u32) {
         let now_ns = self.now_ns();
         let link = &mut self.links[slot];
-        if matches!(link.stage, Stage::Ready { since_ns } if now_ns.saturating_sub(since_ns) >= STABLE_AFTER_NS)
+        if let Stage::Ready { since_ns } = link.stage
+            && now_ns.saturating_sub(since_ns) >= STABLE_AFTER_NS
         {
             link.failures = 0;
             link.has_warned = false;
@@ -782,13 +654,6 @@ impl AsFd for Links {
         // SAFETY: `self.poll` keeps the descriptor open for as long as `self` is borrowed.
         unsafe { BorrowedFd::borrow_raw(self.poll.descriptor()) }
     }
-}
-
-/// The first message of an inbox and its size. `None`: it is incomplete.
-fn decode(bytes: &[u8], limit: usize) -> Result<Option<(ServerMessage<'_>, usize)>, ProtocolError> {
-    let Some((frame, consumed)) = split_frame_within(bytes, limit)? else { return Ok(None) };
-    frame.check_group(GROUP)?;
-    Ok(Some((ServerMessage::decode(frame)?, consumed)))
 }
 
 /// The part of a pause between calls that doesn't count as waiting.

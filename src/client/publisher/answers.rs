@@ -1,9 +1,12 @@
 //! The publisher's reactions to messages of the nodes.
+//!
+//! They set the producer's identity, and move acknowledged events out of the outbox. An `Err` ends the publisher. For a temporary
+//! refusal, they return an [`Answer`] that makes the queue reconnect and send the events again.
 
 use super::core::{Core, Identity};
 use crate::base::ids::Sequence;
 use crate::client::error::Error;
-use crate::client::links::{LinkRef, Links};
+use crate::client::links::{LinkRef, Links, SentRequest};
 use crate::client::requests::queue::Answer;
 use crate::protocol::client::{ProducerOpened, PublishAck, PublishError, PublishErrorCode, RequestErrorCode};
 
@@ -13,7 +16,8 @@ impl Core {
         link: LinkRef,
         opened: &ProducerOpened,
     ) -> Result<Answer<'static>, Error> {
-        if self.identity.is_some() || self.open_request != Some((opened.request_id, link)) {
+        let answered = SentRequest { link, request_id: opened.request_id };
+        if self.identity.is_some() || self.open_request != Some(answered) {
             return Ok(Answer::Nothing);
         }
         self.open_request = None;

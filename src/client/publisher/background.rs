@@ -135,11 +135,11 @@ impl Handle {
     }
 
     /// Makes sure that the thread cares for the events that a call leaves.
-    pub(super) fn hand_over(&self, engine: &mut Engine) {
+    pub(super) fn leave_to_thread(&self, engine: &mut Engine) {
         match engine.worker.state {
             State::Pausing if engine.waiters.is_empty() => {}
             State::Unwanted | State::Polling(Left::More) => {}
-            State::Polling(_) if engine.outbox().unsent().0 == 0 => {}
+            State::Polling(_) if engine.outbox().unsent_events() == 0 => {}
             State::Polling(Left::Nothing) if engine.waiters.is_empty() => {
                 engine.queue.step();
                 engine.worker.state = State::Polling(Left::One);
@@ -178,7 +178,8 @@ impl Handle {
                 engine.worker = Worker { state: State::Pausing, thread: Some(thread), ..Worker::default() };
             }
             Err(error) => {
-                if !std::mem::replace(&mut engine.worker.has_warned, true) {
+                if !engine.worker.has_warned {
+                    engine.worker.has_warned = true;
                     warn(format_args!(
                         "cannot start a thread, so events are sent only during calls: {error}"
                     ));
@@ -248,6 +249,7 @@ fn run(shared: &Shared) {
         }
         pause = LINGER;
         paused = Duration::ZERO;
+
         let mut engine = shared.lock();
         if engine.worker.state == State::Unwanted {
             return;
@@ -267,6 +269,7 @@ fn run(shared: &Shared) {
         if is_busy && engine.queue.since_turn_ns() < ns(RECEIVE_AFTER) {
             continue;
         }
+
         match engine.turn_in_background() {
             Ok(_) if is_busy => {}
             Ok(_) if engine.is_idle() => {

@@ -17,7 +17,7 @@ use crate::client::cluster::notice::Notice;
 use crate::client::due_time::{Timing, disarm_copy, warn_of_direct_write};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
-use crate::client::links::{LinkRef, Links, PUBLISHES_MAX};
+use crate::client::links::{LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
 use crate::client::table::owners::OwnerCheck;
@@ -61,7 +61,7 @@ pub(super) struct Core {
     frames: Vec<Frame>,
     pending: Pending,
     /// The request that opens the producer, until it is answered.
-    pub(super) open_request: Option<(u64, LinkRef)>,
+    pub(super) open_request: Option<SentRequest>,
     /// Acknowledgements for the caller, in order of sequence.
     pub(super) acks: VecDeque<AckRange>,
     /// First sequence that this publisher has sent.
@@ -70,9 +70,9 @@ pub(super) struct Core {
     pub(super) event_bytes_max: usize,
     /// The last event with an id.
     last_with_id: Sequence,
-    /// The last one that is a row.
+    /// The last event that is a row.
     last_row: Sequence,
-    /// The last one with a due time.
+    /// The last event with a due time.
     last_with_time: Sequence,
     /// The id of the producer when this publisher has opened it first.
     pub(super) first_id: ProducerId,
@@ -143,7 +143,8 @@ impl Core {
         let id = self.first_id;
         timing.apply(
             *event,
-            (&name, self.system.unix_ns()),
+            &name,
+            self.system.unix_ns(),
             || format!("{id}-{sequence}"),
             |event| self.push_as_it_is(&event, true),
         )
@@ -212,7 +213,7 @@ impl Core {
             let is_anonymous = self.is_anonymous && knows_names(links, link);
             links.send(link, &ClientMessage::OpenProducer { request_id, name: &self.name, is_anonymous });
             links.flush(link);
-            self.open_request = Some((request_id, link));
+            self.open_request = Some(SentRequest { link, request_id });
         }
     }
 
@@ -355,7 +356,7 @@ impl Requests for Core {
         match message {
             ServerMessage::ProducerOpened(opened) => self.on_opened(link, opened),
             ServerMessage::RequestError { request_id, .. }
-                if self.open_request != Some((*request_id, link)) =>
+                if self.open_request != Some(SentRequest { link, request_id: *request_id }) =>
             {
                 Ok(Answer::Nothing)
             }

@@ -1,4 +1,8 @@
-//! The publisher's queue. Calls and the publisher's thread use it in turns.
+//! Decides when a publisher sends, and when its caller waits. Calls and the publisher's thread share this state under one lock.
+//!
+//! A packet for each event limits the rate, but waiting for a full frame delays a quiet program. So an event leaves at once if no other
+//! event waits for an acknowledgement, or if a frame is full. Otherwise it leaves with the next *turn*, which sends and receives once.
+//! A *window* limits the unacknowledged events; while it is full, `send` waits.
 
 use std::time::Duration;
 
@@ -97,14 +101,16 @@ impl Engine {
         if core.outbox.len() >= self.window || core.outbox.len_bytes() >= WINDOW_BYTES {
             return Ok(None);
         }
+
         let held = held + core.acks.len();
         if held >= ACKS_HELD_MAX {
             if self.is_polled {
                 return Err(Error::AcksNotTaken { held });
             }
-            // A program that only sends would fail one day.
+            // A program that never polls must not get that error, so its acknowledgements are merged.
             forget_offsets(&mut core.acks);
         }
+
         if core.outbox.is_empty() {
             core.notice.restart();
         }
@@ -117,7 +123,8 @@ impl Engine {
             pushed => pushed?,
         };
         self.queue.requests.note_pending();
-        if self.send_if_worthwhile() && self.waiters.is_empty() {
+        let has_sent_full_frame = self.send_if_worthwhile();
+        if has_sent_full_frame && self.waiters.is_empty() {
             self.last_work.note();
         }
         Ok(Some(sequence))
@@ -139,12 +146,13 @@ impl Engine {
 
     /// Sends a single event or a full frame at once. By default, other events wait for the next turn. True: a full frame was sent.
     fn send_if_worthwhile(&mut self) -> bool {
-        let (events, bytes) = self.outbox().unsent();
+        let events = self.outbox().unsent_events();
+        let bytes = self.outbox().unsent_bytes();
         let is_full = events >= FRAME_EVENTS || bytes >= FRAME_BYTES;
         if is_full || self.has_no_delay || self.outbox().awaiting_ack() == 0 {
             self.queue.step();
         }
-        is_full && self.outbox().unsent().0 < events
+        is_full && self.outbox().unsent_events() < events
     }
 
     pub(super) const fn outbox(&self) -> &Outbox {
@@ -187,7 +195,7 @@ impl Engine {
 
     /// See [`Queue::turn_directly`]. The whole turn before it has noted the call.
     pub(super) fn turn_directly(&mut self) -> Result<bool, Error> {
-        self.queue.turn_directly(self.outbox().unsent().0 > 0)
+        self.queue.turn_directly(self.outbox().unsent_events() > 0)
     }
 
     /// See [`Queue::wait`].
@@ -220,12 +228,13 @@ impl Engine {
         if self.queue.fatal().is_some() {
             return Ok(Duration::ZERO);
         }
+        // This turn must not count as time that the caller has waited, so the value is restored below.
         let idle = self.queue.links.idle;
         let waiting = self.outbox().len();
         let result = self.queue.turn(Duration::ZERO);
         self.give_notice();
         self.unnoticed += waiting - self.outbox().len();
-        // While it is idle, a call can send an event, whose answer is awaited for less.
+        // A call can send an event while the idle thread waits. That event's deadline is earlier, so this wait is short.
         let limit_max = if self.queue.has_work() { TURN_MAX } else { IDLE_WAIT_MAX };
         let limit = self.queue.links.prepare_wait().min(limit_max);
         self.queue.links.idle = idle;

@@ -1,4 +1,11 @@
-//! Publishing events to the leader.
+//! The public calls that publish events to the leader.
+//!
+//! After a lost connection, a client can't know which events were written. Sending them again could double them, and dropping them
+//! could lose them. So each event gets the next sequence of its producer, and stays in `outbox` until it is acknowledged. The publisher
+//! sends it again as often as necessary, and the cluster recognizes the sequence.
+//!
+//! Each call locks the `engine`, which decides when to send and to wait. `core` builds the requests, and `answers` takes the replies.
+//! Between calls, the thread of `background` uses the same engine.
 
 mod answers;
 mod background;
@@ -144,9 +151,11 @@ impl Publisher {
         let mut engine = self.handle.lock()?;
         let sequence = engine.send(&event, timing, self.acks.len())?;
         if let Err(reason) = engine.wait_for_acks_before(sequence.next()) {
-            self.handle.hand_over(&mut engine);
+            self.handle.leave_to_thread(&mut engine);
             return Err(Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) });
         }
+
+        // This acknowledgement is returned here, so `poll` must not return it again.
         let run = engine.queue.requests.acks.back_mut().expect("the newest event was acknowledged last");
         assert_eq!(run.last_sequence(), sequence);
         run.count -= 1;
@@ -172,7 +181,7 @@ impl Publisher {
     pub fn send_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<u64, Error> {
         let mut engine = self.handle.lock()?;
         let sequence = engine.send(&event, timing, self.acks.len())?;
-        self.handle.hand_over(&mut engine);
+        self.handle.leave_to_thread(&mut engine);
         Ok(sequence.0)
     }
 
@@ -188,7 +197,7 @@ impl Publisher {
     pub fn try_send_timed(&mut self, event: Event<'_>, timing: Timing<'_>) -> Result<Option<u64>, Error> {
         let mut engine = self.handle.lock()?;
         let sequence = engine.try_send(&event, timing, self.acks.len())?;
-        self.handle.hand_over(&mut engine);
+        self.handle.leave_to_thread(&mut engine);
         Ok(sequence.map(|sequence| sequence.0))
     }
 
@@ -228,7 +237,8 @@ impl Publisher {
         engine.is_polled = true;
         // Otherwise a program that only waits for the end, and takes nothing, would never wait.
         let first = self.acks.front().map(|run| run.first_sequence);
-        let are_ignored = self.offered.take() == first && !engine.outbox().is_empty();
+        let offered = self.offered.take();
+        let are_ignored = offered == first && !engine.outbox().is_empty();
         loop {
             // Another call may have noticed a wake.
             let limit = if engine.queue.links.is_woken() { Duration::ZERO } else { timeout };
@@ -251,6 +261,7 @@ impl Publisher {
             }
         }
         drop(engine);
+
         self.offered = self.acks.front().map(|run| run.first_sequence);
         let acks = &mut self.acks;
         Ok(std::iter::from_fn(move || {
@@ -351,7 +362,8 @@ impl Publisher {
     #[must_use]
     pub fn in_flight(&self) -> usize {
         let Ok(mut engine) = self.handle.lock() else { return 0 };
-        engine.outbox().len() + std::mem::take(&mut engine.unnoticed)
+        let unnoticed = std::mem::take(&mut engine.unnoticed);
+        engine.outbox().len() + unnoticed
     }
 
     /// The sequence of the next event. After opening, this is the next one that the cluster expects: 1 for a new
@@ -394,6 +406,7 @@ impl Publisher {
         core.was_interrupted = false;
         let sequence = engine.send(&event, timing, 0)?;
         let waited = engine.wait_for_acks_before(sequence.next());
+
         let core = &mut engine.queue.requests;
         let offset = core.acks.pop_back().and_then(|run| run.ack(0).offset);
         let is_conflict = core.outbox.not_stored.take().is_some();

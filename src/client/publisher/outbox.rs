@@ -40,6 +40,13 @@ struct Acked {
     is_duplicate: bool,
 }
 
+/// A byte in one of the chunks.
+#[derive(Clone, Copy, Debug)]
+struct ChunkPlace {
+    chunk: usize,
+    byte: usize,
+}
+
 /// Events to send together. Valid until acknowledged events are taken.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frame {
@@ -64,9 +71,10 @@ pub(super) struct Outbox {
     len_bytes: usize,
     slots: VecDeque<Slot>,
     first: Sequence,
-    /// The first slot that wasn't sent on the current connection. Its event is in this chunk, at this byte.
+    /// The first slot that wasn't sent on the current connection.
     cursor: usize,
-    cursor_at: (usize, usize),
+    /// Where the event of that slot begins.
+    cursor_at: ChunkPlace,
     /// Bytes of the events before it.
     cursor_bytes: usize,
     awaiting_events: usize,
@@ -86,7 +94,7 @@ impl Outbox {
             slots: VecDeque::new(),
             first,
             cursor: 0,
-            cursor_at: (0, 0),
+            cursor_at: ChunkPlace { chunk: 0, byte: 0 },
             cursor_bytes: 0,
             awaiting_events: 0,
             awaiting_bytes: 0,
@@ -125,9 +133,13 @@ impl Outbox {
         self.awaiting_events
     }
 
-    /// Number and bytes of the events that weren't sent on the current connection.
-    pub(super) fn unsent(&self) -> (usize, usize) {
-        (self.slots.len() - self.cursor, self.len_bytes - self.cursor_bytes)
+    /// Number of events that weren't sent on the current connection.
+    pub(super) fn unsent_events(&self) -> usize {
+        self.slots.len() - self.cursor
+    }
+
+    pub(super) const fn unsent_bytes(&self) -> usize {
+        self.len_bytes - self.cursor_bytes
     }
 
     /// Sets the sequence of the next event.
@@ -162,19 +174,19 @@ impl Outbox {
         if self.cursor == self.slots.len() {
             return None;
         }
-        if self.chunks[self.cursor_at.0].len() == self.cursor_at.1 {
-            self.cursor_at = (self.cursor_at.0 + 1, 0);
+        if self.chunks[self.cursor_at.chunk].len() == self.cursor_at.byte {
+            self.cursor_at = ChunkPlace { chunk: self.cursor_at.chunk + 1, byte: 0 };
         }
-        let (chunk, start) = self.cursor_at;
+        let ChunkPlace { chunk, byte: start } = self.cursor_at;
         let bytes_max = FRAME_BYTES.min(self.chunks[chunk].len() - start);
         let mut count = 0;
         let mut bytes = 0;
         for slot in self.slots.range(self.cursor..).take(FRAME_EVENTS) {
             let more = bytes + slot.bytes as usize;
-            let is_unshared = self.awaiting_events + count == 0;
+            let is_only_event = self.awaiting_events + count == 0;
             let has_credit =
                 self.awaiting_events + count < credit.events && self.awaiting_bytes + more <= credit.bytes;
-            if !(is_unshared || has_credit) || (count > 0 && more > bytes_max) {
+            if !(is_only_event || has_credit) || (count > 0 && more > bytes_max) {
                 break;
             }
             count += 1;
@@ -192,7 +204,7 @@ impl Outbox {
         }
         self.cursor += count;
         self.cursor_bytes += bytes;
-        self.cursor_at.1 += bytes;
+        self.cursor_at.byte += bytes;
         Some(Frame { count, bytes, chunk, start })
     }
 
@@ -204,7 +216,7 @@ impl Outbox {
     pub(super) const fn rewind(&mut self) {
         self.cursor = 0;
         self.cursor_bytes = 0;
-        self.cursor_at = (0, self.head);
+        self.cursor_at = ChunkPlace { chunk: 0, byte: self.head };
         self.awaiting_events = 0;
         self.awaiting_bytes = 0;
     }
@@ -264,7 +276,7 @@ impl Outbox {
                 self.cursor -= 1;
                 self.cursor_bytes -= slot.bytes as usize;
             } else {
-                self.cursor_at = (0, self.head);
+                self.cursor_at = ChunkPlace { chunk: 0, byte: self.head };
             }
             if self.chunks.front().is_some_and(|chunk| chunk.len() == self.head) {
                 self.free_first_chunk();
@@ -277,7 +289,10 @@ impl Outbox {
         chunk.clear();
         self.spare.push(chunk);
         self.head = 0;
-        self.cursor_at = self.cursor_at.0.checked_sub(1).map_or((0, 0), |chunk| (chunk, self.cursor_at.1));
+        self.cursor_at = match self.cursor_at.chunk.checked_sub(1) {
+            Some(chunk) => ChunkPlace { chunk, ..self.cursor_at },
+            None => ChunkPlace { chunk: 0, byte: 0 },
+        };
     }
 }
 

@@ -1,4 +1,4 @@
-//! For a gateway, which passes on the batches of other programs.
+//! Publisher calls for a gateway, which passes on the batches of other programs, and does the thread's work in its own loop.
 
 use super::outbox::{FRAME_BYTES, FRAME_EVENTS};
 use super::{Event, Publisher};

@@ -1,4 +1,8 @@
 //! One publisher for several threads.
+//!
+//! If a caller kept the lock while it waits, only one event could be in flight. So a caller adds its event, registers in `waiters.rs`,
+//! releases the lock, and sleeps. The publisher's thread receives the acknowledgements and wakes the callers. If that thread sleeps,
+//! the caller receives in its place, which saves waking the thread.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -54,7 +58,7 @@ impl SharedPublisher {
             engine.queue.requests.acks = VecDeque::new();
             engine.waiters = Waiters::of_shared_publisher();
             // The program may be idle for long.
-            handle.hand_over(&mut engine);
+            handle.leave_to_thread(&mut engine);
         }
         Self(Arc::new(handle))
     }
@@ -69,7 +73,7 @@ impl SharedPublisher {
 
     #[doc(hidden)]
     pub fn publish_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, Error> {
-        let (engine, sequence) = self.take(&event, timing)?;
+        let (engine, sequence) = self.enqueue(&event, timing)?;
         let (engine, acked) = self.wait_for_acks_before(engine, sequence.next());
         acked.map_err(|reason| Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) })?;
         let acks = &engine.queue.requests.acks;
@@ -88,8 +92,8 @@ impl SharedPublisher {
 
     #[doc(hidden)]
     pub fn send_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<u64, Error> {
-        let (mut engine, sequence) = self.take(&event, timing)?;
-        self.0.hand_over(&mut engine);
+        let (mut engine, sequence) = self.enqueue(&event, timing)?;
+        self.0.leave_to_thread(&mut engine);
         Ok(sequence.0)
     }
 
@@ -105,7 +109,7 @@ impl SharedPublisher {
     pub fn try_send_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Option<u64>, Error> {
         let mut engine = self.0.lock()?;
         let sequence = engine.try_send(&event, timing, 0)?;
-        self.0.hand_over(&mut engine);
+        self.0.leave_to_thread(&mut engine);
         Ok(sequence.map(|sequence| sequence.0))
     }
 
@@ -132,7 +136,8 @@ impl SharedPublisher {
     pub fn flush(&self) -> Result<(), Error> {
         let engine = self.0.lock()?;
         let end = engine.outbox().next_sequence();
-        self.wait_for_acks_before(engine, end).1
+        let (_engine, acked) = self.wait_for_acks_before(engine, end);
+        acked
     }
 
     /// Waits until every event is acknowledged, and drops this clone, also after an error. The last clone closes the publisher, as
@@ -162,7 +167,8 @@ impl SharedPublisher {
         self.0.uses_shared_memory()
     }
 
-    fn take(&self, event: &Event<'_>, timing: Timing<'_>) -> Result<(Guard<'_>, Sequence), Error> {
+    /// Adds the event to the outbox. Waits while the window is full.
+    fn enqueue(&self, event: &Event<'_>, timing: Timing<'_>) -> Result<(Guard<'_>, Sequence), Error> {
         let mut engine = self.0.lock()?;
         loop {
             if let Some(sequence) = engine.try_send(event, timing, 0)? {
@@ -195,6 +201,7 @@ impl SharedPublisher {
             }
             engine.waiters.remove_current();
         }
+
         while engine.outbox().first() < end && result.is_ok() {
             let left = engine.queue.until_no_progress(started_ns);
             result = engine.queue.check();
@@ -210,9 +217,9 @@ impl SharedPublisher {
             } else if result.is_ok() {
                 let is_woken = (!spin.is_zero()).then(Arc::default);
                 engine.waiters.add(end, is_woken.clone());
-                self.0.hand_over(&mut engine);
+                self.0.leave_to_thread(&mut engine);
                 drop(engine);
-                result = park(left, (spin, is_woken.as_deref()), check.as_ref());
+                result = park(left, spin, is_woken.as_deref(), check.as_ref());
                 engine = self.0.relock();
                 engine.waiters.remove_current();
             }
@@ -232,23 +239,28 @@ impl SharedPublisher {
             engine = self.0.poll_for_thread(engine, until_due.min(left));
         }
         if !engine.is_idle() {
-            self.0.hand_over(&mut engine);
+            self.0.leave_to_thread(&mut engine);
         }
         engine
     }
 
-    /// How often the thread has worked, and whether it sleeps now.
+    /// How often the thread has worked.
     #[cfg(test)]
-    pub(in super::super) fn thread_activity(&self) -> (usize, bool) {
-        let engine = self.0.relock();
-        (engine.worker.turns, engine.worker.state == State::Sleeping)
+    pub(in super::super) fn thread_turns(&self) -> usize {
+        self.0.relock().worker.turns
+    }
+
+    #[cfg(test)]
+    pub(in super::super) fn is_thread_sleeping(&self) -> bool {
+        self.0.relock().worker.state == State::Sleeping
     }
 }
 
 /// Waits until another thread wakes this one.
 fn park(
     limit: Duration,
-    (spin, is_woken): (Duration, Option<&AtomicBool>),
+    spin: Duration,
+    is_woken: Option<&AtomicBool>,
     check: Option<&Check>,
 ) -> Result<(), Error> {
     let wait = |limit| {

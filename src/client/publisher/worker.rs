@@ -1,4 +1,4 @@
-//! What calls and the publisher's thread know of each other.
+//! The state of the publisher's thread. Calls read it to decide whether they must wake the thread; `background.rs` has the transitions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -71,25 +71,29 @@ impl Worker {
     }
 }
 
-/// When a call last did the thread's work: nanoseconds since a start. Zero: the thread is needed now.
+/// When a call last did the thread's work. The thread reads this without the lock.
 #[derive(Clone)]
-pub(super) struct LastWork(Arc<AtomicU64>, Instant);
+pub(super) struct LastWork {
+    /// The time since `started`. Zero: the thread is needed now.
+    at_ns: Arc<AtomicU64>,
+    started: Instant,
+}
 
 impl LastWork {
     pub(super) fn new() -> Self {
-        Self(Arc::default(), Instant::now())
+        Self { at_ns: Arc::default(), started: Instant::now() }
     }
 
     pub(super) fn note(&self) {
-        self.0.store(ns(self.1.elapsed()), Ordering::Relaxed);
+        self.at_ns.store(ns(self.started.elapsed()), Ordering::Relaxed);
     }
 
     pub(super) fn forget(&self) {
-        self.0.store(0, Ordering::Relaxed);
+        self.at_ns.store(0, Ordering::Relaxed);
     }
 
     pub(super) fn is_recent(&self) -> bool {
-        let work_ns = self.0.load(Ordering::Relaxed);
-        work_ns > 0 && ns(self.1.elapsed()) < work_ns.saturating_add(ns(LINGER))
+        let work_ns = self.at_ns.load(Ordering::Relaxed);
+        work_ns > 0 && ns(self.started.elapsed()) < work_ns.saturating_add(ns(LINGER))
     }
 }

@@ -1,4 +1,7 @@
 //! Finds the end of the log, also without a leader.
+//!
+//! Only the leader knows the end for sure, but a read should also work during an outage. It then ends where a node says, with a
+//! warning.
 
 use std::time::Duration;
 

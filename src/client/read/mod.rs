@@ -1,7 +1,8 @@
 //! Decides where a read starts and ends, and what its user is warned of.
 //!
-//! Each door has its own way to say 'from 9 o'clock until now', and each one that worked out the offsets itself got some case wrong.
-//! So a door only fills in a [`Read`], calls [`Cluster::open_read`], and shows the warnings in its own way.
+//! The library, the commands, HTTP and the clients in other languages each have a way to say 'from 9 o'clock until now'. The offsets
+//! depend on retention, the archive and the leader's clock, so separate computations would differ in rare cases. Each interface
+//! therefore only fills in a [`Read`], calls [`Cluster::open_read`], and shows the warnings in its own way.
 
 mod log_end;
 mod reset;
@@ -111,7 +112,7 @@ pub(crate) fn explain_start_beyond_end(start: u64, last: u64) -> String {
 
 /// A node that is cut off doesn't know the latest event.
 fn explain_stale_latest(subscriber: &Subscriber) -> Option<String> {
-    let (leader, _) = subscriber.links().leader();
+    let leader = subscriber.links().leader();
     leader.is_none().then(|| {
         format!(
             "the node has no leader, so the read starts after its own last event, at offset {}; it can get events that were \
@@ -152,7 +153,7 @@ impl Cluster {
         Ok(self.open_read(&Read::new(&[filter], from))?.subscriber)
     }
 
-    /// Begins a read, for each door.
+    /// Begins a read, for the library, the commands and the clients in other languages.
     ///
     /// # Errors
     /// As for [`subscribe_to`](Self::subscribe_to). A time, and the end of the log, need a leader.

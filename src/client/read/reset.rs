@@ -23,11 +23,17 @@ fn find_next_stored(stored: &Stored, offset: u64) -> u64 {
     stored.lost.iter().fold(stored.first.max(Offset(offset)), pass).0
 }
 
+/// The position of a consumer, or of one partition.
+struct NamedPosition {
+    name: String,
+    offset: u64,
+}
+
 /// The new start of a consumer, for each name under which it has a position.
 struct Reset {
     start: Start,
     /// If not all names continue at the offset of `start`: the ones that move, each with its offset.
-    moves: Option<Vec<(String, u64)>>,
+    moves: Option<Vec<NamedPosition>>,
 }
 
 impl From<Start> for Reset {
@@ -60,10 +66,13 @@ impl Cluster {
         let mut admin = Admin::new(self)?;
         let names = admin.stored_names(name)?;
         let Reset { mut start, moves } = self.plan_reset(&mut admin, &names, to)?;
-        let moves = moves.unwrap_or_else(|| names.into_iter().map(|name| (name, start.offset)).collect());
+        let moves = moves.unwrap_or_else(|| {
+            names.into_iter().map(|name| NamedPosition { name, offset: start.offset }).collect()
+        });
         let mut lowest = u64::MAX;
-        for (name, offset) in moves {
-            lowest = lowest.min(move_consumer(&mut admin, &name, offset, &mut start)?);
+        for NamedPosition { name, offset } in moves {
+            let position = move_consumer(&mut admin, &name, offset, &mut start)?;
+            lowest = lowest.min(position);
         }
         if !start.passing.is_none() {
             start.warnings.push(format!(
@@ -99,23 +108,26 @@ impl Cluster {
 
     fn plan_reset_to_earliest(&self, admin: &mut Admin, names: &[String]) -> Result<Reset, Error> {
         let reader = Reader::Consumer(&names[0]);
-        let answer = admin.find_stored(reader, Offset::ZERO, 0)?;
+        let answer = admin.fetch_stored(reader, Offset::ZERO, 0)?;
         let Some(StoredAnswer { stored, can_pass: true, .. }) = answer else {
             return self.plan_reset_without_passing(admin, names, answer.map(|answer| answer.stored));
         };
         let is_archived = stored.first.0 < self.first_offset()?;
         let stopped = find_stopped(admin, names, stored.passing.before.max(stored.first))?;
-        let lowest = stopped.iter().map(|(_, position)| *position).min().unwrap_or(0);
+        let lowest = stopped.iter().map(|position| position.offset).min().unwrap_or(0);
         let lost = Vec::from_iter(stored.lost.iter().copied().filter(|lost| lost.next.0 > lowest));
         let mut warnings = Vec::from_iter(explain_losses(&lost));
-        if lowest > stored.first.0 || (1..names.len()).contains(&stopped.len()) {
+        let is_partly_stopped = (1..names.len()).contains(&stopped.len());
+        if lowest > stored.first.0 || is_partly_stopped {
             warnings.push(explain_continuation(stored.first.0));
         }
         if stopped.is_empty() {
             warnings.extend(explain_repetition(stored.first.0, is_archived, names));
         }
         let start = Start { passing: stored.passing, warnings, ..Start::complete(stored.first.0) };
-        let moves = stopped.into_iter().map(|(name, position)| (name, find_next_stored(&stored, position)));
+        let moves = stopped
+            .into_iter()
+            .map(|old| NamedPosition { offset: find_next_stored(&stored, old.offset), ..old });
         Ok(Reset { start, moves: Some(Vec::from_iter(moves)).filter(|moves| !moves.is_empty()) })
     }
 
@@ -139,9 +151,11 @@ impl Cluster {
             start.warnings.extend(self.explain_old_start("", start.offset));
         }
         let stopped = find_stopped(admin, names, Offset(start.offset))?;
-        if (1..names.len()).contains(&stopped.len()) {
+        let is_partly_stopped = (1..names.len()).contains(&stopped.len());
+        if is_partly_stopped {
             start.warnings.push(explain_continuation(start.offset));
-            let moves = stopped.into_iter().map(|(name, _)| (name, start.offset)).collect();
+            let moves =
+                stopped.into_iter().map(|old| NamedPosition { offset: start.offset, ..old }).collect();
             return Ok(Reset { start, moves: Some(moves) });
         }
         let is_archived = start.offset < self.first_offset()?;
@@ -158,7 +172,7 @@ impl Cluster {
         reader: Reader<'_>,
         offset: u64,
     ) -> Result<Start, Error> {
-        let answer = admin.find_stored(reader, Offset(offset), 0)?;
+        let answer = admin.fetch_stored(reader, Offset(offset), 0)?;
         let Some(StoredAnswer { stored, has_deleted: true, can_pass: true, .. }) = answer else {
             return self.check_offset(offset, reader).map(Start::complete);
         };
@@ -192,12 +206,12 @@ fn explain_continuation(first: u64) -> String {
 }
 
 /// The names whose positions are before the end of the missing events, or that an earlier reset has moved to that end.
-fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<(String, u64)>, Error> {
+fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<NamedPosition>, Error> {
     let mut stopped = Vec::new();
     for name in names.iter().filter(|_| end > Offset(1)) {
         let Some(position) = admin.position_of(name)? else { continue };
-        if position < end.0 || (position == end.0 && admin.find_passing(name, 0)?.before == end) {
-            stopped.push((name.clone(), position));
+        if position < end.0 || (position == end.0 && admin.fetch_passing(name, 0)?.before == end) {
+            stopped.push(NamedPosition { name: name.clone(), offset: position });
         }
     }
     Ok(stopped)

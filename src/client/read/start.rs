@@ -1,4 +1,7 @@
-//! Starts before the log's start, and their warnings.
+//! Finds where a read starts if retention has deleted some of its events, and builds the warnings. It changes nothing in the cluster.
+//!
+//! Starting at the log's first event would skip the events that the archive keeps. So a reader that names its topics starts at its
+//! first stored event, and skips (*passes*) the missing events. A reader of all topics starts after the last missing event.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -114,9 +117,10 @@ impl Cluster {
             Err(Error::TimeTrimmed { first_offset, .. }) if !is_strict => first_offset,
             found => return Ok(Start { warnings, ..Start::complete(found?) }),
         };
+
         let mut start = Start { deleted_before: Some(complete_from), ..Start::complete(complete_from) };
         let mut has_deleted = true;
-        if let Some(answer) = Admin::new(self)?.find_stored(reader, Offset::ZERO, unix_ns(time))? {
+        if let Some(answer) = Admin::new(self)?.fetch_stored(reader, Offset::ZERO, unix_ns(time))? {
             let StoredAnswer { stored, .. } = &answer;
             if answer.can_pass {
                 start.offset = stored.first.0;
@@ -131,6 +135,7 @@ impl Cluster {
             let filter = if let Reader::Filter(filter) = reader { filter } else { "" };
             start.warnings.extend(self.explain_old_start(filter, complete_from));
         }
+
         // This time asks for the oldest event.
         if time != UNIX_EPOCH && (has_deleted || start.warnings.is_empty()) {
             let exception = if start.offset < complete_from { ", except those that are kept" } else { "" };

@@ -48,7 +48,7 @@ impl LeaderLink {
 
     /// The connection, if its node still leads as far as it is known.
     pub(in super::super) fn leading(&self, links: &Links) -> Option<LinkRef> {
-        self.current.filter(|current| links.leader().0 == Some(current.node)).map(|current| current.link)
+        self.current.filter(|current| links.leader() == Some(current.node)).map(|current| current.link)
     }
 
     pub(in super::super) fn is(&self, link: LinkRef) -> bool {
@@ -61,7 +61,9 @@ impl LeaderLink {
         if lost.is_some() && has_unanswered {
             self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX);
         }
-        let (Some(leader), term) = links.leader() else { return lost.is_some() };
+
+        let Some(leader) = links.leader() else { return lost.is_some() };
+        let term = links.leader_term();
         if let Some(current) = &mut self.current {
             if current.node == leader && (current.term == term || !has_unanswered) {
                 current.term = term;
@@ -76,7 +78,9 @@ impl LeaderLink {
                 links.set_silence_limit(current.link, None);
             }
         }
-        let left = lost.or(self.current.take());
+
+        let replaced = self.current.take();
+        let left = lost.or(replaced);
         if let Some(left) = left {
             tracing::debug!("left node {}", left.node);
         }
@@ -108,7 +112,7 @@ impl LeaderLink {
     pub(in super::super) fn explain_timeout(&self, links: &Links, waiting: usize, waited: Duration) -> Error {
         if links.ready().next().is_none() {
             links.explain_no_connection(waited)
-        } else if self.current.is_none() || links.leader().0.is_none() {
+        } else if self.current.is_none() || links.leader().is_none() {
             links.explain_no_leader(waited)
         } else {
             Error::NoProgress { waiting, waited }

@@ -150,7 +150,8 @@ impl<R: Requests> Queue<R> {
     /// Sends requests, and receives answers for at most `timeout`.
     pub(in super::super) fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
         self.step();
-        let result = self.links.run_once(&mut (&mut self.requests, &mut self.state), timeout);
+        let mut handler = AnswerHandler { requests: &mut self.requests, state: &mut self.state };
+        let result = self.links.run_once(&mut handler, timeout);
         self.step();
         self.turned_ns = self.links.now_ns();
         result
@@ -164,7 +165,8 @@ impl<R: Requests> Queue<R> {
         if has_unsent {
             self.step();
         }
-        let result = self.links.read_directly(link, &mut (&mut self.requests, &mut self.state));
+        let mut handler = AnswerHandler { requests: &mut self.requests, state: &mut self.state };
+        let result = self.links.read_directly(link, &mut handler);
         self.step();
         result.map(|()| true)
     }
@@ -215,14 +217,20 @@ impl<R: Requests> Queue<R> {
     }
 }
 
-impl<R: Requests> Handler for (&mut R, &mut State) {
+/// The parts of a queue that an answer can change. The links are borrowed separately while they deliver the answer.
+struct AnswerHandler<'a, R> {
+    requests: &'a mut R,
+    state: &'a mut State,
+}
+
+impl<R: Requests> Handler for AnswerHandler<'_, R> {
     fn on_connected(
         &mut self,
         links: &mut Links,
         link: LinkRef,
         _: &ClientHelloAccept<'_>,
     ) -> Result<(), Error> {
-        self.0.on_connected(links, link);
+        self.requests.on_connected(links, link);
         Ok(())
     }
 
@@ -232,7 +240,7 @@ impl<R: Requests> Handler for (&mut R, &mut State) {
         link: LinkRef,
         message: &ServerMessage<'_>,
     ) -> Result<Flow, Error> {
-        let (requests, state) = self;
+        let Self { requests, state } = self;
         let answer = match message {
             ServerMessage::Redirect(leader) => {
                 links.note_refusal(link, leader);
@@ -242,13 +250,13 @@ impl<R: Requests> Handler for (&mut R, &mut State) {
             _ if state.leader_link.is(link) => requests.on_answer(links, link, message),
             _ => Ok(Answer::Unexpected),
         };
-        let taken = answer.and_then(|answer| state.take(links, link, answer));
+        let taken = answer.and_then(|answer| state.apply_answer(links, link, answer));
         taken.map(|()| Flow::Next).map_err(|error| state.fatal.insert(error).clone())
     }
 }
 
 impl State {
-    fn take(&mut self, links: &mut Links, link: LinkRef, answer: Answer<'_>) -> Result<(), Error> {
+    fn apply_answer(&mut self, links: &mut Links, link: LinkRef, answer: Answer<'_>) -> Result<(), Error> {
         match answer {
             Answer::Nothing => {}
             Answer::Progress => {

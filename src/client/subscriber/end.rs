@@ -1,4 +1,4 @@
-//! Where a subscriber ends.
+//! Applies an [`End`] to a subscriber: checks each event against it, and asks the leader when its time has come.
 
 use std::time::{Duration, SystemTime};
 
@@ -63,7 +63,7 @@ impl Subscriber {
     }
 
     /// Asks the leader for the offset of the end, if its time has come.
-    pub(super) fn find_end(&mut self) -> Result<(), Error> {
+    pub(super) fn resolve_end_time(&mut self) -> Result<(), Error> {
         if !self.until_end_time().is_zero() {
             return Ok(());
         }

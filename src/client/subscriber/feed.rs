@@ -1,8 +1,12 @@
 //! The subscription: its position, what was verified, and the entries that wait for the caller.
 //!
-//! Invariant: every event below `position` was returned, doesn't match the filter, or is missing and may be passed, and no
-//! event from there on was returned. A new
-//! subscription from `position`, at any node, leaves nothing out and repeats nothing.
+//! Invariant: every event below `position` was returned, doesn't match the filter, or is missing and may be passed. No event from there
+//! on was returned. So a new subscription from `position`, at any node, leaves nothing out and repeats nothing.
+//!
+//! A node sends frames with whole entries, or with *runs* of selected events. The feed keeps one frame, and the caller borrows events
+//! from it. The node gets new credit only for finished frames, so a slow caller needs no growing buffer.
+//!
+//! If one node can't continue at `position`, another node may have the events. So most such errors wait until the others were tried.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -154,11 +158,25 @@ impl KeptEvent {
     }
 }
 
+/// A consumer that must not get its own outputs.
+pub(super) struct Excluded {
+    pub name: String,
+    /// `None` for a shared consumer.
+    pub id: Option<ProducerId>,
+}
+
+/// The subscription has been at this position, on this connection, since this time.
+struct Stall {
+    link: LinkRef,
+    position: Option<Offset>,
+    since_ns: u64,
+}
+
 /// A subscription, across connections.
 pub(super) struct Feed {
     pub(super) filter: Filter,
-    /// A consumer, for which its outputs and the rows of timers don't match. A shared one has no id.
-    pub(super) excluded: Option<(String, Option<ProducerId>)>,
+    /// A consumer, for which its outputs and the rows of timers don't match.
+    pub(super) excluded: Option<Excluded>,
     /// That consumer reads all topics, and has met deleted events. So it asks the nodes whether those were only rows of timers.
     passes_timers: bool,
     /// Where the first connection starts.
@@ -201,7 +219,7 @@ pub(super) struct Feed {
     /// The latest error of such a server.
     error: Option<Error>,
     /// While the node knows no leader: where the subscription is, and since when.
-    waiting: Option<((LinkRef, Option<Offset>), u64)>,
+    stall: Option<Stall>,
 }
 
 impl Feed {
@@ -233,17 +251,20 @@ impl Feed {
             unable: BTreeMap::new(),
             unable_count: 0,
             error: None,
-            waiting: None,
+            stall: None,
         }
     }
 
     /// Leaves a node that has known no leader for too long, once it has no more events or sends none. Its disk may hang.
     pub(super) fn leave_if_leaderless(&mut self, links: &mut Links) {
         let Some(link) = self.link.filter(|link| links.leaderless_ns(*link) > 0) else { return };
-        let place = (link, self.position);
+        let position = self.position;
         let now_ns = links.now_ns();
-        self.waiting.take_if(|(known, _)| *known != place || !self.frame.is_empty());
-        let is_stuck = now_ns >= self.waiting.get_or_insert((place, now_ns)).1 + LEADERLESS_LIMIT_NS;
+        self.stall
+            .take_if(|stall| stall.link != link || stall.position != position || !self.frame.is_empty());
+        let stall = self.stall.get_or_insert(Stall { link, position, since_ns: now_ns });
+
+        let is_stuck = now_ns >= stall.since_ns + LEADERLESS_LIMIT_NS;
         let has_all = self.position.is_some_and(|next| next > self.last_offset);
         if (has_all || is_stuck) && links.leaderless_ns(link) >= LEADERLESS_LIMIT_NS {
             if !has_all {
@@ -274,6 +295,7 @@ impl Feed {
         if links.credit_of(link).features & FEATURE_TERMS != 0 {
             links.send(link, &ClientMessage::ListTerms { request_id: 0 });
         }
+
         let request = Subscribe {
             subscription: self.subscription,
             from: self.position.map_or(self.from, SubscribeFrom::Offset),
@@ -360,14 +382,15 @@ impl Feed {
             if let Some(current) = &mut self.current {
                 while let Some((event, rest)) = next_checked(&self.frame[current.at..current.end]) {
                     if current.next_offset >= self.position.unwrap_or(Offset(1)) {
-                        let is_excluded = self.excluded.as_ref().is_some_and(|(name, id)| match id {
-                            _ if event.is_timer_row() && !self.filter.names_timers(event.topic) => true,
-                            Some(id) => {
-                                name == current.producer(&event) && current.is_output(*id, &event, rest)
-                            }
-                            None => split_partition(current.producer(&event))
-                                .is_some_and(|parts| parts.consumer == name),
-                        });
+                        let is_excluded =
+                            self.excluded.as_ref().is_some_and(|Excluded { name, id }| match id {
+                                _ if event.is_timer_row() && !self.filter.names_timers(event.topic) => true,
+                                Some(id) => {
+                                    name == current.producer(&event) && current.is_output(*id, &event, rest)
+                                }
+                                None => split_partition(current.producer(&event))
+                                    .is_some_and(|parts| parts.consumer == name),
+                            });
                         if self.filter.matches(event.topic) && !is_excluded {
                             // The node may have left out entries before it.
                             self.position = Some(current.next_offset);
@@ -383,6 +406,7 @@ impl Feed {
                 self.may_start_before = false;
                 self.current = None;
             }
+
             if self.entry_at == self.frame.len() {
                 self.finish_frame(links);
                 return Ok(false);
@@ -464,6 +488,7 @@ impl Feed {
             Some(text) => corrupt(text),
             None => Error::OffsetGap { server, expected: offset.0, found: entry.header().base_offset.0 },
         })?;
+
         let header = *entry.header();
         self.passed.note(header.id(), header.next_offset().prev());
         let mut current = Current {
@@ -504,7 +529,7 @@ impl Feed {
             next_offset: run.first_offset,
             at: self.entry_at - run.events.len(),
             end: self.entry_at,
-            // It has sent all events of the run.
+            // All events of a run have the same producer.
             producers: vec![run.producer.into()],
         });
         Ok(())
@@ -666,10 +691,10 @@ impl Handler for Feed {
             ServerMessage::Subscribed { subscription, start_offset, commit_index, last_offset }
                 if is_own(*subscription) =>
             {
-                if self.position.is_none()
+                let starts_at_end = self.position.is_none()
                     && *last_offset > Offset::ZERO
-                    && *start_offset == last_offset.next()
-                {
+                    && *start_offset == last_offset.next();
+                if starts_at_end {
                     self.passed.note_index(&self.terms, *commit_index, *last_offset);
                 }
                 self.position.get_or_insert((*start_offset).max(Offset(1)));
@@ -682,7 +707,7 @@ impl Handler for Feed {
             ServerMessage::Events(events) if is_own(events.subscription) && self.position.is_some() => {
                 return Ok(self.on_frame(links, link, events.last_offset, events.bytes, true));
             }
-            // They concern later events than those that wait for the caller.
+            // These messages concern later events than those that wait for the caller.
             ServerMessage::Progress { .. } | ServerMessage::SubscriptionError(_) if self.has_entries() => {
                 return Ok(Flow::Keep);
             }

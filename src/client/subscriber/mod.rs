@@ -1,4 +1,8 @@
-//! Subscribing to committed events.
+//! Reads committed events from one node at a time.
+//!
+//! Offsets are the same on all nodes, so a subscriber needs no leader, and can continue at any node. This file chooses the server,
+//! waits, and moves to the next server after a failure. A node that is cut off still answers, so the subscriber also leaves a node that
+//! knows no leader. `feed.rs` keeps the position and verifies the entries.
 
 mod end;
 mod feed;
@@ -14,9 +18,9 @@ use std::fmt;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
-use self::feed::Feed;
 pub(super) use self::feed::KeptEvent;
 pub use self::feed::StoredEvent;
+use self::feed::{Excluded, Feed};
 use self::leaderless::{Leaderless, WARN_AFTER_S};
 pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
@@ -284,10 +288,11 @@ impl Subscriber {
             }
             return self.has_event_before_end();
         }
+
         let started_ns = self.links.now_ns();
         let waited = |links: &Links| Duration::from_nanos(links.now_ns() - started_ns);
         loop {
-            self.find_end()?;
+            self.resolve_end_time()?;
             if self.has_ended() {
                 self.close_outputs();
                 return Ok(false);
@@ -356,7 +361,7 @@ impl Subscriber {
 
     /// Leaves out what a consumer with this name publishes, or has published. Without an id, it is a shared one.
     pub(super) fn exclude_outputs(&mut self, name: &str, consumer: Option<ProducerId>) {
-        self.feed.excluded = Some((name.to_owned(), consumer));
+        self.feed.excluded = Some(Excluded { name: name.to_owned(), id: consumer });
     }
 
     pub(super) const fn links(&self) -> &Links {
@@ -396,7 +401,7 @@ impl Subscriber {
     }
 
     fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
-        // The next node may be too old to notice it.
+        // A loss of events is final, because the next node may be too old to show it.
         self.feed.loss.clone().map_or(Ok(()), Err)?;
         let is_connected =
             self.feed.is_subscribed && self.feed.link.is_some_and(|link| self.links.is_live(link));
@@ -404,6 +409,7 @@ impl Subscriber {
         let timeout = timeout.min(self.until_next_server());
         self.links.set_busy(self.feed.has_entries());
         let turned = self.links.run_once(&mut self.feed, timeout);
+
         if self.cluster.servers.len() > 1 || self.links.may_have_balancer() {
             self.feed.leave_if_leaderless(&mut self.links);
         }

@@ -1,4 +1,4 @@
-//! Public values from their text.
+//! `FromStr` for the public types that users give as text, such as positions, starts and ids.
 
 use std::str::FromStr;
 

@@ -1,5 +1,8 @@
 //! The newest entry that a reader has passed. After an accepted loss, the log can have other entries in its place, whose events the
 //! reader would skip (decision 0008).
+//!
+//! Offsets can't show this, because the new events get the same offsets. So the reader compares the entry's term with the terms of a
+//! node's log.
 
 use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::client::error::Error;

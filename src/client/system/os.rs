@@ -1,4 +1,4 @@
-//! The operating system, for clients.
+//! The real [`System`]: this machine's clocks, and a poll for sockets, shared memory, a timer and a waker.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;

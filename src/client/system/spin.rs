@@ -1,4 +1,4 @@
-//! Waiting without sleeping.
+//! Waits that spin before they sleep. Spinning saves the time in which the system wakes a thread.
 
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};

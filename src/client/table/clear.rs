@@ -1,6 +1,6 @@
-//! Deletes many rows.
+//! Deletes all rows with a prefix: reads them page by page, and publishes a delete for each row.
 
-use super::{Table, send_change};
+use super::{RowPage, Table, send_change};
 use crate::base::checksum::hash64;
 use crate::client::error::Error;
 use crate::client::publisher::Publisher;
@@ -55,7 +55,7 @@ impl Table {
         let mut after = Vec::new();
         let mut deleted = 0;
         loop {
-            let (rows, _, has_more) = self.read_page(prefix, &after)?;
+            let RowPage { rows, has_more, .. } = self.read_page(prefix, &after)?;
             let Some(last) = rows.last() else { return Ok(deleted) };
             let time = self.cluster().system.unix_ns();
             for row in &rows {

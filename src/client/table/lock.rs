@@ -119,6 +119,7 @@ impl Holder {
     /// Puts the row, or deletes it, if it is the one that this holder knows or has written.
     fn write(&mut self, is_put: bool) -> Result<Written, Error> {
         loop {
+            assert!(is_put || self.version.is_some(), "a holder deletes only a row that it has written");
             let started_ns = self.boot_ns();
             let written = match is_put {
                 true => self.table.put_expiring_if(&self.key, &self.value, self.expiry, self.version),
@@ -137,6 +138,8 @@ impl Holder {
                     return Ok(Written::Stored);
                 }
             }
+
+            // The conflict can come from this holder's own write, whose answer was lost. The row's value shows that.
             let (row, offset) =
                 self.table.pool.read(|reader| reader.get(&self.table.name, &self.key, None))?;
             // Otherwise a row with this value is a copy, and another program may have had the lock meanwhile.
@@ -180,17 +183,14 @@ impl Holder {
         };
         while !left().is_zero() {
             cluster.check.iter().try_for_each(|check| check.run())?;
-            let event = match log
-                .next(left().min(cluster.check.as_ref().map_or(Duration::MAX, |_| CHECK_INTERVAL)))
-            {
+            let until_check = cluster.check.as_ref().map_or(Duration::MAX, |_| CHECK_INTERVAL);
+            let event = match log.next(left().min(until_check)) {
                 // The row shows what the deleted events have done.
                 Err(Error::Trimmed { .. } | Error::EventsLost { .. }) => return Ok(true),
                 event => event?.filter(|event| event.attributes.get(KEY_ATTRIBUTE) == Some(&self.key)),
             };
-            if event
-                .and_then(|event| event.change())
-                .is_some_and(|it| matches!(it, super::Change::Delete { .. }))
-            {
+            let change = event.and_then(|event| event.change());
+            if matches!(change, Some(super::Change::Delete { .. })) {
                 return Ok(true);
             }
         }
@@ -232,6 +232,7 @@ impl Holder {
     }
 
     fn end(mut self, lease: &Lease) {
+        assert!(lease.lock().is_released, "the row is deleted only after the program has released the lock");
         // The row expires if the delete fails. That can also happen while the delete is on its way.
         let deleted = self.version.is_some().then(|| self.write(false));
         let was_removed = matches!(deleted, Some(Ok(Written::Taken(_) | Written::Free)))
@@ -324,6 +325,7 @@ impl Table {
                 "bad expiry {expiry:?} for a lock: use at least {EXPIRY_MIN:?}"
             )));
         }
+
         let name = format!(
             "the lock '{}' of the table '{}'",
             String::from_utf8_lossy(&key).escape_debug(),
@@ -341,6 +343,7 @@ impl Table {
             slow_puts: 0,
             has_unknown_write: false,
         };
+
         let started = Stopwatch::start(&cluster.system);
         let mut has_answer = cluster.retries_forever;
         let mut has_warned = false;
@@ -356,7 +359,8 @@ impl Table {
                     return Err(Error::NotReady { text });
                 }
                 Err(error) if !is_passing(&error) || !has_answer || left().is_zero() => return Err(error),
-                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                Err(error) if !has_warned => {
+                    has_warned = true;
                     warn(format_args!("warning: {error}; still waiting for {name}"));
                 }
                 Err(_) => {}
@@ -431,7 +435,9 @@ impl Lock {
             was_lost
         });
         let holder = self.holder.lock().unwrap_or_else(PoisonError::into_inner).take();
-        holder.into_iter().for_each(|holder| holder.end(&self.lease));
+        if let Some(holder) = holder {
+            holder.end(&self.lease);
+        }
         self.lease.wait(DROP_TIMEOUT, |state| state.has_ended);
         if was_held && !self.lease.lock().is_confirmed {
             warn(format_args!(

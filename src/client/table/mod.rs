@@ -1,4 +1,8 @@
-//! Tables: the last value of each key (decision 0028).
+//! Tables: a key-value store on top of the log (decision 0028).
+//!
+//! A put or a delete is an ordinary event: its topic is the table, and its attributes have the key and mark it as a row. The event's
+//! offset is the row's version, which compare-and-set uses. So writes go through a publisher. Reads don't search the log: they ask a
+//! node, which keeps the last value of each key. A [`Table`] borrows its connections from `pool.rs` for each call.
 
 mod clear;
 mod lock;
@@ -16,7 +20,7 @@ use std::time::Duration;
 pub use self::lock::Lock;
 use self::pool::TablePool;
 use self::read::RowReader;
-pub(super) use self::state::{State, StateOfEvent};
+pub(super) use self::state::{Opening, PlaceInAttempt, State, StateOfEvent};
 pub use self::timers::{Timer, Timers};
 pub use self::watch::{Change, Watcher};
 use super::cluster::Cluster;
@@ -27,7 +31,7 @@ use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, KEY_BYTES_MAX};
 use crate::client::error::warn::warn;
 use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, validate_topic};
-use crate::protocol::client::{ReadKind, TableRead};
+use crate::protocol::client::{Owner, ReadKind, TableRead};
 
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -45,6 +49,14 @@ pub struct Row {
     pub expiry: Option<DueTime>,
     /// In a table of timers: the encoded delayed event, without its body. Otherwise it is empty.
     pub(crate) delayed: Vec<u8>,
+}
+
+/// The rows of one answer, ordered by key.
+pub(crate) struct RowPage {
+    pub rows: Vec<Row>,
+    /// The last event that the rows include.
+    pub offset: u64,
+    pub has_more: bool,
 }
 
 /// The size of a table.
@@ -149,9 +161,9 @@ impl Cluster {
     }
 
     /// The names of consumers and the tables with their states. An empty argument stands for any.
-    pub(crate) fn find_states(&self, consumer: &str, table: &str) -> Result<Vec<(String, String)>, Error> {
+    pub(crate) fn find_states(&self, consumer: &str, table: &str) -> Result<Vec<Owner>, Error> {
         let (owners, _) = RowReader::new(self)?.list_owners(table, consumer)?;
-        Ok(owners.items.into_iter().map(|owner| (owner.consumer, owner.table)).collect())
+        Ok(owners.items)
     }
 }
 
@@ -176,7 +188,8 @@ impl Table {
     /// The key is not valid, this client may not read the table, or there is no leader in time.
     pub fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Row>, Error> {
         self.pool.settle(&self.name)?;
-        Ok(self.pool.read(|reader| reader.get(&self.name, key.as_ref(), None))?.0)
+        let (row, _) = self.pool.read(|reader| reader.get(&self.name, key.as_ref(), None))?;
+        Ok(row)
     }
 
     /// Like [`get`](Self::get), but it only has to include the event at `offset`. It may include later ones. Any node can answer
@@ -186,7 +199,8 @@ impl Table {
     /// As for `get`, or no node has this event in time.
     pub fn get_at(&mut self, key: impl AsRef<[u8]>, offset: u64) -> Result<Option<Row>, Error> {
         let offset = Some(Offset(offset.min(COUNTER_MAX)));
-        Ok(self.pool.read(|reader| reader.get(&self.name, key.as_ref(), offset))?.0)
+        let (row, _) = self.pool.read(|reader| reader.get(&self.name, key.as_ref(), offset))?;
+        Ok(row)
     }
 
     /// Stores a row, and returns its offset when it is durable. For many rows, [`Publisher::put`] is faster.
@@ -278,13 +292,13 @@ impl Table {
         }
         let change = RowChange::new(&self.name, key, value);
         let time = self.cluster().system.unix_ns();
-        let stored;
-        (stored, self.owner_warning) = self.pool.write(&self.name, |publisher| {
+        let (stored, owner_warning) = self.pool.write(&self.name, |publisher| {
             let stored = send_change(change, |event| {
                 publisher.publish_alone(event.with_timestamp_unix_ns(time), timing, if_offset)
             })?;
             Ok((stored, publisher.owner_warning(change.table)))
         })?;
+        self.owner_warning = owner_warning;
         stored.ok_or_else(|| Error::Conflict { text: self.explain_conflict(key, if_offset) })
     }
 
@@ -301,13 +315,11 @@ impl Table {
         }
     }
 
-    /// About 1 MiB of the rows after the key `after`, the last event that they include, and whether more follow. The caller checks
-    /// that `after` has at most the length of a key.
-    pub(crate) fn read_page(&self, prefix: &[u8], after: &[u8]) -> Result<(Vec<Row>, u64, bool), Error> {
+    /// About 1 MiB of the rows after the key `after`. The caller checks that `after` has at most the length of a key.
+    pub(crate) fn read_page(&self, prefix: &[u8], after: &[u8]) -> Result<RowPage, Error> {
         let read = TableRead { after, ..self.first_page(prefix)? };
-        self.pool
-            .read(|reader| reader.read(read, None))
-            .map(|page| (page.rows, page.offsets.0.0, page.has_more))
+        let page = self.pool.read(|reader| reader.read(read, None))?;
+        Ok(RowPage { rows: page.rows, offset: page.first_applied.0, has_more: page.has_more })
     }
 
     fn explain_conflict(&self, key: &[u8], if_offset: Option<Offset>) -> String {

@@ -2,6 +2,9 @@
 //!
 //! Each call has a client for itself, and opens one if none is idle. So no call waits for another, and a client that has failed is
 //! dropped without affecting others.
+//!
+//! A write without a result can still reach the leader, and undo a newer write. So the pool remembers its producer. The next `get` or
+//! write of that table first opens the producer again, which fences the old write.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,10 +25,20 @@ pub(super) struct TablePool {
     pub cluster: Cluster,
     process: Process,
     readers: Idle<RowReader>,
-    /// Each has the name of its producer.
-    publishers: Idle<(String, Publisher)>,
-    /// The table and the producer of each write that may still be on its way to the leader.
-    unsettled: Mutex<Vec<(String, String)>>,
+    publishers: Idle<NamedPublisher>,
+    unsettled: Mutex<Vec<UnsettledWrite>>,
+}
+
+struct NamedPublisher {
+    producer: String,
+    publisher: Publisher,
+}
+
+/// A write that has no result, and may still be on its way to the leader.
+#[derive(Clone, PartialEq, Eq)]
+struct UnsettledWrite {
+    table: String,
+    producer: String,
 }
 
 struct Idle<T> {
@@ -89,38 +102,40 @@ impl TablePool {
         self.publishers.lend(|idle| {
             loop {
                 let was_idle = idle.is_some();
-                let (name, publisher) = idle.take().map_or_else(|| self.open_publisher(), Ok)?;
-                match write(&publisher) {
+                let named = idle.take().map_or_else(|| self.open_publisher(), Ok)?;
+                match write(&named.publisher) {
                     // The cluster has forgotten the producer while it was idle.
                     Err(Error::IdentityExpired { .. }) if was_idle => {}
                     Err(error @ Error::UnknownResult { .. }) => {
-                        self.lock_unsettled().push((table.to_owned(), name));
+                        let unsettled = UnsettledWrite { table: table.to_owned(), producer: named.producer };
+                        self.lock_unsettled().push(unsettled);
                         return Err(error);
                     }
-                    written => return written.inspect(|_| *idle = Some((name, publisher))),
+                    written => return written.inspect(|_| *idle = Some(named)),
                 }
             }
         })
     }
 
-    fn open_publisher(&self) -> Result<(String, Publisher), Error> {
-        let name = self.cluster.random_producer_name();
-        self.cluster.open_for_tables(&name).map(|publisher| (name, publisher))
+    fn open_publisher(&self) -> Result<NamedPublisher, Error> {
+        let producer = self.cluster.random_producer_name();
+        let publisher = self.cluster.open_for_tables(&producer)?;
+        Ok(NamedPublisher { producer, publisher })
     }
 
     /// Fences the writes of this table that had no result. Otherwise one could arrive late, and undo a newer write.
     pub fn settle(&self, table: &str) -> Result<(), Error> {
         self.process.check()?;
         loop {
-            let Some(write) = self.lock_unsettled().iter().find(|write| write.0 == table).cloned() else {
+            let Some(write) = self.lock_unsettled().iter().find(|write| write.table == table).cloned() else {
                 return Ok(());
             };
-            self.cluster.open_for_tables(&write.1)?;
+            self.cluster.open_for_tables(&write.producer)?;
             self.lock_unsettled().retain(|other| *other != write);
         }
     }
 
-    fn lock_unsettled(&self) -> MutexGuard<'_, Vec<(String, String)>> {
+    fn lock_unsettled(&self) -> MutexGuard<'_, Vec<UnsettledWrite>> {
         self.unsettled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,7 @@
 //! Reads rows from the nodes' tables.
+//!
+//! Each answer names the last event that it includes. A long list needs several answers, and different nodes can give them. So each
+//! further request asks for at least the offset of the page before. `watch.rs` brings the pages to one offset.
 
 use std::time::Duration;
 
@@ -17,11 +20,21 @@ pub(super) struct RowReader {
     admin: Admin,
 }
 
+/// When other programs have last written the state of a consumer.
+pub(super) struct OtherWrite {
+    /// After this event, only the consumer has written the table. A leader of release 0.3.1 always returns zero.
+    pub written: Offset,
+    /// The last committed event.
+    pub committed: Offset,
+}
+
 /// The rows of one or more answers.
 pub(super) struct Pages {
     pub rows: Vec<Row>,
-    /// The last event that the first answer includes, and the same for the last answer.
-    pub offsets: (Offset, Offset),
+    /// The last event that the first answer includes.
+    pub first_applied: Offset,
+    /// The last event that the last answer includes.
+    pub last_applied: Offset,
     pub has_more: bool,
     /// The next page of timers begins after this row.
     last_due: DuePlace,
@@ -46,7 +59,8 @@ impl Pages {
         };
         Some(Self {
             rows: rows.into_iter().map(own).collect(),
-            offsets: (applied, applied),
+            first_applied: applied,
+            last_applied: applied,
             has_more,
             last_due,
             log_time_ns,
@@ -66,7 +80,7 @@ impl Pages {
 
     fn append(mut self, mut next: Self) -> Self {
         self.rows.append(&mut next.rows);
-        Self { rows: self.rows, offsets: (self.offsets.0, next.offsets.1), ..next }
+        Self { rows: self.rows, first_applied: self.first_applied, ..next }
     }
 }
 
@@ -84,7 +98,7 @@ impl RowReader {
     ) -> Result<(Option<Row>, Offset), Error> {
         check_key(key)?;
         let mut page = self.read(TableRead::new(ReadKind::TimedRow, table, key), offset)?;
-        Ok((page.rows.pop(), page.offsets.0))
+        Ok((page.rows.pop(), page.first_applied))
     }
 
     pub fn has_rows(&mut self, table: &str) -> Result<bool, Error> {
@@ -92,11 +106,10 @@ impl RowReader {
         Ok(!self.read(read, None)?.rows.is_empty())
     }
 
-    /// An event after which only this consumer has written the table, and the last committed event. A leader of release 0.3.1 always
-    /// returns zero as the first one.
-    pub fn find_other_write(&mut self, table: &str, consumer: &str) -> Result<(Offset, Offset), Error> {
+    pub fn fetch_other_write(&mut self, table: &str, consumer: &str) -> Result<OtherWrite, Error> {
         let (owners, applied) = self.list_owners(table, consumer)?;
-        Ok((owners.items.first().map_or(Offset::ZERO, |owner| owner.other_write), applied))
+        let written = owners.items.first().map_or(Offset::ZERO, |owner| owner.other_write);
+        Ok(OtherWrite { written, committed: applied })
     }
 
     /// Also returns the last event that the answer includes. An empty argument stands for any.
@@ -129,7 +142,7 @@ impl RowReader {
             && let Some(last) = page.rows.last()
         {
             let after = if read.kind == ReadKind::Timers { &page.last_due.encode() } else { &last.key };
-            let next = self.read(TableRead { after, ..read }, Some(page.offsets.1))?;
+            let next = self.read(TableRead { after, ..read }, Some(page.last_applied))?;
             rows += next.rows.len();
             pages.push(next);
         }

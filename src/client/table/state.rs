@@ -1,10 +1,17 @@
-//! The rows of the table that a consumer alone writes, as far as it has used them (decision 0028).
+//! A cache of the table that a consumer alone writes: its *state* (decision 0028).
+//!
+//! A read from the cluster for each event would be slow, and would lack the puts that aren't written yet. So the cache keeps each row
+//! that was read, or put by a committed attempt. Puts of the current attempt stay apart, because the attempt can fail.
+//!
+//! A cached row can become wrong in two ways. Another worker may have had its partition, so a new opening drops the partition's rows.
+//! Or another program writes the table, so reads ask the leader for such writes twice a second. A full cache drops all rows except
+//! those with unacknowledged puts. This file never writes to the cluster.
 
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::read::RowReader;
+use super::read::{OtherWrite, RowReader};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::ROW_OVERHEAD_BYTES;
@@ -15,33 +22,48 @@ use crate::client::subscriber::StoredEvent;
 use crate::client::system::System;
 use crate::entry::{KEY_ATTRIBUTE, PARTITIONS, RowChange, checked_events, partitions_in};
 
-/// With more, it forgets all rows whose outputs are acknowledged.
+/// Above this size, the cache forgets all rows whose outputs are acknowledged.
 const BYTES_MAX: usize = 64 << 20;
-/// After this time, it asks again whether another program has written the table.
+/// After this time, the cache asks again whether another program has written the table.
 const CHECK_NS: u64 = 500 * NS_PER_MS;
 
 /// `None`: the key has no row.
 type Value = Option<Box<[u8]>>;
 
-struct Known {
+struct CachedRow {
     value: Value,
-    /// Of the output that has written it. Zero if it was read.
+    /// The sequence of the output that has written the row. Zero if the row was read.
     sequence: Sequence,
     /// [`Rows::other_writes`] at that time.
     other_writes: u64,
 }
 
-fn size_of(key: &[u8], known: &Known) -> usize {
+fn size_of(key: &[u8], known: &CachedRow) -> usize {
     key.len() + known.value.as_ref().map_or(0, |value| value.len()) + ROW_OVERHEAD_BYTES as usize
+}
+
+/// Identifies one opening of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(in super::super) struct Opening {
+    pub producer_id: ProducerId,
+    pub epoch: Epoch,
+}
+
+/// Identifies one event of an attempt.
+#[derive(Clone, Copy, Default)]
+pub(in super::super) struct PlaceInAttempt {
+    pub attempt: u64,
+    /// How many events of the batch follow this event.
+    pub later_events: usize,
 }
 
 #[derive(Default)]
 struct Partition {
     /// Another worker may have written rows between two openings.
-    opening: (ProducerId, Epoch),
-    /// The first such output when the attempt began.
+    opening: Opening,
+    /// The first unacknowledged output when the attempt began.
     unacknowledged: Sequence,
-    rows: HashMap<Box<[u8]>, Known>,
+    rows: HashMap<Box<[u8]>, CachedRow>,
 }
 
 struct Rows {
@@ -53,11 +75,13 @@ struct Rows {
     offset: Option<Offset>,
     /// The cluster has not answered during this attempt.
     failure: Option<Error>,
-    /// How often other programs were found to have written the table, up to which event that is known, and when to ask again.
+    /// How often other programs were found to have written the table.
     other_writes: u64,
-    checked: (Offset, u64),
-    /// The current attempt, and how many of its events follow the last one that has used the state.
-    place: (u64, usize),
+    /// The last event that this count includes.
+    checked_until: Offset,
+    next_check_ns: u64,
+    /// The last event of the current attempt that has used the state.
+    place: PlaceInAttempt,
     /// The puts of that attempt that later events must see.
     pending: HashMap<Box<[u8]>, Value>,
 }
@@ -70,17 +94,24 @@ pub(in super::super) struct State {
     rows: Mutex<Rows>,
 }
 
+pub(in super::super) struct OpenedState {
+    pub state: Arc<State>,
+    pub has_rows: bool,
+}
+
 impl State {
-    /// Also returns whether the table has rows.
     pub fn open(
         cluster: &Cluster,
-        (consumer, is_shared): (&str, bool),
+        consumer: &str,
+        is_shared: bool,
         table: &str,
-    ) -> Result<(Arc<Self>, bool), Error> {
+    ) -> Result<OpenedState, Error> {
         let mut reader = RowReader::new(cluster)?;
         // Otherwise the first event would show that the client may not read it, or that a node is too old.
         let has_rows = reader.has_rows(table)?;
-        if let Some((other, _)) = cluster.find_states("", table)?.iter().find(|(other, _)| other != consumer)
+        let owners = cluster.find_states("", table)?;
+        if let Some(other) =
+            owners.iter().map(|owner| owner.consumer.as_str()).find(|other| *other != consumer)
         {
             warn(format_args!(
                 "warning: the consumers '{consumer}' and '{other}' have the same table '{table}' as their state, so its rows can be \
@@ -95,14 +126,16 @@ impl State {
             offset: None,
             failure: None,
             other_writes: 0,
-            checked: (Offset::ZERO, 0),
-            place: (0, 0),
+            checked_until: Offset::ZERO,
+            next_check_ns: 0,
+            place: PlaceInAttempt::default(),
             pending: HashMap::new(),
         });
         let table = table.to_owned();
         let consumer = consumer.to_owned();
         let system = Arc::clone(&cluster.system);
-        Ok((Arc::new(Self { table, consumer, is_shared, system, rows }), has_rows))
+        let state = Arc::new(Self { table, consumer, is_shared, system, rows });
+        Ok(OpenedState { state, has_rows })
     }
 
     fn lock(&self) -> MutexGuard<'_, Rows> {
@@ -115,15 +148,10 @@ impl State {
     }
 
     /// An attempt with events of these partitions begins. `find` returns a partition's opening and its first unacknowledged output.
-    pub fn begin(
-        &self,
-        attempt: u64,
-        partitions: u64,
-        find: impl Fn(usize) -> Option<((ProducerId, Epoch), Sequence)>,
-    ) {
+    pub fn begin(&self, attempt: u64, partitions: u64, find: impl Fn(usize) -> Option<(Opening, Sequence)>) {
         let mut rows = self.lock();
         rows.failure = None;
-        rows.place = (attempt, usize::MAX);
+        rows.place = PlaceInAttempt { attempt, later_events: usize::MAX };
         if !rows.pending.is_empty() {
             rows.pending.clear();
         }
@@ -139,14 +167,17 @@ impl State {
         }
     }
 
-    /// `place` has the attempt, and the number of its later events.
+    /// The access of one event to the rows of its partition.
     pub fn of_event(
         self: &Arc<Self>,
         event: &StoredEvent<'_>,
         partition: usize,
-        place: (u64, usize),
+        place: PlaceInAttempt,
     ) -> StateOfEvent {
-        let key = || event.attributes().find(|(name, _)| *name == KEY_ATTRIBUTE).unwrap_or_default().1.into();
+        let key = || {
+            let (_, key) = event.attributes().find(|(name, _)| *name == KEY_ATTRIBUTE).unwrap_or_default();
+            key.into()
+        };
         StateOfEvent { state: Arc::clone(self), partition, place, key: self.is_shared.then(key) }
     }
 
@@ -159,28 +190,33 @@ impl State {
 impl Rows {
     fn get(&mut self, state: &State, partition: usize, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let now_ns = state.system.now_ns();
-        if now_ns >= self.checked.1 {
-            let (written, committed) = self.reader.find_other_write(&state.table, &state.consumer)?;
-            if written == Offset::ZERO && self.checked.0 == Offset::ZERO {
+        if now_ns >= self.next_check_ns {
+            let OtherWrite { written, committed } =
+                self.reader.fetch_other_write(&state.table, &state.consumer)?;
+            if written == Offset::ZERO && self.checked_until == Offset::ZERO {
                 warn(format_args!(
                     "warning: the leader is too old to tell the consumer '{}' of other programs that write its state; upgrade the nodes",
                     state.consumer
                 ));
             }
-            if written > self.checked.0 {
+            if written > self.checked_until {
                 self.other_writes += 1;
                 self.offset = None;
             }
-            self.checked = (committed, now_ns + CHECK_NS);
+            self.checked_until = committed;
+            self.next_check_ns = now_ns + CHECK_NS;
         }
         let Partition { rows, unacknowledged, .. } = &self.partitions[partition];
         if let Some(known) = rows.get(key) {
-            if known.other_writes == self.other_writes || known.sequence >= *unacknowledged {
+            let is_fresh = known.other_writes == self.other_writes;
+            // The cluster may not have an unacknowledged put yet, so a read can't replace its value.
+            if is_fresh || known.sequence >= *unacknowledged {
                 return Ok(known.value.as_deref().map(<[u8]>::to_vec));
             }
             // The read must include this consumer's own put.
             self.offset = self.offset.filter(|_| known.sequence == Sequence::ZERO);
         }
+
         let (row, offset) = self.reader.get(&state.table, key, self.offset)?;
         self.offset.get_or_insert(offset);
         let value = row.map(|row| row.value);
@@ -189,11 +225,14 @@ impl Rows {
     }
 
     fn remember(&mut self, partition: usize, key: &[u8], value: Option<&[u8]>, sequence: Sequence) {
-        let known = Known { value: value.map(Box::from), sequence, other_writes: self.other_writes };
+        let known = CachedRow { value: value.map(Box::from), sequence, other_writes: self.other_writes };
         self.bytes += size_of(key, &known);
         let rows = &mut self.partitions[partition].rows;
         match rows.get_mut(key) {
-            Some(old) => self.bytes -= size_of(key, &std::mem::replace(old, known)),
+            Some(old) => {
+                self.bytes -= size_of(key, old);
+                *old = known;
+            }
             None => drop(rows.insert(key.into(), known)),
         }
     }
@@ -210,7 +249,7 @@ impl Rows {
 pub(in super::super) struct StateOfEvent {
     state: Arc<State>,
     partition: usize,
-    place: (u64, usize),
+    place: PlaceInAttempt,
     /// In a shared consumer: the event's key. It is empty if the event has none.
     key: Option<Box<[u8]>>,
 }
@@ -232,7 +271,7 @@ impl StateOfEvent {
     pub fn put(&self, row: RowChange<'_>) -> Result<(), Error> {
         let mut rows = self.lock_for(row.key)?;
         // The last event finds its own puts in its outputs.
-        if self.place.1 > 0 {
+        if self.place.later_events > 0 {
             rows.pending.insert(row.key.into(), row.value.map(Box::from));
         }
         Ok(())
@@ -252,10 +291,10 @@ impl StateOfEvent {
     fn lock_for(&self, key: &[u8]) -> Result<MutexGuard<'_, Rows>, Error> {
         self.check_key(key)?;
         let mut rows = self.state.lock();
-        if self.place.0 != rows.place.0 {
+        if self.place.attempt != rows.place.attempt {
             return Err(Error::NotBegun);
         }
-        if self.place.1 > rows.place.1 {
+        if self.place.later_events > rows.place.later_events {
             return Err(Error::BadName(format!(
                 "a later event of the batch has used the state '{}' already; get and put for one event after the other",
                 self.table()
@@ -265,7 +304,7 @@ impl StateOfEvent {
         Ok(rows)
     }
 
-    /// Otherwise two partitions could use one row.
+    /// In a shared consumer, a row's key must belong to the event's key. Otherwise two partitions could use one row.
     pub fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         let owner = key.split(|byte| *byte == b'|').next().unwrap_or_default();
         let Some(own) = self.key.as_deref().filter(|own| own.is_empty() || *own != owner) else {

@@ -1,4 +1,7 @@
 //! Lists and cancels delayed events.
+//!
+//! A timer is a row in its topic's table of timers. A plain delete would not show whether the timer had fired before, so a cancel uses
+//! compare-and-set.
 
 use std::fmt;
 use std::sync::Arc;
@@ -71,12 +74,15 @@ impl Timers {
             let pages = self.0.read(|reader| reader.read_pages(read, count_max))?;
             Ok::<_, Error>(pages.rows.into_iter().filter_map(Timer::of).peekable())
         };
-        let mut lists = [read(DueClock::Log)?, read(DueClock::Unix)?];
+        // The nodes sort the timers of each clock separately, so the two lists are merged by the remaining time.
+        let mut log_timers = read(DueClock::Log)?;
+        let mut unix_timers = read(DueClock::Unix)?;
         let now_unix_ns = self.0.cluster.system.unix_ns();
         let merged = std::iter::from_fn(|| {
             let left = |timer: &Timer| timer.due.remaining_at(now_unix_ns);
-            let [log, unix] = lists.each_mut().map(|list| list.peek().map_or(Duration::MAX, left));
-            lists[usize::from(unix < log)].next()
+            let log_left = log_timers.peek().map_or(Duration::MAX, left);
+            let unix_left = unix_timers.peek().map_or(Duration::MAX, left);
+            if unix_left < log_left { unix_timers.next() } else { log_timers.next() }
         });
         Ok(merged.take(count_max).collect())
     }

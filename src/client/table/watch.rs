@@ -1,4 +1,8 @@
 //! All rows of a table at one offset, and the changes after it.
+//!
+//! A large table is read in pages, and can change between them. So the pages alone may show a state that never existed. The client
+//! reads the log from the first page's offset to the last page's offset, and applies those changes. A [`Watcher`] then continues with
+//! the same subscription, so it misses no change.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,7 +41,7 @@ pub enum Change {
 /// Follows a table. See [`Table::watch`].
 pub struct Watcher {
     rows: std::vec::IntoIter<Row>,
-    /// Until it is returned.
+    /// The offset for [`Change::CaughtUp`], until that is returned.
     mark: Option<Offset>,
     prefix: Vec<u8>,
     log: Subscriber,
@@ -139,13 +143,14 @@ impl Table {
     /// # Errors
     /// As for [`get`](Self::get).
     pub fn list(&mut self, prefix: impl AsRef<[u8]>) -> Result<Vec<Row>, Error> {
-        Ok(self.list_with_offset(prefix.as_ref())?.0)
+        let (rows, _) = self.list_with_offset(prefix.as_ref())?;
+        Ok(rows)
     }
 
     /// Also returns the last event that the rows include.
     #[doc(hidden)]
     pub fn list_with_offset(&mut self, prefix: &[u8]) -> Result<(Vec<Row>, u64), Error> {
-        self.collect(prefix, false).map(|(pages, _)| (pages.rows, pages.offsets.1.0))
+        self.collect(prefix, false).map(|(pages, _)| (pages.rows, pages.last_applied.0))
     }
 
     /// Reads the same rows as [`list`](Self::list), and follows their changes.
@@ -171,7 +176,7 @@ impl Table {
     pub fn watch(&mut self, prefix: impl AsRef<[u8]>) -> Result<Watcher, Error> {
         let (pages, log) = self.collect(prefix.as_ref(), true)?;
         let rows = pages.rows.into_iter();
-        let mark = Some(pages.offsets.1);
+        let mark = Some(pages.last_applied);
         let prefix = prefix.as_ref().to_vec();
         Ok(Watcher { rows, mark, prefix, log: log.expect("it was requested"), was_expiry: false })
     }
@@ -182,11 +187,11 @@ impl Table {
         let started = self.cluster().start_stopwatch();
         loop {
             let mut pages = self.pool.read(|reader| reader.read_pages(read, usize::MAX))?;
-            if pages.offsets.0 == pages.offsets.1 && !needs_log {
+            if pages.first_applied == pages.last_applied && !needs_log {
                 return Ok((pages, None));
             }
             match self.catch_up(&mut pages, prefix) {
-                // Retention was faster.
+                // Retention has deleted the changes since the first page, so all pages are read again.
                 Err(Error::Trimmed { .. }) if started.elapsed() < self.cluster().timeout => {}
                 log => return Ok((pages, Some(log?))),
             }
@@ -195,7 +200,8 @@ impl Table {
 
     /// Applies the events between the first page and the last one. Those that a page has already are applied again, in order.
     fn catch_up(&self, pages: &mut Pages, prefix: &[u8]) -> Result<Subscriber, Error> {
-        let (first, last) = pages.offsets;
+        let first = pages.first_applied;
+        let last = pages.last_applied;
         let mut log =
             self.cluster().subscribe_to_keys(StartAt::Offset(first.next().0), &self.name, prefix)?;
         log.end_before(last.next().0);

@@ -194,7 +194,7 @@ fn check_can_use_the_publisher() {
 }
 
 fn wait_until_thread_sleeps(cluster: &FakeCluster, publisher: &SharedPublisher) {
-    cluster.wait("the thread sleeps", |_| publisher.thread_activity().1);
+    cluster.wait("the thread sleeps", |_| publisher.is_thread_sleeping());
 }
 
 #[test]
@@ -204,9 +204,9 @@ fn lone_caller_needs_no_thread() {
     wait_until_thread_sleeps(&cluster, &publisher);
     // Now and then the thread looks after the connections, or takes over a slow call.
     let is_alone = |_: &u8| {
-        let (turns, _) = publisher.thread_activity();
+        let turns = publisher.thread_turns();
         publisher.publish(Event::new("t", "")).unwrap();
-        publisher.thread_activity() == (turns, true)
+        publisher.is_thread_sleeping() && publisher.thread_turns() == turns
     };
     let alone = (0..EVENTS).filter(is_alone).count();
     assert!(alone > usize::from(EVENTS / 2), "{alone} calls");

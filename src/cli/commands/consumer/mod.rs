@@ -135,7 +135,7 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
 /// Older nodes have no states. The table is only a hint, so no failure here is one of the command.
 fn find_state(cluster: &Cluster, name: &str) -> Option<String> {
     let states = cluster.clone().with_timeout(ANSWER_TIMEOUT).find_states(consumer_of(name), "");
-    states.ok()?.pop().map(|(_, table)| table)
+    states.ok()?.pop().map(|owner| owner.table)
 }
 
 fn reset(options: &ConsumerResetOptions) -> Outcome {

@@ -1,6 +1,10 @@
 //! The events that the program holds: how they are collected, and how they are finished, fail or come again.
 //!
 //! A single event is a batch of one. The partitions of all held events count as running, so their positions stay before them.
+//!
+//! An *attempt* lasts from `begin` to `commit` or `fail`. A program that an event kills can't report the failure. So for events that
+//! may have killed an earlier program, `prepare` stores a count before the attempt begins; `../attempts.rs` has the rules. This file
+//! changes the held events and the progress of their partitions, and adds requests to the leader's queue.
 
 use std::time::Duration;
 
@@ -10,12 +14,13 @@ use crate::client::consumer::advances::Advances;
 use crate::client::consumer::attempts::{Attempts, Care};
 use crate::client::consumer::leader_queue::Deadline;
 use crate::client::consumer::outputs::{Outputs, is_dead_letter_topic};
-use crate::client::consumer::partitions::{Failure, State};
+use crate::client::consumer::partitions::{Failure, Progress, State};
 use crate::client::consumer::readers::{Found, Readers};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::subscriber::{KeptEvent, StoredEvent};
 use crate::client::system::ns;
+use crate::client::table::{Opening, PlaceInAttempt};
 use crate::entry::partitions_in;
 
 /// A batch takes no more events once it has this many bytes.
@@ -37,7 +42,7 @@ enum Stage {
     Returned,
     /// A batch takes more events until this time.
     Collecting(Deadline),
-    /// It takes no more, but the program doesn't have it yet.
+    /// The batch takes no more events, but the program doesn't have it yet.
     Complete,
     Attempt,
 }
@@ -46,7 +51,7 @@ enum Stage {
 pub(super) struct Held {
     stage: Stage,
     events: Vec<Found>,
-    /// Those of a batch, until the program gets them. The copy of a single one stays, because it can fail.
+    /// Copies of a batch's events, until the program gets them. The copy of a single event stays, because that event can fail.
     copies: Vec<KeptEvent>,
     bytes: usize,
     /// How often a single event was tried before.
@@ -92,8 +97,8 @@ impl Engine {
     /// The events that `next` has returned are done. The last one is only if it is before this offset; otherwise it comes again.
     pub fn finish_returned(&mut self, offset: u64) {
         if let (Stage::Returned, &[last]) = (self.held.stage, &self.held.events[..]) {
-            self.partitions
-                .finish_running((last.offset.0 >= offset).then_some((last.partition, last.offset)));
+            let repeated = (last.offset.0 >= offset).then_some((last.partition, last.offset));
+            self.partitions.finish_running(repeated);
             self.end_events();
         }
     }
@@ -117,6 +122,7 @@ impl Engine {
         if !self.collect(readers, size, deadline)? {
             return self.receive(readers).map(|()| None);
         }
+
         let first = self.held.events[0];
         self.held.stage = Stage::Attempt;
         self.held.number += 1;
@@ -133,7 +139,10 @@ impl Engine {
         }
         self.note_event(first.offset);
         if let Some(state) = &self.state {
-            let describe = |it: &Advances| ((it.producer_id(), it.epoch()), it.first_unacknowledged());
+            let describe = |advances: &Advances| {
+                let opening = Opening { producer_id: advances.producer_id(), epoch: advances.epoch() };
+                (opening, advances.first_unacknowledged())
+            };
             let all = self.leader.requests().advances();
             state.begin(self.held.number, self.partitions.running(), |partition| {
                 all.get(partition).map(describe)
@@ -146,8 +155,8 @@ impl Engine {
     pub fn outputs_of(&self, place: usize, event: &StoredEvent<'_>) -> Outputs {
         let Found { partition, offset, .. } = self.held.events[place];
         let number = self.held.number;
-        let later = self.held.events.len() - 1 - place;
-        let state = self.state.as_ref().map(|state| state.of_event(event, partition, (number, later)));
+        let in_attempt = PlaceInAttempt { attempt: number, later_events: self.held.events.len() - 1 - place };
+        let state = self.state.as_ref().map(|state| state.of_event(event, partition, in_attempt));
         let outputs = self.leader.outputs_of(partition, offset, self.held.before);
         outputs.of_attempt(number, self.takeover == Takeover::Begun, state)
     }
@@ -157,9 +166,12 @@ impl Engine {
         let events = self.held.copies.iter().filter_map(KeptEvent::event);
         let outputs = events.enumerate().map(|(place, event)| self.outputs_of(place, &event)).collect();
         let copies = &mut self.held.copies;
-        (if copies.len() == 1 { copies.clone() } else { std::mem::take(copies) }, outputs)
+        // A single event can be retried or become a dead letter, and both need its copy.
+        let events = if copies.len() == 1 { copies.clone() } else { std::mem::take(copies) };
+        (events, outputs)
     }
 
+    /// Holds events until an attempt can begin. False: the time is over, or a waker has ended the wait.
     fn collect(&mut self, readers: &mut Readers, size: Size, deadline: Deadline) -> Result<bool, Error> {
         loop {
             if self.held.stage == Stage::Complete {
@@ -168,13 +180,15 @@ impl Engine {
                     return Ok(false);
                 }
                 let own = self.partitions.all_in(State::Open) & self.worker().lease().assigned();
-                if self.partitions.running() & !own != 0 || !self.leader.is_allowed() {
+                let has_lost_partition = self.partitions.running() & !own != 0;
+                if has_lost_partition || !self.leader.is_allowed() {
                     self.put_back();
                 } else if !self.is_draining {
                     return Ok(true);
                 }
                 continue;
             }
+
             let due = self.held.due();
             let Some(found) =
                 self.find_event(readers, due.map_or(deadline, |due| due.min(deadline)), false)?
@@ -188,6 +202,7 @@ impl Engine {
             if self.leader.take_woken() {
                 return Ok(false);
             }
+
             let is_alone = size.events_max == 1 || self.is_suspect(found);
             let events_max = if is_alone { 1 } else { self.search.limit(size.events_max) };
             if self.held.events.len() >= events_max {
@@ -199,11 +214,11 @@ impl Engine {
                 readers.pass(found, &mut self.partitions);
                 self.held.bytes += copy.bytes();
                 self.held.copies.push(copy);
-                self.held.stage =
-                    match self.held.events.len() < events_max && self.held.bytes < BATCH_BYTES_MAX {
-                        true => Stage::Collecting(due.unwrap_or_else(|| self.leader.deadline_after(wait))),
-                        false => Stage::Complete,
-                    };
+                let has_space = self.held.events.len() < events_max && self.held.bytes < BATCH_BYTES_MAX;
+                self.held.stage = match has_space {
+                    true => Stage::Collecting(due.unwrap_or_else(|| self.leader.deadline_after(wait))),
+                    false => Stage::Complete,
+                };
             }
         }
     }
@@ -214,20 +229,20 @@ impl Engine {
 
     /// How this event is counted if it kills the program. Only the first events after an opening can have killed the last program,
     /// because the stored position is never much older.
-    pub(super) fn care(&self, partition: usize, offset: Offset) -> Care {
+    pub(super) fn crash_counting(&self, partition: usize, offset: Offset) -> Care {
         let size = self
             .size
             .filter(|size| self.done_since_opening.saturating_sub(REPEATED_EVENTS_MAX) < size.events_max);
-        let care = |size: Size| {
+        let crash_counting = |size: Size| {
             let inherited = self.partitions.inherited(partition, offset, self.leader.last_turn_ns())?;
-            Some(self.policy.with_count(inherited).care(size.wait.is_some()))
+            Some(self.policy.with_count(inherited).crash_counting(size.wait.is_some()))
         };
-        size.and_then(care).unwrap_or(Care::None)
+        size.and_then(crash_counting).unwrap_or(Care::None)
     }
 
     /// Whether the event needs an attempt of its own.
     fn is_suspect(&self, Found { partition, offset, .. }: Found) -> bool {
-        match (self.care(partition, offset), self.attempts(partition)) {
+        match (self.crash_counting(partition, offset), self.attempts(partition)) {
             (Care::Mark(mark), attempts) => {
                 attempts.count() >= mark || self.partitions.failure(partition).is_some()
             }
@@ -252,7 +267,8 @@ impl Engine {
         let needs_pause = self.partitions.resume(partition) && attempts.resume();
         self.partitions.set_attempts(partition, attempts.count());
         // The only attempt may have been that of a batch, in which another event has ended the program.
-        if attempts.are_exhausted() && !(size.wait.is_some() && attempts.count() == 1) {
+        let may_be_batch_attempt = size.wait.is_some() && attempts.count() == 1;
+        if attempts.are_exhausted() && !may_be_batch_attempt {
             self.give_up(readers, found, "the program ended before the event was done", false)?;
             return Ok(false);
         }
@@ -260,12 +276,12 @@ impl Engine {
             self.retry_later(readers, found, attempts.count());
             return Ok(false);
         }
+
         let requested = self.partitions.requested(partition);
-        match self.care(partition, offset) {
-            Care::OneByOne if requested != (offset, attempts.next()) => {
-                self.store(partition, attempts.next())
-            }
-            Care::Mark(mark) if requested.1 < mark || !self.partitions.is_marked(partition) => {
+        let with_this_attempt = || Progress { position: offset, attempts: attempts.next() };
+        match self.crash_counting(partition, offset) {
+            Care::OneByOne if requested != with_this_attempt() => self.store(partition, attempts.next()),
+            Care::Mark(mark) if requested.attempts < mark || !self.partitions.is_marked(partition) => {
                 let open = self.partitions.all_in(State::Open);
                 self.store_each(open);
                 // A `flush` removes the marks. If the next one is lost, the next program begins nearer to the bad event.
@@ -301,8 +317,7 @@ impl Engine {
 
     /// Whether these are all outputs of the current attempt.
     pub fn is_current(&self, all: &[Outputs]) -> bool {
-        let is_own =
-            |(outputs, found): (&Outputs, &Found)| outputs.attempt() == (self.held.number, found.offset);
+        let is_own = |(outputs, found): (&Outputs, &Found)| outputs.belong_to(self.held.number, found.offset);
         self.held.is_attempt()
             && all.len() == self.held.events.len()
             && all.iter().zip(&self.held.events).all(is_own)
@@ -333,6 +348,7 @@ impl Engine {
                 due |= self.finish(readers, found, outputs);
             }
         }
+
         self.search.note_success(self.held.events.len());
         self.policy.set_outage(false);
         if self.takeover == Takeover::Begun {
@@ -356,7 +372,7 @@ impl Engine {
         }
         // Outputs remove the mark. And a stored attempt would count if an event of another partition kills the process.
         let attempts = self.marked_attempts(partition);
-        let is_outdated = self.partitions.requested(partition).1 != attempts;
+        let is_outdated = self.partitions.requested(partition).attempts != attempts;
         if is_outdated {
             self.store(partition, attempts);
         }
@@ -384,6 +400,7 @@ impl Engine {
             self.put_back();
             return Ok(());
         }
+
         let ended = if is_rejected || self.attempts(found.partition).are_exhausted() {
             self.give_up(readers, found, error, is_rejected)
         } else {
@@ -426,6 +443,10 @@ impl Engine {
         error: &str,
         is_rejected: bool,
     ) -> Result<(), Error> {
+        assert!(
+            is_rejected || self.attempts(found.partition).are_exhausted(),
+            "an event is given up only after a rejection or its last attempt"
+        );
         let copy = self.copy_of(readers, found);
         let event = copy.event().expect("it was checked");
         let name = self.leader.requests().worker().name();
@@ -478,10 +499,9 @@ impl Engine {
             (true, _) => {}
             (false, _) => {
                 for partition in partitions_in(self.partitions.failed()) {
-                    let failure = self.partitions.failure(partition);
-                    failure
-                        .into_iter()
-                        .for_each(|failure| self.partitions.take_back(partition, failure.before));
+                    if let Some(failure) = self.partitions.failure(partition) {
+                        self.partitions.take_back(partition, failure.before);
+                    }
                 }
             }
         }

@@ -1,4 +1,10 @@
 //! Waits for the next event that the program may have.
+//!
+//! An event that has arrived is not enough. Its partition must still belong to this program, the lease must be valid, and enough
+//! positions must be stored. So one loop moves the readers, takes the leader's answers, and checks these conditions.
+//!
+//! If a reader meets deleted events (a *gap*), the call doesn't fail at once, because an operator may have reset the consumer. The
+//! engine first confirms its positions, and asks the leader which missing events the consumer may skip (*pass*).
 
 use std::time::Duration;
 
@@ -18,18 +24,18 @@ const PASSING_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const PASSING_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Engine {
-    /// `None`: the time is over, or a waker has ended the wait. `is_hurried`: a failed event comes again without its pause.
+    /// `None`: the time is over, or a waker has ended the wait. `skips_pause`: a failed event comes again without its pause.
     pub(super) fn find_event(
         &mut self,
         readers: &mut Readers,
         deadline: Deadline,
-        is_hurried: bool,
+        skips_pause: bool,
     ) -> Result<Option<Found>, Error> {
         self.leader.check()?;
         self.mode = Mode::Active;
         let mut wait = None;
         loop {
-            let found = self.search(readers, wait.take(), is_hurried)?;
+            let found = self.search(readers, wait.take(), skips_pause)?;
             if readers.front_mut().take_other_ready() {
                 self.leader.turn(Duration::ZERO)?;
             }
@@ -53,6 +59,7 @@ impl Engine {
                 None if self.is_plan_due() => continue,
                 _ => {}
             }
+
             // Without an event, a consumer needs no leader.
             let needs_leader = !is_allowed && (found.is_some() || !self.leader.is_connected());
             let left = self.leader.until(deadline);
@@ -72,7 +79,8 @@ impl Engine {
     }
 
     fn forget_old_passing(&mut self, readers: &mut Readers) {
-        if std::mem::take(&mut self.has_new_partition) {
+        if self.has_new_partition {
+            self.has_new_partition = false;
             readers.set_passing(Passing::NONE);
             self.passing_question = None;
         }
@@ -96,7 +104,7 @@ impl Engine {
         &mut self,
         readers: &mut Readers,
         wait: Option<Duration>,
-        is_hurried: bool,
+        skips_pause: bool,
     ) -> Result<Option<Found>, Error> {
         if let Some(wait) = wait {
             let received = readers.receive(wait);
@@ -109,7 +117,7 @@ impl Engine {
         self.arrange(readers);
         // Only the pause after a failure needs the clock. At `u64::MAX`, each pause is over.
         let has_failure = self.partitions.failed() != 0;
-        let now_ns = if has_failure && !is_hurried { self.leader.now_ns() } else { u64::MAX };
+        let now_ns = if has_failure && !skips_pause { self.leader.now_ns() } else { u64::MAX };
         let found = readers.search(&mut self.partitions, now_ns);
         self.leader.requests_mut().set_passed(readers.passed());
         let found = self.note_gap(readers, found)?;
@@ -140,8 +148,10 @@ impl Engine {
         self.update()?;
         let limit = self.leader.prepare_wait()?;
         let leader = &self.leader;
-        let held = match () {
-            () if self.has_news() => Some(Duration::ZERO),
+
+        // `None`: the program can take an event now. Otherwise events that have arrived don't end the wait, and this is its limit.
+        let blocked_for = match () {
+            () if self.has_partition_changes() => Some(Duration::ZERO),
             () if self.needs_answers() => Some(leader.until_no_progress()),
             // An event that the program has comes again only if the program gives it up, so it is no reason to wake it.
             () if self.held.is_attempt() => Some(Duration::MAX),
@@ -154,9 +164,9 @@ impl Engine {
             }
         };
         let retry = self.partitions.next_retry();
-        let retry = retry.map(|(at_ns, _)| Duration::from_nanos(at_ns.saturating_sub(leader.now_ns())));
-        let until_event = readers.prepare_wait(&self.partitions, held.is_none());
-        Ok(held.or(retry).unwrap_or(Duration::MAX).min(until_event).min(limit).min(self.until_due()))
+        let retry = retry.map(|retry| Duration::from_nanos(retry.at_ns.saturating_sub(leader.now_ns())));
+        let until_event = readers.prepare_wait(&self.partitions, blocked_for.is_none());
+        Ok(blocked_for.or(retry).unwrap_or(Duration::MAX).min(until_event).min(limit).min(self.until_due()))
     }
 
     /// The program waits for the descriptor, for at most the returned time. Meanwhile the thread must not take what arrives.
@@ -194,7 +204,7 @@ impl Engine {
         let question = self.passing_question.take();
         if !limit.is_zero() {
             let cluster = self.cluster().clone().with_timeout(limit.max(PASSING_TIMEOUT_MIN).min(timeout));
-            return Admin::new(&cluster)?.find_passing(self.worker().name(), open).map(Some);
+            return Admin::new(&cluster)?.fetch_passing(self.worker().name(), open).map(Some);
         }
         let mut question = match question {
             Some(question) => question,
@@ -228,9 +238,11 @@ impl Engine {
             readers.note_gap(error, &mut self.partitions);
             return Ok(());
         };
-        if readers.set_passing(passing) && !passing.is_none() {
+        let has_changed = readers.set_passing(passing);
+        if has_changed && !passing.is_none() {
             return Ok(());
         }
+
         let partitions = &self.partitions;
         let requests = self.leader.requests();
         let open = partitions.all_in(State::Open);
@@ -245,6 +257,7 @@ impl Engine {
         } else {
             requests.name_of(lowest)
         };
+
         let cluster = self.leader.cluster();
         let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
         // The reader's node may be behind, and its answer comes only after the events that were sent before it.

@@ -1,4 +1,10 @@
 //! The part of a consumer that calls and its thread share: it opens and leaves partitions, and decides when positions are stored.
+//!
+//! A round trip for each event would be slow. So positions are stored without waiting: with outputs, after a time, or after a number of
+//! events. A call waits only if a crash would repeat too many events, too many outputs wait, or the engine is *draining*. It drains
+//! (waits for all answers) after an opening, when others may have changed the positions, and when an attempt must be stored first.
+//!
+//! The files of this folder all change the one [`Engine`], under the lock of `background.rs`.
 
 mod attempt;
 mod find;
@@ -13,11 +19,11 @@ pub(super) use self::attempt::Size;
 use super::attempts::{Attempts, Care, Search};
 use super::leader_queue::{Deadline, LeaderQueue};
 use super::outputs::Outputs;
-use super::partitions::{Partitions, State};
+use super::partitions::{CrashWindow, Partitions, Progress, State};
 use super::pending::{PendingPosition, describe_early_end};
 use super::readers::Readers;
 use super::reports::Reports;
-use super::worker::Worker;
+use super::worker::{ChangeCounts, Worker};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::client::admin::{Admin, Pending};
@@ -58,7 +64,7 @@ enum Takeover {
     None,
     /// A partition was opened since the last attempt began.
     Opened,
-    /// One was opened before that attempt, and no attempt has succeeded since.
+    /// A partition was opened before that attempt, and no attempt has succeeded since.
     Begun,
 }
 
@@ -96,7 +102,7 @@ pub(super) struct Engine {
     stored_ns: u64,
     event_ns: u64,
     /// The value of [`Worker::changes`] when the positions were last confirmed.
-    changes: (u32, u32),
+    changes: ChangeCounts,
     reports: Reports,
     pending_position: Arc<PendingPosition>,
     standby: Weak<Standby>,
@@ -123,7 +129,7 @@ impl Engine {
             takeover: Takeover::None,
             stored_ns: 0,
             event_ns: 0,
-            changes: (0, 0),
+            changes: ChangeCounts::default(),
             reports: Reports::default(),
             standby: Weak::new(),
         }
@@ -249,16 +255,19 @@ impl Engine {
 
     /// Opens and leaves partitions, as the leader's answers say.
     fn follow(&mut self) -> Result<(), Error> {
-        while self.has_news() {
+        while self.has_partition_changes() {
             self.take_answers()?;
             self.leader.requests_mut().cancel_unwanted_opens();
             let assigned = self.worker().lease().assigned();
             let requests = self.leader.requests();
             self.partitions.change(!requests.opening(), State::Opening, State::Closed);
             self.partitions.change(!requests.storing(), State::Leaving, State::Closed);
+
+            // The next worker continues at the stored position, so a partition stays held until that request is answered.
             let unassigned = self.partitions.all_in(State::Open) & !assigned & !self.partitions.running();
             partitions_in(unassigned).for_each(|it| self.store(it, self.partitions.attempts(it)));
             self.partitions.change(unassigned, State::Open, State::Leaving);
+
             let new = assigned & !self.partitions.held();
             self.partitions.change(new, State::Closed, State::Opening);
             self.leader.open(new);
@@ -275,7 +284,7 @@ impl Engine {
     }
 
     /// Whether [`follow`](Self::follow) has something to do.
-    fn has_news(&self) -> bool {
+    fn has_partition_changes(&self) -> bool {
         let partitions = &self.partitions;
         let requests = self.leader.requests();
         let worker = self.worker();
@@ -286,8 +295,9 @@ impl Engine {
             || partitions.all_in(State::Leaving) & !requests.storing() != 0;
         let unwanted =
             partitions.all_in(State::Open) & !partitions.running() & !assigned | requests.unwanted_opens();
+        let unopened = assigned & !held;
         is_answered
-            || unwanted | assigned & !held != 0
+            || unwanted | unopened != 0
             || worker.held() != held
             || worker.changes() != self.changes
             || (worker.is_shared() && worker.refusal().is_some())
@@ -311,7 +321,8 @@ impl Engine {
         }
         self.close_lost_partitions();
         let changes = self.worker().changes();
-        if std::mem::replace(&mut self.changes, changes) != changes {
+        if self.changes != changes {
+            self.changes = changes;
             self.confirm_positions();
         }
         let opened = self.leader.requests_mut().take_opened();
@@ -340,7 +351,9 @@ impl Engine {
         self.reports.on_takeover(self.leader.requests().worker().name(), position);
         // A later event can't have ended the program before. A leader that divides no work doesn't report its last one.
         let last = self.worker().refusal().map_or(self.worker().last_offset(), |_| Offset(u64::MAX));
-        self.partitions.open(partition, opened, position, (self.leader.now_ns() + COUNTED_NS, last));
+        let crash_window = CrashWindow { until_ns: self.leader.now_ns() + COUNTED_NS, last_offset: last };
+        self.partitions.open(partition, opened, position, crash_window);
+
         // The program may read its own outputs at the next event.
         self.takeover = Takeover::Opened;
         self.is_draining = true;
@@ -348,7 +361,9 @@ impl Engine {
         self.stored_ns = self.leader.now_ns();
         self.has_new_partition = true;
         self.worker_mut().note_opened(position);
-        self.standby.upgrade().iter().for_each(|standby| standby.note_takeover());
+        if let Some(standby) = self.standby.upgrade() {
+            standby.note_takeover();
+        }
         // Otherwise a restart could begin elsewhere.
         self.store_each(1 << partition);
     }
@@ -423,7 +438,7 @@ impl Engine {
 
     /// The attempts to store while the program works.
     fn marked_attempts(&self, partition: usize) -> u32 {
-        match self.care(partition, self.partitions.position(partition)) {
+        match self.crash_counting(partition, self.partitions.position(partition)) {
             Care::Mark(mark) => self.partitions.attempts(partition).max(mark),
             Care::None | Care::OneByOne => self.partitions.attempts(partition),
         }
@@ -431,7 +446,8 @@ impl Engine {
 
     /// Adds a request for the position, unless that was requested already.
     fn store(&mut self, partition: usize, attempts: u32) {
-        if self.partitions.requested(partition) != (self.partitions.position(partition), attempts) {
+        let progress = Progress { position: self.partitions.position(partition), attempts };
+        if self.partitions.requested(partition) != progress {
             self.request(partition, attempts, None);
         }
     }
@@ -459,7 +475,7 @@ impl Engine {
         }
     }
 
-    /// The same, and waits a little. If this fails, events are repeated.
+    /// Requests all positions, and waits a little for the answers. If this fails, events are repeated.
     fn store_last(&mut self, extra: u32) {
         if self.leader.check().is_ok() && self.follow().is_ok() {
             self.store_all(extra);
@@ -474,7 +490,7 @@ impl Engine {
         self.pending_position.set(self.partitions.returned() + load.done() + load.bytes() > 0);
     }
 
-    /// Its requests are dropped now.
+    /// Call this before the unanswered requests are dropped.
     fn warn_of_unstored_work(&self) {
         let name = self.worker().name();
         let load = self.leader.requests().load();

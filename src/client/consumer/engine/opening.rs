@@ -31,8 +31,13 @@ impl Engine {
         self.leader.tolerate_refusals();
         self.worker_mut().end_creation();
         let stands_by = !self.worker().is_shared() && self.partitions.all_in(State::Open) == 0;
-        // A table is never an old state.
-        Ok((stands_by && self.state.is_none()).then(standby).inspect(|it| self.standby = Arc::downgrade(it)))
+        // A state in a table is read again after a takeover, so only a state in memory needs the check of `Standby`.
+        if !stands_by || self.state.is_some() {
+            return Ok(None);
+        }
+        let standby = standby();
+        self.standby = Arc::downgrade(&standby);
+        Ok(Some(standby))
     }
 
     /// Waits until the assigned partitions are open, or another program is known to have some.
@@ -71,7 +76,7 @@ impl Engine {
         Ok(())
     }
 
-    /// So deleted events are an error of this call already.
+    /// Waits until a node accepts the subscription, so that opening the consumer already reports deleted events.
     fn wait_for_subscription(&mut self, readers: &mut Readers) -> Result<(), Error> {
         self.arrange(readers);
         while readers.front().is_subscribing() {
