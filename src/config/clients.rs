@@ -1,4 +1,4 @@
-//! Reads the file of `security.clients`.
+//! Parses the file of `security.clients`, which says what each client with a certificate may do. The caller reads the file.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -35,7 +35,8 @@ pub fn parse_clients(text: &str) -> Result<Clients, String> {
             };
             return Err(at(start, &format!("'{name}' is no table; {advice}")));
         };
-        let permissions = read_permissions(permissions).map_err(|(offset, problem)| at(offset, &problem))?;
+        let permissions =
+            read_permissions(permissions).map_err(|Mistake { offset, problem }| at(offset, &problem))?;
         clients.insert(name.get_ref().to_string(), permissions);
     }
     Ok(clients)
@@ -52,11 +53,20 @@ pub fn find_foreign_wildcards(clients: &Clients) -> Vec<String> {
     clients.iter().flat_map(of_client).collect()
 }
 
-fn read_permissions(table: &DeTable<'_>) -> Result<ClientPermissions, (usize, String)> {
+/// A mistake in the table of a client.
+struct Mistake {
+    /// The position in the file, in bytes.
+    offset: usize,
+    problem: String,
+}
+
+fn read_permissions(table: &DeTable<'_>) -> Result<ClientPermissions, Mistake> {
     let mut permissions = ClientPermissions::default();
     for (key, value) in table {
-        let invalid =
-            |expected: &str| (value.span().start, format!("{}: expected {expected}", key.get_ref()));
+        let invalid = |expected: &str| Mistake {
+            offset: value.span().start,
+            problem: format!("{}: expected {expected}", key.get_ref()),
+        };
         let topics = || read_list(value, read_topics).ok_or_else(|| invalid("topics such as [\"orders.*\"]"));
         match key.get_ref().as_ref() {
             "admin" => {
@@ -75,14 +85,15 @@ fn read_permissions(table: &DeTable<'_>) -> Result<ClientPermissions, (usize, St
             }
             other => {
                 let known = KEYS.map(|key| format!("`{key}`")).join(", ");
-                return Err((key.span().start, format!("unknown key `{other}`; known here: {known}")));
+                let problem = format!("unknown key `{other}`; known here: {known}");
+                return Err(Mistake { offset: key.span().start, problem });
             }
         }
     }
     Ok(permissions)
 }
 
-/// `None`: it is no list, or has a value that `read` refuses.
+/// `None`: the value is no list, or has an item that `read` refuses.
 fn read_list<T>(value: &Spanned<DeValue<'_>>, read: fn(&str) -> Option<T>) -> Option<Vec<T>> {
     value.get_ref().as_array()?.iter().map(|item| read(item.get_ref().as_str()?)).collect()
 }

@@ -1,4 +1,6 @@
-//! Reads the TOML file, without checking its values.
+//! Parses the TOML file into raw settings. This step refuses unknown keys, and `validate.rs` checks the values.
+//!
+//! Each value keeps its line number, so that a later error can point to the line.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};

@@ -1,4 +1,7 @@
 //! Unchecked settings: all keys are optional, and each value has its source.
+//!
+//! The file, the environment and the flags are merged in this form first. So one check covers all sources, and an error can name
+//! the source of the bad value.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +68,7 @@ impl RawSettings {
     pub(super) fn origins(mut self) -> BTreeMap<String, String> {
         let fields = self.fields.into_iter().map(|(key, field)| (key.to_owned(), field.place));
         let mut origins: BTreeMap<String, String> = fields.collect();
-        // They are shown in the order of their ids.
+        // Checked settings list the nodes in the order of their ids.
         self.nodes.sort_by_key(RawNode::id);
         for (at, node) in self.nodes.into_iter().enumerate() {
             let fields = node.fields.into_iter();
@@ -91,7 +94,7 @@ impl RawSettings {
 
     /// Overwrites keys from the environment, then from the flags.
     pub(super) fn overwrite(mut self, environment: &[(String, String)], flags: &[Flag]) -> Self {
-        // Containers often get an empty variable for one that is not set.
+        // In containers, a variable that is not set often arrives as an empty text.
         for (name, value) in environment.iter().filter(|(_, value)| !value.is_empty()) {
             self.set(|key| variable_name(key) == *name, name, value);
         }

@@ -1,4 +1,6 @@
-//! What follows from the settings of a node.
+//! Loads [`Settings`], and derives values from them: addresses, the cluster's id and the first log entry.
+//!
+//! The struct and its keys are in `src/base/settings/`, because lower layers need them too.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,6 +12,7 @@ use crate::base::settings::{LogSettings, NodeAddresses, Settings, Token};
 use crate::entry::{CLUSTER_VERSION_FIRST, Configuration, Member, MemberAddresses};
 
 use super::error::ConfigError;
+use super::file::File;
 use super::raw::Flag;
 use super::sources::{Sources, read_settings};
 
@@ -68,6 +71,7 @@ impl Settings {
         environment: &[(String, String)],
         flags: &[Flag],
     ) -> Result<Self, ConfigError> {
+        let file = file.map(|(name, text)| File { name, text });
         super::validate::validate(&read_settings(file, environment, flags)?)
     }
 

@@ -25,6 +25,12 @@ pub struct Sources {
     pub flags: Vec<Flag>,
 }
 
+struct LoadedFile {
+    /// The path, for errors.
+    name: String,
+    text: String,
+}
+
 impl Sources {
     /// `file` and the environment of this process. Unknown variables with our prefix only cause a warning, because
     /// Kubernetes sets `TERCET_PORT` for a service named `tercet`.
@@ -67,13 +73,13 @@ impl Sources {
 
     /// Reads everything once: the file may be a pipe.
     pub(super) fn read(&self) -> Result<RawSettings, ConfigError> {
-        let file = self.read_file()?;
-        let file = file.as_ref().map(|(name, text)| (name.as_str(), text.as_str()));
+        let loaded = self.read_file()?;
+        let file = loaded.as_ref().map(|LoadedFile { name, text }| File { name, text });
         read_settings(file, &self.environment, &self.flags)
     }
 
-    /// Reads the file's text.
-    fn read_file(&self) -> Result<Option<(String, String)>, ConfigError> {
+    /// `None`: these sources have no file.
+    fn read_file(&self) -> Result<Option<LoadedFile>, ConfigError> {
         let Some(path) = &self.file else { return Ok(None) };
         let file = path.display().to_string();
         let unreadable = |problem: String| ConfigError::Unreadable { file: file.clone(), problem };
@@ -90,18 +96,18 @@ impl Sources {
             let line = 1 + error.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count();
             unreadable(format!("line {line} is not UTF-8; save the file as UTF-8"))
         })?;
-        Ok(Some((file, text)))
+        Ok(Some(LoadedFile { name: file, text }))
     }
 }
 
-/// `file` has the name and the text.
+/// Merges all sources, without checking the values.
 pub(super) fn read_settings(
-    file: Option<(&str, &str)>,
+    file: Option<File<'_>>,
     environment: &[(String, String)],
     flags: &[Flag],
 ) -> Result<RawSettings, ConfigError> {
     let raw = match file {
-        Some((name, text)) => File { name, text }.read()?,
+        Some(file) => file.read()?,
         None => RawSettings { source: "settings".to_owned(), ..RawSettings::default() },
     };
     Ok(raw.overwrite(environment, flags))

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::file::File;
 use super::{Flag, Settings, Sources, ThreadingMode, Token, cluster_id};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{ClusterId, NodeId};
@@ -92,7 +93,8 @@ fn documented_values_are_valid() {
     let complete = parse(&documented_file().replace("\n# ", "\n"));
     let rendered = complete.render();
     assert_eq!(parse(&rendered), complete);
-    let raw = super::sources::read_settings(Some(("rendered", &rendered)), &[], &[]).unwrap();
+    let raw =
+        super::sources::read_settings(Some(File { name: "rendered", text: &rendered }), &[], &[]).unwrap();
     rows().for_each(|row| assert!(raw.fields.contains_key(row.key), "{} is not rendered", row.key));
 }
 

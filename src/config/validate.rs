@@ -1,4 +1,6 @@
 //! Checks raw settings and converts them to [`Settings`].
+//!
+//! First each row of the table of settings parses its own value. Then the checks run that compare several settings.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,6 +21,7 @@ pub(super) fn validate(raw: &RawSettings) -> Checked<Settings> {
     let nodes = parse_nodes(raw)?;
     require(raw, "node_id", "set it in the file, with --node-id or with TERCET_NODE_ID")?;
     require(raw, "data_dir", "set it in the file, with --data-dir or with TERCET_DATA_DIR")?;
+
     let mut settings = Settings { nodes, ..Settings::defaults() };
     for row in rows() {
         if let Some(field) = raw.fields.get(row.key) {
@@ -26,6 +29,7 @@ pub(super) fn validate(raw: &RawSettings) -> Checked<Settings> {
             read.map_err(|problem| invalid(row.key, field, problem))?;
         }
     }
+
     for (key, check) in CHECKS {
         if let Some(field) = raw.fields.get(key) {
             check(&settings, &field.value).map_err(|problem| invalid(key, field, problem))?;
@@ -36,7 +40,7 @@ pub(super) fn validate(raw: &RawSettings) -> Checked<Settings> {
 
 type Check = fn(&Settings, &RawValue) -> Result<(), String>;
 
-/// What depends on other settings too.
+/// The checks that compare a key with other settings. A check runs only if its key is set.
 const CHECKS: [(&str, Check); 8] = [
     ("node_id", check_node_id),
     ("http.listen", check_http_port),
@@ -92,7 +96,7 @@ fn require(raw: &RawSettings, key: &str, hint: &str) -> Checked<()> {
     if raw.fields.contains_key(key) { Ok(()) } else { Err(missing(&raw.source, key, hint)) }
 }
 
-/// Sorted by their ids.
+/// The listed nodes, sorted by their ids.
 pub(super) fn parse_nodes(raw: &RawSettings) -> Checked<Vec<NodeAddresses>> {
     if raw.nodes.is_empty() {
         let hint = "add a table [[nodes]] with id, client and peer for each node";
@@ -114,6 +118,7 @@ pub(super) fn parse_nodes(raw: &RawSettings) -> Checked<Vec<NodeAddresses>> {
     Ok(nodes)
 }
 
+/// `at` is the place of the node in the list. `used` collects all addresses so far, each with its key.
 fn parse_node(
     node: &RawNode,
     at: usize,
@@ -130,6 +135,7 @@ fn parse_node(
         let problem = format!("{id} is used twice; set a unique id for each node");
         return Err(invalid(&key("id"), field, problem));
     }
+
     let mut address = |part: &str| {
         let field = need(part, "set an address such as \"node-1.example:9001\"")?;
         let address = parse_address(&field.value).map_err(|problem| invalid(&key(part), field, problem))?;

@@ -1,4 +1,7 @@
-//! Answers to requests.
+//! Writes the answer to a request: as a whole, or as a [`Stream`] of unknown length.
+//!
+//! A client must not take a broken answer for a complete answer. So a stream gets its end mark only from `finish`. A client that is
+//! still sending can lose its answer when the socket closes, so `close` first reads and discards the rest.
 
 use std::fmt::Write as _;
 use std::io::{self, Read, Write};
@@ -14,7 +17,7 @@ use super::reader::{Body, Incoming};
 use super::request::Request;
 use super::{Limits, Refusal};
 
-/// A client that is still sending must get the answer first. So the connection stays open until it is silent for this long.
+/// After the answer, the connection stays open until the client is silent for this long.
 const LINGER: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: usize = 64 << 10;
 /// The size of a chunk with eight digits, and the end of that line.
@@ -56,7 +59,7 @@ impl Exchange {
     /// The body of the request. If it is not read to its end, the connection closes after the answer.
     #[must_use]
     pub fn body(&self) -> Body {
-        Body(Arc::clone(&self.incoming))
+        Body { incoming: Arc::clone(&self.incoming) }
     }
 
     /// Adds a header to the answer. The value must be one line.
@@ -201,7 +204,7 @@ fn date() -> String {
 }
 
 /// Answers a request that isn't read.
-pub(super) fn refuse(mut stream: &TcpStream, (status, reason): Refusal) -> io::Result<()> {
+pub(super) fn refuse(mut stream: &TcpStream, Refusal { status, reason }: Refusal) -> io::Result<()> {
     let length = reason.len() + 1;
     let date = date();
     let answer = format!(

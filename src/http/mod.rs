@@ -1,4 +1,11 @@
 //! An HTTP/1.1 server with a thread for each connection. The node's monitoring port and `tercet web` use it.
+//!
+//! Threads are limited, so slow or idle clients could lock out all others. At the limit, a port does one of two things:
+//!
+//! A port with one request for each connection closes its oldest connection, because health checks can't wait.
+//!
+//! Any other port becomes *crowded*: idle connections close after about a second, and others after their next request. If all
+//! connections stay busy, the new client gets the status 503.
 
 mod answer;
 mod reader;
@@ -40,7 +47,8 @@ const SPACE_TIMEOUT: Duration = Duration::from_secs(2);
 const SPACE_CHECK: Duration = Duration::from_millis(5);
 /// Limits of a process often count the whole stack of each thread.
 const STACK_BYTES: usize = 256 << 10;
-const TOO_MANY: Refusal = ("503 Service Unavailable", "too many connections are open; try again");
+const TOO_MANY: Refusal =
+    Refusal { status: "503 Service Unavailable", reason: "too many connections are open; try again" };
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -74,12 +82,19 @@ struct Port {
 struct Connection {
     stream: Arc<TcpStream>,
     has_request: AtomicBool,
-    /// It only waits until its client has taken the refusal.
+    /// The connection only waits until its client has taken the refusal.
     is_refused: AtomicBool,
 }
 
-/// The status and the reason.
-type Refusal = (&'static str, &'static str);
+/// An error answer of the server itself. The connection closes afterwards.
+#[derive(Clone, Copy)]
+struct Refusal {
+    /// For example `400 Bad Request`.
+    status: &'static str,
+    /// The body of the answer.
+    reason: &'static str,
+}
+
 type Answer = dyn Fn(&mut Exchange) -> io::Result<()> + Send + Sync;
 
 impl HttpServer {
@@ -91,7 +106,8 @@ impl HttpServer {
         answer: impl Fn(&mut Exchange) -> io::Result<()> + Send + Sync + 'static,
     ) -> Result<Self, BindError> {
         let listener = TcpListener::from(OwnedFd::from(bind_listener(listen)?));
-        let (is_crowded, is_stopping) = Default::default();
+        let is_crowded = AtomicBool::new(false);
+        let is_stopping = AtomicBool::new(false);
         let port = Arc::new(Port { limits, open: Mutex::default(), is_crowded, is_stopping });
         let own = Arc::clone(&port);
         let answer = Arc::new(answer) as Arc<Answer>;
@@ -156,7 +172,7 @@ impl Port {
         }
     }
 
-    /// Idle connections end by themselves meanwhile. False: all are in use.
+    /// Waits until the port can serve one more connection. False: all connections stay busy, or the server stops.
     fn wait_for_space(&self, full_since: &mut Option<Instant>) -> bool {
         let limit = self.limits.connections_max;
         while !self.is_stopping.load(Ordering::Relaxed) {
@@ -170,15 +186,16 @@ impl Port {
             let can_start = open.len() <= limit + limit / 4;
             let has_idle = open.iter().any(|it| it.is_idle());
             drop(open);
+
             if can_start && served < limit {
                 *full_since = None;
                 return true;
             }
-            if can_start
-                && !has_idle
-                && full_since.get_or_insert_with(Instant::now).elapsed() >= SPACE_TIMEOUT
-            {
-                return false;
+            if can_start && !has_idle {
+                let since = full_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= SPACE_TIMEOUT {
+                    return false;
+                }
             }
             self.is_crowded.store(true, Ordering::Relaxed);
             std::thread::sleep(SPACE_CHECK);
@@ -196,10 +213,12 @@ impl Port {
         stream.set_nodelay(true)?;
         // Finds clients whose machine has gone, also while they have nothing to send or to take.
         socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+
         let has_request = AtomicBool::new(false);
         let is_refused = AtomicBool::new(!has_space);
         let connection = Arc::new(Connection { stream: Arc::new(stream), has_request, is_refused });
         self.open.lock().push_back(Arc::clone(&connection));
+
         let port = Arc::clone(self);
         let own = Arc::clone(&connection);
         let serve = move || {
@@ -232,7 +251,7 @@ impl Port {
         let incoming = Arc::new(Incoming::new(Reader::new(Arc::clone(stream))));
         let mut is_first = true;
         loop {
-            // A stream has none.
+            // A streamed answer to the last request may have removed this timeout.
             stream.set_write_timeout(Some(limits.timeout))?;
             let head = incoming.next_request(limits, &self.is_crowded)?;
             connection.has_request.store(true, Ordering::SeqCst);
@@ -245,6 +264,7 @@ impl Port {
                 }
                 Head::TooSlow { .. } | Head::None => return Ok(()),
             };
+
             let is_last =
                 limits.idle_timeout.is_none() || request.is_last || self.is_crowded.load(Ordering::Relaxed);
             let mut exchange = Exchange::new(request, Arc::clone(stream), Arc::clone(&incoming), is_last);

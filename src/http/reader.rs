@@ -1,4 +1,7 @@
 //! Reads requests and their bodies from a connection.
+//!
+//! One read from the socket can bring a head, a body and the next request. So all share the buffer of one `Reader`, which knows how
+//! much of the current body is left. A body is passed on in parts, as the handler reads it.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -8,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::request::{Framing, Request, parse};
+use super::request::{Framing, ParsedHead, Request, parse};
 use super::{Limits, Refusal};
 
 const READ_BYTES: usize = 16 << 10;
@@ -19,10 +22,15 @@ const TRAILER_LINES_MAX: usize = 64;
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
 /// A body can arrive this long after its head.
 const BODY_DELAY: Duration = Duration::from_millis(100);
-const NO_LENGTH: Refusal = ("411 Length Required", "the body has no length; send Content-Length");
-const BAD: &str = "400 Bad Request";
+const NO_LENGTH: Refusal =
+    Refusal { status: "411 Length Required", reason: "the body has no length; send Content-Length" };
 
-pub enum Head {
+const fn bad_request(reason: &'static str) -> Head {
+    Head::Invalid(Refusal { status: "400 Bad Request", reason })
+}
+
+/// The result of waiting for the head of a request.
+pub(super) enum Head {
     Complete(Request),
     Invalid(Refusal),
     /// Others wait for a connection.
@@ -45,7 +53,7 @@ pub struct Incoming {
 pub struct Reader {
     stream: Arc<TcpStream>,
     buffer: Vec<u8>,
-    /// The bytes before it were used.
+    /// The first unread byte of `buffer`.
     start: usize,
     rest: Rest,
     expects_continue: bool,
@@ -65,7 +73,7 @@ impl Incoming {
         Self { reader: Mutex::new(reader), is_complete: AtomicBool::new(true) }
     }
 
-    pub fn next_request(&self, limits: &Limits, is_crowded: &AtomicBool) -> io::Result<Head> {
+    pub(super) fn next_request(&self, limits: &Limits, is_crowded: &AtomicBool) -> io::Result<Head> {
         let mut reader = self.reader.lock();
         let read = reader.next_request(limits, is_crowded);
         self.is_complete.store(reader.rest == Rest::Bytes(0), Ordering::SeqCst);
@@ -84,14 +92,15 @@ impl Reader {
         loop {
             let received = &self.buffer[self.start..];
             match parse(received) {
-                Ok(Some((request, framing, length))) => {
+                Ok(Some(ParsedHead { request, framing, length })) => {
                     self.start += length;
                     return self.start_body(request, framing, limits);
                 }
                 Ok(None) if received.len() < limits.head_bytes_max => {}
-                Ok(None) => return Ok(Head::Invalid((BAD, "the head of the request is too long"))),
-                Err(reason) => return Ok(Head::Invalid((BAD, reason))),
+                Ok(None) => return Ok(bad_request("the head of the request is too long")),
+                Err(reason) => return Ok(bad_request(reason)),
             }
+
             let timeout = limits.idle_timeout.filter(|_| !has_begun).unwrap_or(limits.timeout);
             if since.elapsed() >= timeout {
                 return Ok(Head::None);
@@ -247,22 +256,24 @@ fn invalid(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// The body of a request. It asks the client for it if the client waits for that.
+/// The body of a request. The first read sends `100 Continue` if the client waits for that.
 #[derive(Debug)]
-pub struct Body(pub(super) Arc<Incoming>);
+pub struct Body {
+    pub(super) incoming: Arc<Incoming>,
+}
 
 impl Body {
     /// The client can pause for this long. `None`: for ever.
     pub fn set_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-        self.0.reader.lock().stream.set_read_timeout(timeout)
+        self.incoming.reader.lock().stream.set_read_timeout(timeout)
     }
 }
 
 impl Read for Body {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let mut reader = self.0.reader.lock();
+        let mut reader = self.incoming.reader.lock();
         let read = reader.read_body(into);
-        self.0.is_complete.store(reader.rest == Rest::Bytes(0), Ordering::SeqCst);
+        self.incoming.is_complete.store(reader.rest == Rest::Bytes(0), Ordering::SeqCst);
         read.map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
                 io::Error::new(io::ErrorKind::TimedOut, "the client was silent for too long")

@@ -1,8 +1,8 @@
-//! The head of a request.
+//! Parses the head of a request: method, path, query and headers. This file does no I/O.
 
 use std::borrow::Cow;
 
-/// Its parts are text, because each byte that isn't allowed there was refused, or replaced.
+/// The head of a request. All parts are text, because invalid bytes were refused or replaced.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Request {
     pub method: String,
@@ -11,7 +11,7 @@ pub struct Request {
     query: String,
     headers: Vec<(String, String)>,
     pub is_http_1_1: bool,
-    /// The client closes the connection after it.
+    /// The client closes the connection after this request.
     pub(super) is_last: bool,
 }
 
@@ -24,8 +24,21 @@ pub enum Framing {
     Chunks,
 }
 
-/// `None`: the head is incomplete. Otherwise also its length.
-pub fn parse(bytes: &[u8]) -> Result<Option<(Request, Framing, usize)>, &'static str> {
+pub struct ParsedHead {
+    pub request: Request,
+    pub framing: Framing,
+    /// The size of the head in bytes.
+    pub length: usize,
+}
+
+/// The address in the first line of a request.
+struct Target<'a> {
+    host: Option<&'a str>,
+    path_and_query: &'a str,
+}
+
+/// `None`: the head is incomplete.
+pub fn parse(bytes: &[u8]) -> Result<Option<ParsedHead>, &'static str> {
     let mut headers = [httparse::EMPTY_HEADER; 100];
     let mut parsed = httparse::Request::new(&mut headers);
     let length = match parsed.parse(bytes) {
@@ -33,8 +46,9 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, Framing, usize)>, &'static
         Ok(httparse::Status::Partial) => return Ok(None),
         Err(_) => return Err("not valid HTTP"),
     };
-    let (host, target) = split_host(parsed.path.unwrap_or_default());
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+
+    let Target { host, path_and_query } = split_host(parsed.path.unwrap_or_default());
+    let (path, query) = path_and_query.split_once('?').unwrap_or((path_and_query, ""));
     let text = |header: &httparse::Header<'_>| {
         (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into_owned())
     };
@@ -46,6 +60,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, Framing, usize)>, &'static
         is_http_1_1: parsed.version == Some(1),
         is_last: false,
     };
+
     if let Some(host) = host {
         request.headers.retain(|(name, _)| name != "host");
         request.headers.push(("host".to_owned(), host.to_owned()));
@@ -53,17 +68,17 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, Framing, usize)>, &'static
     let is_close = |value: &str| value.split(',').any(|part| part.trim().eq_ignore_ascii_case("close"));
     request.is_last = !request.is_http_1_1 || request.headers("connection").any(is_close);
     let framing = request.framing()?;
-    Ok(Some((request, framing, length)))
+    Ok(Some(ParsedHead { request, framing, length }))
 }
 
 /// A client that expects a proxy sends a whole address. Its host replaces the header.
-fn split_host(target: &str) -> (Option<&str>, &str) {
+fn split_host(target: &str) -> Target<'_> {
     let is_http = |scheme: &str| ["http", "https"].iter().any(|it| it.eq_ignore_ascii_case(scheme));
     let Some((_, rest)) = target.split_once("://").filter(|(scheme, _)| is_http(scheme)) else {
-        return (None, target);
+        return Target { host: None, path_and_query: target };
     };
-    let (host, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    (Some(host), target)
+    let (host, path_and_query) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    Target { host: Some(host), path_and_query }
 }
 
 impl Request {
@@ -131,7 +146,8 @@ impl Request {
         let Some(at) = parts.iter().position(|part| part.split('=').next() == Some(name)) else {
             return Ok(None);
         };
-        let value = parts.remove(at).split_once('=').unwrap_or_default().1;
+        let parameter = parts.remove(at);
+        let (_, value) = parameter.split_once('=').unwrap_or_default();
         let value = decode_path_bytes(&value.replace('+', " "))?;
         self.query = parts.join("&");
         Ok(Some(value))

@@ -1,4 +1,7 @@
 //! Counters with a single writer, and their registry.
+//!
+//! Agents count on the data path, where a lock or an atomic addition would cost too much. So each counter has one owner and its own
+//! cache line, and needs only a load and a store. The registry lets any thread read all values.
 
 use std::cell::Cell;
 use std::fmt;
@@ -9,12 +12,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crossbeam::utils::CachePadded;
 use parking_lot::Mutex;
 
-use super::histogram::{self, Buckets, Histogram};
+use super::histogram::{self, BucketCount, Buckets, Histogram};
 
-/// The name of a counter or histogram, and its instance, for example a peer.
-pub type CounterKey = (&'static str, Option<u16>);
+/// Identifies a counter or a histogram.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct CounterKey {
+    pub name: &'static str,
+    /// Distinguishes counters with the same name, for example by the id of a peer.
+    pub instance: Option<u16>,
+}
 
-type HistogramRow = (CounterKey, Arc<Buckets>);
+struct HistogramRow {
+    key: CounterKey,
+    buckets: Arc<Buckets>,
+}
+
 type Padded = CachePadded<AtomicU64>;
 
 /// The writing end of a counter. It can move to another thread but can't be shared (`Send`, not `Sync`, not `Clone`).
@@ -75,8 +87,7 @@ pub struct ConsumerGauges {
 }
 
 struct Row {
-    name: &'static str,
-    instance: Option<u16>,
+    key: CounterKey,
     cell: Arc<Padded>,
 }
 
@@ -112,13 +123,14 @@ impl Counters {
     }
 
     fn insert(&self, name: &'static str, instance: Option<u16>) -> Counter {
+        let key = CounterKey { name, instance };
         let mut rows = self.rows.lock();
         assert!(
-            !rows.iter().any(|row| row.name == name && row.instance == instance),
+            !rows.iter().any(|row| row.key == key),
             "counter '{name}' (instance {instance:?}) is already registered"
         );
         let cell = Arc::<Padded>::default();
-        rows.push(Row { name, instance, cell: Arc::clone(&cell) });
+        rows.push(Row { key, cell: Arc::clone(&cell) });
         Counter::with_cell(cell)
     }
 
@@ -127,7 +139,7 @@ impl Counters {
     /// # Panics
     /// If the name is in use, because a histogram can only have one writer.
     pub fn register_histogram(&self, name: &'static str) -> Histogram {
-        self.insert_histogram((name, None))
+        self.insert_histogram(name, None)
     }
 
     /// Creates an empty histogram for one instance, for example a peer.
@@ -135,26 +147,27 @@ impl Counters {
     /// # Panics
     /// If the instance already has a histogram with this name.
     pub fn register_histogram_instance(&self, name: &'static str, instance: u16) -> Histogram {
-        self.insert_histogram((name, Some(instance)))
+        self.insert_histogram(name, Some(instance))
     }
 
-    fn insert_histogram(&self, key: CounterKey) -> Histogram {
+    fn insert_histogram(&self, name: &'static str, instance: Option<u16>) -> Histogram {
+        let key = CounterKey { name, instance };
         let mut histograms = self.histograms.lock();
-        let is_known = histograms.iter().any(|(other, _)| *other == key);
-        assert!(!is_known, "histogram {key:?} is already registered");
+        let is_known = histograms.iter().any(|row| row.key == key);
+        assert!(!is_known, "histogram ({name:?}, {instance:?}) is already registered");
         let buckets = histogram::new_buckets();
-        histograms.push((key, Arc::clone(&buckets)));
+        histograms.push(HistogramRow { key, buckets: Arc::clone(&buckets) });
         Histogram::with_buckets(buckets)
     }
 
     /// All histograms in the order of their registration: times in nanoseconds, accurate to 3 %, with their counts.
-    pub fn histograms(&self) -> Vec<(CounterKey, Vec<(u64, u64)>)> {
-        self.histograms.lock().iter().map(|(key, buckets)| (*key, histogram::read(buckets))).collect()
+    pub fn histograms(&self) -> Vec<(CounterKey, Vec<BucketCount>)> {
+        self.histograms.lock().iter().map(|row| (row.key, histogram::read(&row.buckets))).collect()
     }
 
     /// All counters and their values, in the order of their registration. The values aren't from exactly the same time.
     pub fn values(&self) -> Vec<(CounterKey, u64)> {
-        let value = |row: &Row| ((row.name, row.instance), row.cell.load(Ordering::Relaxed));
+        let value = |row: &Row| (row.key, row.cell.load(Ordering::Relaxed));
         self.rows.lock().iter().map(value).collect()
     }
 
@@ -177,7 +190,7 @@ impl Counters {
     pub fn snapshot(&self) -> Vec<(String, u64)> {
         let mut taken = self.values();
         taken.sort_unstable();
-        let shown = |(name, instance): (&str, Option<u16>)| match instance {
+        let shown = |CounterKey { name, instance }| match instance {
             Some(instance) => format!("{name}.{instance}"),
             None => name.to_owned(),
         };
@@ -188,7 +201,7 @@ impl Counters {
     /// The value of a counter without an instance, if it exists.
     pub fn value(&self, name: &str) -> Option<u64> {
         let rows = self.rows.lock();
-        let row = rows.iter().find(|row| row.name == name && row.instance.is_none())?;
+        let row = rows.iter().find(|row| row.key.name == name && row.key.instance.is_none())?;
         Some(row.cell.load(Ordering::Relaxed))
     }
 }
@@ -201,7 +214,7 @@ impl fmt::Debug for Counters {
 
 #[cfg(test)]
 mod tests {
-    use super::{Counter, Counters, Padded};
+    use super::{BucketCount, Counter, CounterKey, Counters, Padded};
 
     #[test]
     fn snapshot_is_sorted_by_name() {
@@ -245,8 +258,11 @@ mod tests {
         flush.record_ns(9);
         let ping = counters.register_histogram_instance("ping", 2);
         ping.record_ns(3);
-        let expected =
-            [(("flush", None), vec![(9, 1)]), (("batch", None), vec![]), (("ping", Some(2)), vec![(3, 1)])];
+        let expected = [
+            (CounterKey { name: "flush", instance: None }, vec![BucketCount { ns: 9, count: 1 }]),
+            (CounterKey { name: "batch", instance: None }, vec![]),
+            (CounterKey { name: "ping", instance: Some(2) }, vec![BucketCount { ns: 3, count: 1 }]),
+        ];
         assert_eq!(counters.histograms(), expected);
     }
 

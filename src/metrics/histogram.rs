@@ -1,4 +1,7 @@
 //! Histograms that are always on: 4 KiB each, one writer, readable by any thread.
+//!
+//! Times range from nanoseconds to a minute, so buckets of equal width would be too many or too coarse. Each power of two has 16
+//! buckets instead.
 
 use std::cell::Cell;
 use std::fmt;
@@ -14,6 +17,14 @@ const NS_MAX: u64 = (1 << 36) - 1;
 const BUCKETS: usize = bucket_of(NS_MAX) + 1;
 
 pub(super) type Buckets = [AtomicU64; BUCKETS];
+
+/// How many times a histogram has counted in one bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BucketCount {
+    /// The middle of the bucket.
+    pub ns: u64,
+    pub count: u64,
+}
 
 /// The writing end of a histogram of times. It can move to another thread but can't be shared, like
 /// [`Counter`](super::Counter).
@@ -36,7 +47,8 @@ impl Histogram {
 
 impl fmt::Debug for Histogram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(read(&self.buckets)).finish()
+        let counts = read(&self.buckets).into_iter().map(|bucket| (bucket.ns, bucket.count));
+        f.debug_map().entries(counts).finish()
     }
 }
 
@@ -44,10 +56,11 @@ pub(super) fn new_buckets() -> Arc<Buckets> {
     Arc::new([const { AtomicU64::new(0) }; BUCKETS])
 }
 
-/// The middle of each bucket that isn't empty, in nanoseconds, and how many times it has counted.
-pub(super) fn read(buckets: &Buckets) -> Vec<(u64, u64)> {
+/// The buckets that aren't empty, from the shortest time to the longest.
+pub(super) fn read(buckets: &Buckets) -> Vec<BucketCount> {
     let counts = buckets.iter().map(|count| count.load(Ordering::Relaxed));
-    counts.enumerate().filter(|(_, count)| *count > 0).map(|(at, count)| (middle_of(at), count)).collect()
+    let used = counts.enumerate().filter(|(_, count)| *count > 0);
+    used.map(|(at, count)| BucketCount { ns: middle_of(at), count }).collect()
 }
 
 const fn bucket_of(ns: u64) -> usize {
@@ -70,7 +83,7 @@ const fn middle_of(bucket: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{BUCKETS, Histogram, NS_MAX, bucket_of, middle_of, new_buckets, read};
+    use super::{BUCKETS, BucketCount, Histogram, NS_MAX, bucket_of, middle_of, new_buckets, read};
 
     #[test]
     fn middle_of_a_bucket_is_close_to_its_values() {
@@ -89,6 +102,6 @@ mod tests {
         let buckets = new_buckets();
         let histogram = Histogram::with_buckets(buckets.clone());
         [5, 7, 5, 0].iter().for_each(|ns| histogram.record_ns(*ns));
-        assert_eq!(read(&buckets), [(0, 1), (5, 2), (7, 1)]);
+        assert_eq!(read(&buckets), [(0, 1), (5, 2), (7, 1)].map(|(ns, count)| BucketCount { ns, count }));
     }
 }

@@ -13,7 +13,7 @@ pub mod names;
 mod texts;
 
 pub use counters::{ConsumerGauges, Counter, CounterKey, Counters};
-pub use histogram::Histogram;
+pub use histogram::{BucketCount, Histogram};
 #[cfg(feature = "cli")]
 pub use latency::{LATENCY_NS_MAX, LatencyRecorder, LatencySummary};
 pub use texts::{join_text, split_text};

@@ -1,4 +1,6 @@
-//! Texts in a status. It has only counters, whose names are short. So a text becomes several: `name.0.first part`.
+//! Carries texts in a node's status, which has only counters with short names.
+//!
+//! A text is split into the names of several counters: `name.0.first part`, `name.1.second part`, and so on.
 
 const PART_BYTES: usize = 40;
 

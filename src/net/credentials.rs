@@ -1,4 +1,10 @@
-//! Reads certificates and keys. Only this file, `tls.rs` and `kafka/socket.rs` use rustls.
+//! Reads certificates and keys, and makes the configurations of rustls for `tls.rs`.
+//!
+//! One file can have the key, its certificate and the CAs, in any order. So the own certificate is the certificate that belongs to
+//! the key. A failed handshake says little about its cause. So the own certificate is also verified here, as the other end would
+//! do, and each problem gets a text that says what to do.
+//!
+//! [`Credentials`] never change. To renew them, the caller reads the files again.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -61,6 +67,14 @@ impl CredentialsError {
     }
 }
 
+/// The bytes of the [`CredentialFiles`]. It has no `Debug`, because the key is secret.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub(super) struct FileContents {
+    cert: Vec<u8>,
+    key: Vec<u8>,
+    ca: Vec<u8>,
+}
+
 /// A certificate with its key, and the CAs whose certificates are accepted.
 #[derive(Clone)]
 pub struct Credentials {
@@ -70,11 +84,11 @@ pub struct Credentials {
     pub(super) authorities: Arc<Authorities>,
     missing_usage: Option<&'static str>,
     validity: Validity,
-    /// For those with the same files.
+    /// The validity for others with the same files, which also trust the intermediate CAs in these files.
     validity_here: Validity,
-    /// The files from which they were read.
-    contents: Vec<Vec<u8>>,
-    /// Why a part of them is ignored.
+    /// Lets `read_again` notice whether the files have changed.
+    contents: FileContents,
+    /// Why a part of the files is ignored.
     ignored: Option<CredentialsError>,
 }
 
@@ -175,9 +189,13 @@ impl Credentials {
         self.validity
     }
 
-    fn from_contents(files: &CredentialFiles, contents: Vec<Vec<u8>>) -> Result<Self, CredentialsError> {
+    fn from_contents(files: &CredentialFiles, contents: FileContents) -> Result<Self, CredentialsError> {
         let provider = provider();
-        let separated: Vec<_> = contents.iter().map(|content| separate_sections(content)).collect();
+        let separated = FileContents {
+            cert: separate_sections(&contents.cert),
+            key: separate_sections(&contents.key),
+            ca: separate_sections(&contents.ca),
+        };
         let parsed = Self::parse(files, &separated, &provider).or_else(|error| {
             // A section that doesn't start a line is optional: a mistake in it must not stop a node that works without it.
             let parsed = Self::parse(files, &contents, &provider).map_err(|_| error.clone())?;
@@ -188,12 +206,12 @@ impl Credentials {
 
     pub(super) fn parse(
         files: &CredentialFiles,
-        contents: &[Vec<u8>],
+        contents: &FileContents,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, CredentialsError> {
-        let key = read_key(&files.key, &contents[1], provider)?;
-        let mut chain = read_certificates(&files.cert, &contents[0])?;
-        let Some(place) = chain.iter().position(|certificate| fits(&*key, certificate)) else {
+        let key = read_key(&files.key, &contents.key, provider)?;
+        let mut chain = read_certificates(&files.cert, &contents.cert)?;
+        let Some(place) = chain.iter().position(|certificate| belongs_to_key(&*key, certificate)) else {
             let unreadable = chain.iter().find_map(|certificate| anchor_from_trusted_cert(certificate).err());
             let text = format!("its private key belongs to no certificate in {}", files.cert.display());
             let of_key = || CredentialsError::new(&files.key, text);
@@ -203,11 +221,12 @@ impl Credentials {
         };
         let own = chain[place].clone();
         let own_end = end_of(&own).map_err(|error| CredentialsError::of_certificate(&files.cert, &error))?;
+
         let mut authorities = Authorities::new(&files.ca, provider);
-        for (number, certificate) in read_certificates(&files.ca, &contents[2])?.iter().enumerate() {
+        for (number, certificate) in read_certificates(&files.ca, &contents.ca)?.iter().enumerate() {
             let is_own = files.ca == files.cert && number == place;
             // Joined files can have the own certificate twice.
-            if is_own || (is_of_no_ca(certificate) && fits(&*key, certificate)) {
+            if is_own || (is_of_no_ca(certificate) && belongs_to_key(&*key, certificate)) {
                 continue;
             }
             authorities.add(certificate, number + 1)?;
@@ -218,15 +237,15 @@ impl Credentials {
                 "it has no certificate of a CA; add it, or name its file with --tls-ca or tls_ca",
             ));
         }
-        // The own one comes first in a handshake.
+        // The own certificate comes first in a handshake.
         chain[..=place].rotate_right(1);
         authorities.chain.clone_from(&chain);
 
         let start = start_of(&own);
         let mut certificate = describe(&own);
         let usage = if certificate.is_of_a_node() { KeyUsage::server_auth } else { KeyUsage::client_auth };
-        // A certificate for tomorrow has its CA today. And if an intermediate certificate has expired, this is not the end of the
-        // own one.
+        // The path is searched at a time when the own certificate is valid, even if that is tomorrow. The second time finds the
+        // path also after an intermediate certificate has expired.
         let times = [UnixTime::now().clamp(start, own_end.max(start)), start];
         let find_path = |roots: &[TrustAnchor<'_>]| {
             times.into_iter().find_map(|time| authorities.verify_with(roots, &chain, usage(), time).ok())
@@ -240,6 +259,7 @@ impl Credentials {
         // Others may know only the root CAs.
         let validity = validity(find_path(authorities.strictest()).as_ref());
         certificate.authority = path.map_or_else(String::new, |path| path.authority);
+
         let (client, server) = configure(CertifiedKey::new(chain, key), &authorities, provider)
             .map_err(|error| CredentialsError::new(&files.cert, error))?;
         Ok(Self {
@@ -250,7 +270,7 @@ impl Credentials {
             validity,
             validity_here,
             authorities: Arc::new(authorities),
-            contents: Vec::new(),
+            contents: FileContents::default(),
             ignored: None,
         })
     }
@@ -280,11 +300,11 @@ fn configure(
 /// For a port whose clients have no certificates. The file has a key, its certificate, and perhaps intermediate ones.
 #[cfg(feature = "cli")]
 pub fn read_server_config(file: &Path) -> Result<ServerConfig, CredentialsError> {
-    let pem = separate_sections(&read_files(&file.to_owned().into())?[0]);
+    let pem = separate_sections(&read_files(&file.to_owned().into())?.cert);
     let provider = provider();
     let key = read_key(file, &pem, &provider)?;
     let mut chain = read_certificates(file, &pem)?;
-    let place = chain.iter().position(|certificate| fits(&*key, certificate));
+    let place = chain.iter().position(|certificate| belongs_to_key(&*key, certificate));
     let place = place
         .ok_or_else(|| CredentialsError::new(file, "its private key belongs to none of its certificates"))?;
     chain[..=place].rotate_right(1);
@@ -322,7 +342,7 @@ fn read_key(
 }
 
 /// Whether the certificate belongs to this key.
-fn fits(key: &dyn SigningKey, certificate: &CertificateDer<'_>) -> bool {
+fn belongs_to_key(key: &dyn SigningKey, certificate: &CertificateDer<'_>) -> bool {
     let parsed = anchor_from_trusted_cert(certificate);
     parsed.is_ok_and(|parsed| key.public_key() == Some(webpki::spki_for_anchor(&parsed)))
 }
@@ -351,7 +371,7 @@ pub(super) fn explain_certificate_error(error: &webpki::Error) -> String {
 }
 
 /// The contents of the files with the certificate, the key and the CAs.
-pub(super) fn read_files(files: &CredentialFiles) -> Result<Vec<Vec<u8>>, CredentialsError> {
+pub(super) fn read_files(files: &CredentialFiles) -> Result<FileContents, CredentialsError> {
     let read = |file: &PathBuf| match read_regular_file(file) {
         Ok(bytes) => Ok(bytes.strip_prefix(BYTE_ORDER_MARK).map(<[u8]>::to_vec).unwrap_or(bytes)),
         // It is a pipe, perhaps of a command that joins several files.
@@ -361,7 +381,7 @@ pub(super) fn read_files(files: &CredentialFiles) -> Result<Vec<Vec<u8>>, Creden
         }
         Err(error) => Err(CredentialsError::new(file, error)),
     };
-    [&files.cert, &files.key, &files.ca].into_iter().map(read).collect()
+    Ok(FileContents { cert: read(&files.cert)?, key: read(&files.key)?, ca: read(&files.ca)? })
 }
 
 /// AES-128 comes first because it is the fastest. P-384 is missing because it takes ten times as long as the others, which
@@ -411,11 +431,11 @@ fn find_missing_usage(certificate: &CertificateDer<'_>, end: UnixTime) -> Option
     usages.into_iter().find(|(_, usage)| is_missing(*usage)).map(|(name, _)| name)
 }
 
-/// False if it can't be told.
+/// Whether the certificate certainly belongs to no CA.
 fn is_of_no_ca(certificate: &CertificateDer<'_>) -> bool {
     let usage = KeyUsage::client_auth();
     let verified = end_of(certificate).and_then(|end| verify_without_ca(certificate, end, usage));
-    // The one of a CA fails earlier, with `CaUsedAsEndEntity`.
+    // The certificate of a CA fails earlier, with `CaUsedAsEndEntity`.
     matches!(verified, Err(webpki::Error::UnknownIssuer | webpki::Error::RequiredEkuNotFoundContext(_)))
 }
 
@@ -532,7 +552,7 @@ fn sha256(bytes: &[u8]) -> String {
     hash.iter().flat_map(AsRef::as_ref).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Without its authority.
+/// The names and the fingerprint of a certificate. The caller fills in `authority`.
 pub(super) fn describe(certificate: &CertificateDer<'_>) -> Certificate {
     let parsed = webpki::EndEntityCert::try_from(certificate);
     let names = parsed.iter().flat_map(|parsed| parsed.valid_dns_names());

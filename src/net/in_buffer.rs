@@ -1,4 +1,7 @@
 //! The receive buffer of a stream.
+//!
+//! A frame must be in one piece to be parsed, but the largest frame would be too much memory for each connection. So the buffer
+//! grows and shrinks with its use. [`SharedBytes`] pass received bytes to another agent without a copy.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -53,7 +56,7 @@ pub struct SharedBytes {
 }
 
 impl SharedBytes {
-    /// The same for `part`.
+    /// Shares only `part`, a slice of these bytes.
     ///
     /// # Panics
     /// If `part` is not within these bytes.
@@ -237,7 +240,8 @@ impl InBuffer {
         self.buffer = Some(Arc::new(memory));
     }
 
-    /// Leaves shared memory to the next read: by then the others have usually released it.
+    /// Moves the unread bytes to the start. If [`SharedBytes`] use the memory, this waits for the next read, when it is usually
+    /// free.
     fn compact(&mut self) {
         let unread = self.start..self.end;
         if let Some(memory) = self.own_memory() {

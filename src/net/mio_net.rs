@@ -1,4 +1,7 @@
-//! The operating system's network.
+//! The traits [`Net`] and [`NetStream`] for the operating system's network. The simulator has its own implementation.
+//!
+//! An agent sees only a non-blocking stream of bytes. [`MioStream`] hides whether TLS encrypts the bytes, and whether TCP or shared
+//! memory carries them. Several agents can share one poll, so each poll token also has the slot of its agent.
 
 use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
@@ -45,24 +48,36 @@ pub struct MioNet {
     credentials: Option<SharedCredentials>,
 }
 
+/// The two parts of a poll token.
+pub(super) struct AgentToken {
+    pub(super) agent_slot: u32,
+    pub(super) token: Token,
+}
+
+/// An event of a poll, and the agent whose stream it concerns.
+pub struct AgentReadiness {
+    pub agent_slot: u32,
+    pub readiness: Readiness,
+}
+
 /// Credentials that can change. New connections use the newest.
 #[derive(Clone, Debug)]
 pub struct SharedCredentials(Arc<Mutex<Credentials>>);
 
 impl SharedCredentials {
-    /// Shares these.
+    /// All clones of the result share these credentials.
     #[must_use]
     pub fn new(credentials: Credentials) -> Self {
         Self(Arc::new(Mutex::new(credentials)))
     }
 
-    /// The newest ones.
+    /// The newest credentials.
     #[must_use]
     pub fn get(&self) -> Credentials {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces them.
+    /// Replaces the credentials for new connections.
     pub fn set(&self, credentials: Credentials) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = credentials;
     }
@@ -89,19 +104,19 @@ impl MioNet {
     }
 
     /// Splits a poll token into the agent's slot and token.
-    pub const fn split_token(token: mio::Token) -> (u32, Token) {
-        ((token.0 >> 32) as u32, Token(token.0 as u32))
+    pub(super) const fn split_token(token: mio::Token) -> AgentToken {
+        AgentToken { agent_slot: (token.0 >> 32) as u32, token: Token(token.0 as u32) }
     }
 
     /// Converts a poll event. Errors and the end of a stream count as readable and writable, because the next read or
     /// write returns the details.
-    pub fn readiness(event: &Event) -> (u32, Readiness) {
-        let (agent_slot, token) = Self::split_token(event.token());
+    pub fn readiness(event: &Event) -> AgentReadiness {
+        let AgentToken { agent_slot, token } = Self::split_token(event.token());
         let failed = event.is_error();
         let closed = event.is_read_closed() || failed;
         let readable = event.is_readable() || closed;
         let writable = event.is_writable() || event.is_write_closed() || failed;
-        (agent_slot, Readiness { token, readable, writable, closed })
+        AgentReadiness { agent_slot, readiness: Readiness { token, readable, writable, closed } }
     }
 
     fn token(&self, token: Token) -> mio::Token {
@@ -229,6 +244,7 @@ impl MioStream {
         }
     }
 
+    /// Continues the move into shared memory. True: the stream uses shared memory now.
     fn continue_exchange(&mut self) -> io::Result<bool> {
         let Some(exchange) = &mut self.exchange else {
             return Err(io::ErrorKind::NotConnected.into());
@@ -247,6 +263,7 @@ impl MioStream {
                 Err(io::Error::other("the other end has declined"))
             };
         };
+
         let channel = Arc::new(exchange.into_channel());
         // The doorbell may have closed already, and the channel must learn that.
         poll.renew_socket(channel.doorbell(), Interest::READABLE)?;

@@ -35,7 +35,7 @@ pub use close_order::raise_listener;
 pub use credentials::read_server_config;
 pub use in_buffer::{InBuffer, OverLimit, ReadOutcome, ReadUntil, SharedBytes};
 pub use listener::{BindError, bind_listener};
-pub use mio_net::{MioNet, MioStream, SharedCredentials};
+pub use mio_net::{AgentReadiness, MioNet, MioStream, SharedCredentials};
 pub use out_queue::{FlushOutcome, OutQueue};
 pub use poller::Poller;
 pub use resolver::{ADDRESS_CHECK_NS, LookUp, Resolver, look_up};
@@ -53,13 +53,13 @@ pub struct CredentialFiles {
 }
 
 impl CredentialFiles {
-    /// What has no file of its own is in `cert`.
+    /// Without files of their own, the key and the CAs are in `cert`.
     #[must_use]
     pub fn new(cert: PathBuf, key: Option<PathBuf>, ca: Option<PathBuf>) -> Self {
         Self { key: key.unwrap_or_else(|| cert.clone()), ca: ca.unwrap_or_else(|| cert.clone()), cert }
     }
 
-    /// Those of a node. `None`: it has no certificate.
+    /// The files of a node. `None`: the node has no certificate.
     #[must_use]
     pub fn of_node(settings: &SecuritySettings) -> Option<Self> {
         let SecuritySettings { tls_cert, tls_key, tls_ca, .. } = settings.clone();

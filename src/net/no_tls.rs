@@ -12,7 +12,7 @@ use crate::base::tls::{Certificate, Validity};
 #[error("this program was built without TLS; add the feature `tls` to the dependency `tercet`")]
 pub struct CredentialsError;
 
-/// Nobody has any.
+/// No value of this type exists in this build.
 #[derive(Clone, Debug)]
 pub struct Credentials(());
 
@@ -33,19 +33,19 @@ impl Credentials {
         Err(CredentialsError)
     }
 
-    /// Nobody.
+    /// There is no certificate, and so no client.
     #[must_use]
     pub const fn client(&self) -> Option<&str> {
         None
     }
 
-    /// Nothing.
+    /// There are no files, and so no risks.
     #[must_use]
     pub const fn find_risks(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Never.
+    /// An empty period.
     #[must_use]
     pub const fn validity(&self) -> Validity {
         Validity { start: SystemTime::UNIX_EPOCH, end: SystemTime::UNIX_EPOCH }

@@ -1,4 +1,7 @@
 //! The send queue of a stream.
+//!
+//! A non-blocking stream can accept any part of a write, so the rest must wait here. One entry goes to many streams, and a copy for
+//! each would be slow. So the queue keeps references to large chunks, and sends them with vectored writes.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -40,8 +43,8 @@ impl FlushOutcome {
 enum Part<B> {
     /// This number of bytes from the owned buffer.
     Owned(usize),
-    /// A shared chunk from this position on.
-    Shared(B, usize),
+    /// A shared chunk, whose first `sent` bytes the stream has accepted.
+    Shared { chunk: B, sent: usize },
 }
 
 /// Bytes to send on one stream, in order. Small parts, such as headers, are copied into one buffer. Large shared
@@ -102,7 +105,7 @@ impl<B: AsRef<[u8]>> OutQueue<B> {
             return self.push_bytes(chunk.as_ref());
         }
         self.len_bytes += count;
-        self.parts.push_back(Part::Shared(chunk, 0));
+        self.parts.push_back(Part::Shared { chunk, sent: 0 });
     }
 
     fn add_owned(&mut self, count: usize) {
@@ -164,7 +167,7 @@ impl<B: AsRef<[u8]>> OutQueue<B> {
                     owned = rest;
                     bytes
                 }
-                Part::Shared(chunk, at) => &chunk.as_ref()[*at..],
+                Part::Shared { chunk, sent } => &chunk.as_ref()[*sent..],
             };
             *slice = IoSlice::new(bytes);
             count += 1;
@@ -186,11 +189,11 @@ impl<B: AsRef<[u8]>> OutQueue<B> {
                     *length -= step;
                     *length
                 }
-                Part::Shared(chunk, at) => {
-                    let step = count.min(chunk.as_ref().len() - *at);
-                    *at += step;
+                Part::Shared { chunk, sent } => {
+                    let step = count.min(chunk.as_ref().len() - *sent);
+                    *sent += step;
                     count -= step;
-                    chunk.as_ref().len() - *at
+                    chunk.as_ref().len() - *sent
                 }
             };
             if left == 0 {

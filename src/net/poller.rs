@@ -1,4 +1,8 @@
 //! Waits for the streams of one thread or client, whether they use sockets or shared memory.
+//!
+//! The kernel's poll doesn't see bytes in shared memory, so the poller looks at these channels itself. Before it sleeps, it asks
+//! the other processes for a *bell*: one byte on a socket at the next change. Then it looks once more, because a change before that
+//! request rings no bell.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -7,7 +11,7 @@ use std::time::Duration;
 
 use mio::{Events, Poll, Registry};
 
-use super::mio_net::MioNet;
+use super::mio_net::{AgentReadiness, AgentToken, MioNet};
 use super::shared_memory::ChannelSet;
 use crate::base::net::Readiness;
 
@@ -68,7 +72,7 @@ impl Poller {
     fn poll(&mut self, timeout: Duration, report: &mut impl FnMut(u32, Readiness)) -> io::Result<()> {
         self.poll.poll(&mut self.events, Some(timeout))?;
         for event in &self.events {
-            let (agent_slot, mut readiness) = MioNet::readiness(event);
+            let AgentReadiness { agent_slot, mut readiness } = MioNet::readiness(event);
             if readiness.closed && self.channels.note_closed(event.token()) {
                 // A writer that waits for space must get its error.
                 readiness.writable = true;
@@ -84,7 +88,7 @@ impl Poller {
             return false;
         }
         self.channels.take_changes(|token, changes| {
-            let (agent_slot, token) = MioNet::split_token(token);
+            let AgentToken { agent_slot, token } = MioNet::split_token(token);
             let readable = changes.has_new_bytes;
             let writable = changes.has_new_space;
             report(agent_slot, Readiness { token, readable, writable, closed: false });

@@ -1,4 +1,7 @@
 //! Finds the IP addresses of host names without blocking the caller.
+//!
+//! A lookup can take many seconds, so it runs on a thread of its own. Meanwhile the caller uses the last result. A name can move to
+//! another machine, so a failed connection attempt causes a new lookup.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -25,6 +28,12 @@ pub fn look_up(name: &str) -> io::Result<Vec<SocketAddr>> {
     if found.is_empty() { Err(io::ErrorKind::NotFound.into()) } else { Ok(found) }
 }
 
+#[derive(Debug)]
+struct RunningLookup {
+    started: Instant,
+    thread: JoinHandle<io::Result<Vec<SocketAddr>>>,
+}
+
 /// An address, and what its host name means now. Each lookup has its own thread.
 #[derive(Debug)]
 pub struct Resolver {
@@ -37,7 +46,7 @@ pub struct Resolver {
     failures: usize,
     /// The next attempt starts a lookup.
     is_outdated: bool,
-    lookup: Option<(Instant, JoinHandle<io::Result<Vec<SocketAddr>>>)>,
+    lookup: Option<RunningLookup>,
     look_up: LookUp,
 }
 
@@ -81,7 +90,7 @@ impl Resolver {
             self.is_outdated = true;
             return Some(Err(error));
         }
-        if self.is_old && self.lookup.as_ref().is_some_and(|(since, _)| since.elapsed() < LOOKUP_FIRST) {
+        if self.is_old && self.lookup.as_ref().is_some_and(|lookup| lookup.started.elapsed() < LOOKUP_FIRST) {
             return None;
         }
         let place = self.failures.checked_rem(self.known.len())?;
@@ -109,11 +118,14 @@ impl Resolver {
         if self.lookup.is_none() && self.is_outdated {
             let look_up = self.look_up;
             let name = self.address.to_string();
-            self.lookup = Some((Instant::now(), spawn_without_signals("lookup", move || look_up(&name))?));
+            let started = Instant::now();
+            let thread = spawn_without_signals("lookup", move || look_up(&name))?;
+            self.lookup = Some(RunningLookup { started, thread });
             self.is_outdated = false;
         }
-        if let Some((_, lookup)) = self.lookup.take_if(|(_, lookup)| lookup.is_finished()) {
-            self.known = lookup.join().unwrap_or_else(|_| Err(io::Error::other("the lookup failed")))?;
+        if let Some(RunningLookup { thread, .. }) = self.lookup.take_if(|lookup| lookup.thread.is_finished())
+        {
+            self.known = thread.join().unwrap_or_else(|_| Err(io::Error::other("the lookup failed")))?;
             self.is_old = false;
         }
         Ok(())

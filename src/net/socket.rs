@@ -1,4 +1,4 @@
-//! The carrier of a stream's bytes, below TLS.
+//! The carrier of a stream's bytes, below TLS: a TCP socket, or a channel in shared memory.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};

@@ -9,7 +9,7 @@ use proptest::prelude::{Strategy, any, prop, prop_oneof, proptest};
 use signal_hook::consts::SIGPIPE;
 use signal_hook::low_level::{register, unregister};
 
-use super::{BindError, InBuffer, MioNet, OutQueue, OverLimit, ReadUntil, bind_listener};
+use super::{AgentReadiness, BindError, InBuffer, MioNet, OutQueue, OverLimit, ReadUntil, bind_listener};
 use crate::base::net::{Net, NetStream, Token};
 
 thread_local! {
@@ -351,7 +351,7 @@ fn drive(poll: &mut Poll, mut done: impl FnMut(u32, crate::base::net::Readiness)
         poll.poll(&mut events, Some(Duration::from_millis(100))).unwrap();
         let mut ended = false;
         for event in &events {
-            let (slot, readiness) = MioNet::readiness(event);
+            let AgentReadiness { agent_slot: slot, readiness } = MioNet::readiness(event);
             ended |= done(slot, readiness);
         }
         if ended {

@@ -1,4 +1,9 @@
-//! TLS 1.3, without resumption.
+//! The TLS 1.3 session of one non-blocking stream, without resumption.
+//!
+//! One port accepts connections with and without TLS, so the first bytes decide whether the session is used.
+//!
+//! Callers treat the stream like a plain socket, and write again only while their own queue has bytes. Bytes that stayed in the
+//! buffer of rustls would never leave. So a write reports its bytes only after the socket has accepted their encrypted form.
 
 use std::fmt;
 use std::io::{self, IoSlice, Read, Write};
@@ -31,6 +36,14 @@ impl Credentials {
         let connection = ServerConnection::new(Arc::clone(&self.server)).map_err(io::Error::other)?;
         Ok(Session::new(connection.into(), self, ""))
     }
+}
+
+/// The result of one read from the socket.
+struct Received {
+    /// The number of decrypted bytes.
+    count: usize,
+    /// The socket is known to be empty.
+    is_drained: bool,
 }
 
 /// The TLS of one stream.
@@ -86,7 +99,7 @@ impl Session {
         Ok(self.is_certain)
     }
 
-    /// Does what is possible now. True: the other end's certificate is accepted.
+    /// Continues the handshake as far as possible now. True: the other end's certificate is accepted.
     pub(super) fn continue_handshake(&mut self, socket: &mut Socket) -> io::Result<bool> {
         let outcome = self.shake_hands(socket);
         match outcome {
@@ -112,6 +125,7 @@ impl Session {
             }
             self.decrypt(socket)?;
         }
+
         if self.certificate.is_none() {
             let chain = self.connection.peer_certificates().unwrap_or_default();
             let usage = match self.connection {
@@ -134,12 +148,12 @@ impl Session {
         if !is_open {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        // The last read may have left an error for this one.
+        // The last read may have returned bytes, and left its error for this read.
         self.decrypt(socket)?;
         let mut filled = self.take_plain(out);
         while filled < out.len() {
             match self.receive(socket, &mut out[filled..]) {
-                Ok((count, is_drained)) => {
+                Ok(Received { count, is_drained }) => {
                     filled += count;
                     if is_drained && filled > 0 {
                         break;
@@ -152,20 +166,24 @@ impl Session {
         Ok(filled)
     }
 
-    /// Receives records and returns the number of plain bytes in `out`, and whether the socket is empty.
-    fn receive(&mut self, socket: &mut Socket, out: &mut [u8]) -> io::Result<(usize, bool)> {
+    /// Receives records, and decrypts them into `out`.
+    fn receive(&mut self, socket: &mut Socket, out: &mut [u8]) -> io::Result<Received> {
         if out.len() < DIRECT_READ_BYTES {
             self.feed(socket)?;
             self.decrypt(socket)?;
-            return Ok((self.take_plain(out), false));
+            let count = self.take_plain(out);
+            return Ok(Received { count, is_drained: false });
         }
         // The records take the place of the plain bytes, which are shorter. At most the rest of one record stays in the buffer
         // of rustls.
         let received = match socket.read(out) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok((0, false)),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                return Ok(Received { count: 0, is_drained: false });
+            }
             received => received?,
         };
+
         let mut fed = 0;
         let mut taken = 0;
         while fed < received {
@@ -180,7 +198,8 @@ impl Session {
             taken += self.take_plain(&mut out[taken..fed]);
         }
         let is_drained = received < out.len();
-        Ok((taken + self.take_plain(&mut out[taken..]), is_drained))
+        taken += self.take_plain(&mut out[taken..]);
+        Ok(Received { count: taken, is_drained })
     }
 
     /// Gives bytes to rustls, which takes a few kilobytes at once.
@@ -193,7 +212,7 @@ impl Session {
     }
 
     fn take_plain(&mut self, out: &mut [u8]) -> usize {
-        // An error means that there are none. The end of the stream is noticed by `feed`.
+        // An error means that there are no decrypted bytes. The end of the stream is noticed by `feed`.
         self.connection.reader().read(out).unwrap_or(0)
     }
 

@@ -30,7 +30,7 @@ use crate::base::ids::{GroupId, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
 use crate::entry::{Durability, ID_ATTRIBUTE, PARTITIONS, check_event, next_checked};
-use crate::metrics::{Counter, CounterKey, Counters};
+use crate::metrics::{BucketCount, Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
     AckKind, AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
@@ -346,10 +346,10 @@ impl<N: Net> Dispatcher<N> {
     }
 
     fn latency(&mut self, request_id: u64) -> ServerMessage<'static> {
-        let histogram = |(key, times): (CounterKey, Vec<(u64, u64)>)| {
+        let histogram = |(key, times): (CounterKey, Vec<BucketCount>)| {
             // The histograms of peers are only in `/metrics`.
-            let (name, None) = key else { return None };
-            let times = times.into_iter().map(|(ns, count)| TimeCount { ns, count }).collect();
+            let CounterKey { name, instance: None } = key else { return None };
+            let times = times.into_iter().map(|BucketCount { ns, count }| TimeCount { ns, count }).collect();
             Some(TimeHistogram { name, times })
         };
         ServerMessage::Latency(Box::new(LatencyReply {

@@ -101,7 +101,7 @@ mod tests {
         let mut recorder = StageRecorder::new(&counters);
         recorder.record(times(7, 8), 100, 105);
         let histograms = counters.histograms().into_iter();
-        let counted: Vec<_> = histograms.flat_map(|(_, times)| times).collect();
+        let counted: Vec<_> = histograms.flat_map(|(_, times)| times).map(|it| (it.ns, it.count)).collect();
         assert_eq!(counted, [(1, 1), (2, 1), (3, 1), (8, 1), (5, 1), (19, 1)]);
         assert_eq!(
             recorder.slowest(109)[0],

@@ -1,4 +1,10 @@
-//! The way into the cluster for one login, or for all clients if there are no logins.
+//! An *account* is the access to the cluster for one login, or for all clients if there are no logins.
+//!
+//! The nodes check permissions by certificate, and leave out what a client may not read. So logins can't share connections or
+//! caches: each account has its own high watermarks, created topics and stores of positions.
+//!
+//! Some requests need more permissions than a login has, for example for the table of topics. `with_rights` then uses the gateway's
+//! own certificate, but only after the leader has confirmed that the login may use that topic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,7 +30,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(3);
 const STORES: usize = 4;
 
 pub struct Account {
-    /// Differs from those of all other accounts.
+    /// Unique within this process.
     pub id: u64,
     /// The beginning of the names of its producers and consumers.
     pub prefix: String,
@@ -44,6 +50,7 @@ pub struct Account {
 /// The positions of groups without members that would soon hold back a retention by age.
 #[derive(Default)]
 pub struct AgedPositions {
+    /// Positions before this offset are due to move on.
     pub before: u64,
     pub next_update: Duration,
 }
@@ -154,16 +161,20 @@ impl Account {
         self.with_store(group, work).map_err(|error| group_error(&error))
     }
 
-    /// Calls with the same name take turns.
+    /// Runs `work` with a store of positions. `name` chooses the store, so calls with the same name never overlap.
     pub fn with_store<T>(
         &self,
         name: &str,
         work: impl FnOnce(&mut PositionStore) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let slot = self.stores[hash64(0, name.as_bytes()) as usize % STORES].try_lock_for(TIMEOUT);
+        let index = hash64(0, name.as_bytes()) as usize % STORES;
+        let slot = self.stores[index].try_lock_for(TIMEOUT);
         let mut slot = slot.ok_or(Error::NoProgress { waiting: 1, waited: TIMEOUT })?;
         let mut store = slot.take().map_or_else(|| PositionStore::new(&self.cluster), Ok)?;
-        work(&mut store).inspect(|_| *slot = Some(store))
+        // After an error the store is dropped, and the next call opens a new store.
+        let result = work(&mut store)?;
+        *slot = Some(store);
+        Ok(result)
     }
 }
 

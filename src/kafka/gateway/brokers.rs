@@ -1,4 +1,8 @@
 //! All gateways: which of them answer, and which one serves a topic or a group.
+//!
+//! Kafka clients expect a leader for each topic and a coordinator for each group. Gateways hold no election. Each hashes the name
+//! with the id of every gateway that answers, and takes the highest hash (rendezvous hashing). A hash modulo the number of gateways
+//! would move most groups at each failure. Only `is_up` changes after the start.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,6 +15,7 @@ pub struct Brokers {
     pub all: Vec<Broker>,
     pub addresses: Vec<String>,
     is_up: Vec<AtomicBool>,
+    /// The place of this gateway in the three lists.
     own: usize,
 }
 
@@ -65,7 +70,7 @@ impl Brokers {
             .filter_map(|(broker, is_up)| is_up.load(Ordering::Relaxed).then_some(broker))
     }
 
-    /// Each gateway decides alone. When one fails or returns, only its own names move.
+    /// The gateway for a topic or group. When a gateway fails or returns, only the names of that gateway move.
     pub fn choose(&self, name: &str) -> &Broker {
         let best = self.up().max_by_key(|broker| hash64(broker.id.unsigned_abs().into(), name.as_bytes()));
         best.unwrap_or(&self.all[self.own])
@@ -80,7 +85,7 @@ impl Brokers {
         (0..self.all.len()).filter(|place| *place != self.own)
     }
 
-    /// Returns whether it was up.
+    /// Returns whether that gateway was up before.
     pub fn set_up(&self, place: usize, is_up: bool) -> bool {
         self.is_up[place].swap(is_up, Ordering::Relaxed)
     }

@@ -1,4 +1,10 @@
-//! The groups that have members at this gateway. Requests that wait for other members block their thread.
+//! The groups that have members at this gateway. `group/` has the rules for one group; this file adds locks, waits and limits.
+//!
+//! JoinGroup and SyncGroup can't be answered before other members have sent their requests. Such a request blocks its thread, and
+//! looks again after each change of the group. A silent member causes no change, so the thread also wakes at intervals.
+//!
+//! Members exist only in memory. If a group is removed here, its members get `UNKNOWN_MEMBER_ID` and join again. Their committed
+//! offsets are in the cluster.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,7 +15,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::account::Account;
 use super::brokers::Brokers;
-use super::group::Group;
+use super::group::{Group, GroupSize};
 use super::log::{shown, warn};
 use super::positions::{GroupName, Positions};
 use crate::client::Cluster;
@@ -37,11 +43,31 @@ struct Entry {
     changed: Arc<Condvar>,
 }
 
+/// An id that a new member has got, but has not joined with yet.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PromisedId {
+    group: GroupName,
+    member_id: String,
+}
+
+/// A group that has members at this gateway.
+pub struct ActiveGroup {
+    pub name: GroupName,
+    pub account: Arc<Account>,
+    pub protocol_type: String,
+}
+
+pub struct GroupCounts {
+    pub groups: usize,
+    /// The members of all groups.
+    pub members: usize,
+}
+
 pub struct Coordinator {
     groups: Mutex<BTreeMap<GroupName, Entry>>,
     /// The ids that new members have got, and until when they can join with them.
-    promised: Mutex<BTreeMap<(GroupName, String), Duration>>,
-    /// Only for its time.
+    promised: Mutex<BTreeMap<PromisedId, Duration>>,
+    /// Only for the clock, waits and random numbers.
     cluster: Cluster,
 }
 
@@ -50,13 +76,15 @@ impl Coordinator {
         Self { groups: Mutex::default(), promised: Mutex::default(), cluster }
     }
 
-    /// A result without a generation has only the member's id. If its response is lost, the group waits for nobody.
+    /// Waits for the end of the joining. A new member may first get only its id, with the generation -1. If that response is lost,
+    /// the group doesn't wait for this member.
     pub fn join(
         &self,
         account: &Arc<Account>,
         name: &GroupName,
         join: &Join<'_>,
-        (client_id, host): (&str, IpAddr),
+        client_id: &str,
+        host: IpAddr,
     ) -> Result<Joined, Code> {
         let client_id = client_id[..client_id.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
         let id = format!("{client_id}-{:016x}{:016x}", self.cluster.random(), self.cluster.random());
@@ -65,19 +93,26 @@ impl Coordinator {
         if join.protocols.len() > PROTOCOLS_MAX || names.iter().any(|name| name.len() > NAME_BYTES_MAX) {
             return Err(Code::InconsistentGroupProtocol);
         }
+
         let mut join = join.clone();
         if join.asks_for_id && join.caller.member_id.is_empty() && join.caller.instance_id.is_none() {
             return self.promise(name, newcomer.id);
         }
-        if self.promised.lock().remove(&(name.clone(), join.caller.member_id.to_owned())).is_some() {
-            std::mem::take(&mut join.caller.member_id).clone_into(&mut newcomer.id);
+        let promised_id = PromisedId { group: name.clone(), member_id: join.caller.member_id.to_owned() };
+        let was_promised = self.promised.lock().remove(&promised_id).is_some();
+        if was_promised {
+            // The group doesn't know this id yet, so the caller joins as a new member.
+            newcomer.id = promised_id.member_id;
+            join.caller.member_id = "";
         }
         let mut groups = self.groups.lock();
         let bytes = join.protocols.iter().map(|(name, metadata)| name.len() + metadata.len()).sum();
-        check_space(&groups, name, (join.caller.member_id.is_empty().into(), bytes))?;
-        let entry = groups.entry(name.clone()).or_insert_with(|| {
-            let (group, positions, changed) = Default::default();
-            Entry { group, account: Arc::clone(account), positions, changed }
+        check_space(&groups, name, GroupSize { members: join.caller.member_id.is_empty().into(), bytes })?;
+        let entry = groups.entry(name.clone()).or_insert_with(|| Entry {
+            group: Group::default(),
+            account: Arc::clone(account),
+            positions: Arc::default(),
+            changed: Arc::default(),
         });
         entry.account = Arc::clone(account);
         let joined = entry.group.join(&join, newcomer, self.cluster.now());
@@ -86,6 +121,7 @@ impl Coordinator {
             groups.remove(name);
         }
         drop(groups);
+
         let member_id = &joined?;
         self.wait_for(name, |group, _| group.poll_join(&Caller { member_id, ..join.caller }))
     }
@@ -95,7 +131,8 @@ impl Coordinator {
         if promised.len() >= MEMBERS_MAX {
             return Err(Code::CoordinatorLoadInProgress);
         }
-        promised.insert((name.clone(), member_id.clone()), self.cluster.now() + PROMISED_FOR);
+        let promised_id = PromisedId { group: name.clone(), member_id: member_id.clone() };
+        promised.insert(promised_id, self.cluster.now() + PROMISED_FOR);
         Ok(Joined { generation: -1, member_id, ..Joined::default() })
     }
 
@@ -105,7 +142,8 @@ impl Coordinator {
         caller: &Caller<'_>,
         assignments: &[(&str, &[u8])],
     ) -> Result<Vec<u8>, Code> {
-        check_space(&self.groups.lock(), name, (0, assignments.iter().map(|(_, bytes)| bytes.len()).sum()))?;
+        let bytes = assignments.iter().map(|(_, assignment)| assignment.len()).sum();
+        check_space(&self.groups.lock(), name, GroupSize { members: 0, bytes })?;
         self.wait_for(name, |group, now| group.sync(caller, assignments, now))
     }
 
@@ -135,20 +173,22 @@ impl Coordinator {
         loop {
             let entry = groups.get_mut(name).ok_or(Code::UnknownMemberId)?;
             let now = self.cluster.now();
-            let has_changed = entry.group.tick(now);
+            let mut has_changed = entry.group.tick(now);
             let result = step(&mut entry.group, now).transpose();
             let changed = Arc::clone(&entry.changed);
-            let has_changed = entry.group.tick(now) || has_changed;
+            has_changed |= entry.group.tick(now);
             if has_changed || result.is_some() {
                 changed.notify_all();
             }
             if entry.group.is_empty() {
                 groups.remove(name);
             }
+
             match result {
                 Some(result) => return result,
                 None if has_changed => {}
                 None if self.cluster.has_threads() => drop(changed.wait_for(&mut groups, TICK_INTERVAL)),
+                // The simulator has no other threads, and its time passes in `wait`.
                 None => MutexGuard::unlocked(&mut groups, || self.cluster.wait(&mut [], TICK_INTERVAL))
                     .map_err(|_| Code::CoordinatorLoadInProgress)?,
             }
@@ -160,7 +200,7 @@ impl Coordinator {
         self.groups.lock().get(name).map(|entry| Arc::clone(&entry.positions))
     }
 
-    /// The members rebalance, and read the positions. False: there are none.
+    /// Makes the members join again and read the positions. False: the group has no members.
     pub fn remove_members(&self, name: &GroupName) -> bool {
         self.groups.lock().remove(name).is_some()
     }
@@ -169,26 +209,27 @@ impl Coordinator {
         self.groups.lock().clear();
     }
 
-    /// The numbers of groups and of their members.
-    pub fn count(&self) -> (usize, usize) {
+    pub fn count(&self) -> GroupCounts {
         let groups = self.groups.lock();
-        (groups.len(), groups.values().map(|entry| entry.group.size().0).sum())
+        let members = groups.values().map(|entry| entry.group.size().members).sum();
+        GroupCounts { groups: groups.len(), members }
     }
 
     pub fn describe(&self, name: &GroupName) -> Option<GroupDescription> {
         self.groups.lock().get(name).map(|entry| entry.group.describe())
     }
 
-    /// All groups, with their accounts and types of protocol.
-    pub fn list(&self) -> Vec<(GroupName, Arc<Account>, String)> {
-        let row = |(name, entry): (&GroupName, &Entry)| {
-            (name.clone(), Arc::clone(&entry.account), entry.group.protocol_type.clone())
+    pub fn list(&self) -> Vec<ActiveGroup> {
+        let row = |(name, entry): (&GroupName, &Entry)| ActiveGroup {
+            name: name.clone(),
+            account: Arc::clone(&entry.account),
+            protocol_type: entry.group.protocol_type.clone(),
         };
         self.groups.lock().iter().map(row).collect()
     }
 
     /// Removes silent members, and groups that have moved to another gateway.
-    pub fn tidy(&self, brokers: &Brokers) {
+    pub fn remove_stale(&self, brokers: &Brokers) {
         self.promised.lock().retain(|_, until| self.cluster.now() < *until);
         self.groups.lock().retain(|name, entry| {
             if entry.group.tick(self.cluster.now()) {
@@ -199,17 +240,16 @@ impl Coordinator {
     }
 }
 
-fn check_space(
-    groups: &BTreeMap<GroupName, Entry>,
-    name: &GroupName,
-    added: (usize, usize),
-) -> Result<(), Code> {
-    if added == (0, 0) {
+fn check_space(groups: &BTreeMap<GroupName, Entry>, name: &GroupName, added: GroupSize) -> Result<(), Code> {
+    if added.members == 0 && added.bytes == 0 {
         return Ok(());
     }
-    let sizes = groups.values().map(|entry| entry.group.size());
-    let (members, bytes) = sizes.fold(added, |sum, size| (sum.0 + size.0, sum.1 + size.1));
-    if members <= MEMBERS_MAX && bytes <= BYTES_MAX {
+    let mut total = added;
+    for size in groups.values().map(|entry| entry.group.size()) {
+        total.members += size.members;
+        total.bytes += size.bytes;
+    }
+    if total.members <= MEMBERS_MAX && total.bytes <= BYTES_MAX {
         return Ok(());
     }
     warn(format_args!(

@@ -11,16 +11,16 @@ use super::log::{shown, warn};
 use crate::client::{Cluster, Error, Table};
 use crate::kafka::wire::is_valid_topic;
 
-/// Kafka allows no such topic, so its clients don't see this one.
+/// Kafka allows no topic with this name, so Kafka clients don't see the table.
 const TABLE: &str = "kafka/topics";
 /// The longest time that a request waits for the table.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
-/// Requests get the last error for this time. Otherwise each one would wait for the timeouts of all before it.
+/// Requests get the last error for this time. Otherwise each request would wait for the timeouts of all earlier requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const LASTING_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const WRITTEN_MAX: usize = 100_000;
 
-/// The value of a row is these as an object of JSON.
+/// The settings of a topic. Its row stores them as a JSON object.
 pub type TopicSettings = BTreeMap<String, String>;
 
 #[derive(Clone, Default)]
@@ -34,16 +34,16 @@ pub struct Created {
 #[derive(Clone)]
 pub struct Unstored {
     pub settings: TopicSettings,
-    /// The start after its last deletion. Another one means that it was deleted again.
+    /// The topic's start offset when it was created. A higher start means that it was deleted since.
     pub start: u64,
 }
 
 pub struct CreatedTopics {
     cluster: Cluster,
-    /// A full table can still be read, so these fail apart.
+    /// A full table can still be read, so reads and writes remember their errors separately.
     reader: Mutex<Access>,
     writer: Mutex<Access>,
-    /// Those that this gateway has seen in the table.
+    /// The topics that this gateway has seen in the table.
     seen: Mutex<BTreeSet<String>>,
     /// The topics that clients have written since the last check of their retention.
     pub written: Mutex<BTreeSet<String>>,
@@ -53,8 +53,9 @@ pub struct CreatedTopics {
 #[derive(Default)]
 struct Access {
     table: Option<Table>,
-    /// The last error, and until when it is repeated.
-    failure: Option<(Error, Duration)>,
+    last_error: Option<Error>,
+    /// Until this time, requests get `last_error` without a new attempt.
+    retry_at: Duration,
 }
 
 /// Kafka Streams asks for compaction only if such a topic is unknown.
@@ -137,7 +138,7 @@ impl CreatedTopics {
 
     /// Returns whether the topic is new.
     pub fn add(&self, topic: &str, settings: &TopicSettings) -> Result<bool, Error> {
-        // A conflict would need an entry of the log.
+        // The read comes first, because even a failed compare-and-set needs an entry of the log.
         let is_new = self.read(topic)?.is_none() && self.replace(topic, settings, None)?;
         self.seen.lock().insert(topic.to_owned());
         Ok(is_new)
@@ -166,7 +167,9 @@ impl CreatedTopics {
         work: impl FnOnce(&mut Table) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let mut access = access.lock();
-        if let Some((error, _)) = access.failure.as_ref().filter(|(_, until)| self.cluster.now() < *until) {
+        if let Some(error) = &access.last_error
+            && self.cluster.now() < access.retry_at
+        {
             return Err(error.clone());
         }
         let table = match &mut access.table {
@@ -175,7 +178,8 @@ impl CreatedTopics {
         };
         work(table).inspect_err(|error| {
             let interval = if is_lasting(error) { LASTING_RETRY_INTERVAL } else { RETRY_INTERVAL };
-            access.failure = Some((error.clone(), self.cluster.now() + interval));
+            access.last_error = Some(error.clone());
+            access.retry_at = self.cluster.now() + interval;
         })
     }
 }

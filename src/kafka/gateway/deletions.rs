@@ -9,7 +9,7 @@ use super::created::has_no_tables;
 use super::log::{shown, warn};
 use crate::client::{Cluster, Error, Row};
 
-/// Kafka allows no such topic, so its clients don't see this one. The value of a row is the start as a decimal number.
+/// Kafka allows no topic with this name, so Kafka clients don't see the table. The value of a row is the start as a decimal number.
 pub const TABLE: &str = "kafka/deleted-topics";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

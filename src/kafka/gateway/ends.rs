@@ -1,4 +1,13 @@
-//! Keeps the table of high watermarks current. The nodes count only the events that are new since the last update.
+//! Keeps the table of high watermarks (`watermarks.rs`) of one account current. This file writes nothing to the cluster.
+//!
+//! Each Fetch needs the end of its topics, but a count of the whole log for each request would be too slow. So the nodes count only
+//! the events that are new since the last update. One thread at a time updates, and the others share its result.
+//!
+//! The nodes leave out the topics that a login may not read, and close its connections when its permissions change. So after a
+//! reconnect, the whole table is counted again.
+//!
+//! Callers choose how recent the table must be. `update` includes all events that were acknowledged before the call. `keep_recent`
+//! accepts a table that is a little older, and `update_if_due` never waits for another thread.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,7 +42,7 @@ pub struct Ends {
     /// One thread at a time updates. The others can read meanwhile.
     updater: Mutex<Updater>,
     last_update: Mutex<LastUpdate>,
-    /// Those of the gateway's own certificate. They know the deleted topics if the login may not read that table.
+    /// The ends of the gateway's own account. They supply the deleted topics if the login may not read that table.
     of_gateway: Option<Arc<Self>>,
 }
 
@@ -72,6 +81,7 @@ impl Ends {
         self.watermarks.read()
     }
 
+    /// Fails unless this account may read the topic, and the table includes the topic. A success is cached.
     pub fn check_readable(&self, topic: &str) -> Result<(), Error> {
         if !self.readable.contains(topic) {
             self.cluster.open_read(&Read::new(&[topic], ReadFrom::At(StartAt::Latest)))?;
@@ -97,6 +107,7 @@ impl Ends {
         if offsets.is_empty() || self.skip_quiet(topic, offsets.start).is_some_and(|end| end >= offsets.end) {
             return Ok(true);
         }
+
         // A node refuses a subscription unless it has the events, or knows that no deleted one has matched.
         let search = || {
             let mut subscriber = self.cluster.subscribe(StartAt::Offset(offsets.start), topic)?;
@@ -178,6 +189,7 @@ impl Ends {
         if !watermarks.has_counted_events(topic) || last.0 >= watermarks.log_start {
             return Ok(watermarks.has_counted_events(topic));
         }
+
         // A limited client gets the rules without their erasures.
         let may_be_gone = self.cluster.certificate_name.is_some()
             || watermarks.rules.may_erase_from(topic, last)
@@ -186,6 +198,7 @@ impl Ends {
         if !may_be_gone {
             return Ok(true);
         }
+
         self.with_counter(&mut self.updater.lock(), |counter| {
             if !counter.count_archived(topic, Span::new(last, last.next()))?.is_empty() {
                 return Ok(true);
@@ -207,6 +220,8 @@ impl Ends {
         topics.iter().all(|topic| watermarks.knows(topic))
     }
 
+    /// One update: new events, the start of the log, uncounted parts of the archive, and deletions. It notes its result for other
+    /// threads.
     fn run(&self, updater: &mut Updater, topics: &[&str], log_start_age_max: Duration) -> Result<(), Error> {
         let began = self.cluster.now();
         let reads_log_start = updater.log_start_read.is_none_or(|read| began >= read + log_start_age_max);
@@ -224,6 +239,7 @@ impl Ends {
                 watermarks.set_log_start(log_start);
                 watermarks.rules = rules;
             }
+
             let uncounted = self.watermarks().uncounted.clone();
             if !uncounted.is_empty() && self.cluster.now() >= self.watermarks().archive_due {
                 let count = count_archived(&self.cluster, counter, uncounted);
@@ -232,6 +248,7 @@ impl Ends {
             Ok(())
         });
         let result = result.and_then(|()| self.update_deletions(updater));
+
         if reads_log_start && result.is_ok() {
             updater.log_start_read = Some(began);
         }
@@ -244,7 +261,7 @@ impl Ends {
         result
     }
 
-    /// The count shows whether that table has changed, so readers seldom wait for the tables.
+    /// Reads the table of deleted topics again if the count has shown a change. So readers seldom wait for the tables.
     fn update_deletions(&self, updater: &mut Updater) -> Result<(), Error> {
         if self.watermarks().has_old_deletions {
             updater.are_deletions_refused = match Deletions::read(&self.cluster) {
@@ -257,6 +274,7 @@ impl Ends {
             };
             self.watermarks.write().has_old_deletions = false;
         }
+
         if !updater.are_deletions_refused {
             updater.has_warned_of_deletions = false;
             return Ok(());
@@ -268,12 +286,15 @@ impl Ends {
                 updater.has_warned_of_deletions = false;
             }
             Some(Err(error)) if error.is_temporary() => return Err(error),
-            _ if std::mem::replace(&mut updater.has_warned_of_deletions, true) => {}
-            _ => warn(format_args!(
-                "this gateway may not read the table '{}', so its clients still get the records of deleted topics; if any gateway has \
-                 --allow-delete, give this one a --tls-cert that may read it",
-                deletions::TABLE
-            )),
+            _ if updater.has_warned_of_deletions => {}
+            _ => {
+                updater.has_warned_of_deletions = true;
+                warn(format_args!(
+                    "this gateway may not read the table '{}', so its clients still get the records of deleted topics; if any gateway has \
+                     --allow-delete, give this one a --tls-cert that may read it",
+                    deletions::TABLE
+                ));
+            }
         }
         Ok(())
     }
@@ -292,6 +313,7 @@ impl Ends {
         Ok(Arc::clone(&self.watermarks().deletions))
     }
 
+    /// Adds the new events to the table. After a reconnect, or if the table lacks some of `topics`, it counts all events again.
     fn count(&self, counter: &mut TopicCounter, topics: &[&str]) -> Result<(), Error> {
         let end = counter.log_end()?;
         self.guard.check(counter.cluster_id(), end, self.watermarks().log_end)?;
@@ -305,9 +327,10 @@ impl Ends {
                 self.watermarks.write().add(part);
             }
         }
+
         if counter.has_reconnected || !self.knows(topics) {
             counter.has_reconnected = false;
-            // Readers must not see the ends move back.
+            // The count fills a new table, because readers must not see the ends move back.
             let mut watermarks = self.watermarks().for_recount(topics);
             let end = end.max(self.watermarks().log_end);
             while watermarks.log_end < end {
@@ -326,7 +349,10 @@ impl Ends {
         work: impl FnOnce(&mut TopicCounter) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let mut counter = updater.counter.take().map_or_else(|| TopicCounter::new(&self.cluster), Ok)?;
-        work(&mut counter).inspect(|_| updater.counter = Some(counter))
+        // After an error the counter is dropped, and the next call opens a new counter.
+        let result = work(&mut counter)?;
+        updater.counter = Some(counter);
+        Ok(result)
     }
 }
 

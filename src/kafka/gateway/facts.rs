@@ -1,4 +1,6 @@
-//! What the status of the nodes says about the cluster.
+//! A cache of what the status of the nodes says about the cluster: its id, its retention and its number of producers.
+//!
+//! A status asks all nodes, and waits for a node that hangs. So each caller says how old the facts may be.
 
 use std::time::Duration;
 
@@ -28,6 +30,12 @@ pub struct Facts {
     pub producers_max: u64,
 }
 
+/// A number of producers, and the limit that applies to them.
+struct Usage {
+    count: u64,
+    max: u64,
+}
+
 impl Facts {
     /// Of different settings, the lowest ones count: they apply when the other nodes are down.
     fn of(all: &[NodeStatus]) -> Option<Self> {
@@ -36,24 +44,24 @@ impl Facts {
             let values = all.iter().flat_map(|it| &it.counters).filter(|(known, _)| known == name);
             values.map(|(_, value)| *value).min().filter(|value| *value != u64::MAX)
         };
-        let value = |name: &str| newest.counters.iter().find(|(known, _)| known == name).map_or(0, |it| it.1);
-        // The cluster forgets the others when a new name needs their place.
+        let value = |name: &str| {
+            newest.counters.iter().find(|(known, _)| known == name).map_or(0, |(_, value)| *value)
+        };
+        // The cluster forgets unused producers when a new name needs their place.
         let used = |name| value(name).saturating_sub(value(names::PRODUCERS_UNUSED));
-        let limits = [
-            (used(names::PRODUCERS_ACTIVE), value(names::PRODUCERS_MAX)),
-            (
-                used(names::PRODUCERS).saturating_sub(value(names::PRODUCERS_UNNEEDED)),
-                value(names::PRODUCERS_NAMES_MAX),
-            ),
-        ];
-        let (producers, producers_max) =
-            limits.into_iter().rev().max_by_key(|(count, max)| count * 100 / max.max(&1))?;
+        let active = Usage { count: used(names::PRODUCERS_ACTIVE), max: value(names::PRODUCERS_MAX) };
+        let all_names = Usage {
+            count: used(names::PRODUCERS).saturating_sub(value(names::PRODUCERS_UNNEEDED)),
+            max: value(names::PRODUCERS_NAMES_MAX),
+        };
+        let percent = |usage: &Usage| usage.count * 100 / usage.max.max(1);
+        let fullest = if percent(&active) >= percent(&all_names) { active } else { all_names };
         Some(Self {
             cluster_id: newest.cluster_id,
             retention_ms: lowest(names::RETENTION_AGE_NS).map(|ns| ns / NS_PER_MS),
             retention_bytes: lowest(names::RETENTION_BYTES),
-            producers,
-            producers_max,
+            producers: fullest.count,
+            producers_max: fullest.max,
         })
     }
 
@@ -67,10 +75,11 @@ pub struct KnownFacts {
     state: Mutex<State>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct State {
-    /// The last facts, and the time of that answer.
-    known: Option<(Facts, Duration)>,
+    known: Option<Facts>,
+    /// When the nodes have answered with `known`.
+    read_at: Duration,
     retry_at: Duration,
 }
 
@@ -79,22 +88,24 @@ impl KnownFacts {
         Self { cluster: cluster.clone().with_timeout(TIMEOUT), state: Mutex::default() }
     }
 
-    /// They are older if the nodes don't answer. `None`: they never have.
+    /// The facts can be older than `age_max` if the nodes don't answer. `None`: the nodes have never answered.
     pub fn get(&self, age_max: Duration) -> Option<Facts> {
         let retry_at = self.state.lock().retry_at;
         if self.cluster.now() >= retry_at && self.get_current(age_max).is_err() {
             self.state.lock().retry_at = self.cluster.now() + RETRY_INTERVAL;
         }
-        self.state.lock().known.map(|(facts, _)| facts)
+        self.state.lock().known
     }
 
-    /// Never returns older ones.
+    /// Fails instead of returning facts that are older than `age_max`.
     pub fn get_current(&self, age_max: Duration) -> Result<Facts, Error> {
-        let known = self.state.lock().known;
-        if let Some((facts, _)) = known.filter(|(_, read)| self.cluster.now().saturating_sub(*read) < age_max)
+        let State { known, read_at, .. } = *self.state.lock();
+        if let Some(facts) = known
+            && self.cluster.now().saturating_sub(read_at) < age_max
         {
             return Ok(facts);
         }
+
         let mut answers = Vec::new();
         let mut failure =
             Error::NotReady { text: "no node knows a leader; check `tercet status`".to_owned() };
@@ -104,13 +115,18 @@ impl KnownFacts {
                 Err(error) => failure = error,
             }
         }
+
         let facts = Facts::of(&answers).ok_or(failure)?;
-        self.state.lock().known = Some((facts, self.cluster.now()));
+        let now = self.cluster.now();
+        let mut state = self.state.lock();
+        state.known = Some(facts);
+        state.read_at = now;
         Ok(facts)
     }
 
+    /// Corrects the cached number of producers until the next status.
     pub fn add_producers(&self, added: i64) {
-        if let Some((facts, _)) = &mut self.state.lock().known {
+        if let Some(facts) = &mut self.state.lock().known {
             facts.producers = facts.producers.saturating_add_signed(added);
         }
     }

@@ -1,14 +1,18 @@
 //! The Fetch requests of one connection.
 //!
-//! A topic has a subscriber while its client continues where it was. If there are too many, quiet topics have none, and wait for
-//! their high watermarks.
+//! A Kafka client names an offset in each request, but a subscriber is a stream. A new subscription for each request would be slow.
+//! So the connection keeps a *cursor* for each topic, and the subscriber waits in the gateway's pool between requests. Both are
+//! used again if the client continues where it was.
+//!
+//! The pool is limited, and a client can read thousands of topics. So a *quiet* topic, which has no event from its cursor on, may
+//! lose its subscriber. The topic gets a new subscriber when its high watermark shows new events.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::account::{Account, read_error};
 use super::ends::UPDATE_INTERVAL;
-use super::{Gateway, count};
+use super::{Gateway, SubscriberKey, count};
 use crate::base::budget::Share;
 use crate::base::ids::LogIndex;
 use crate::client::{Change, Client, Error, Permit, Read, ReadFrom, StartAt, StoredEvent, Subscriber};
@@ -31,9 +35,9 @@ const CURSORS_MAX: usize = 100_000;
 /// Where the client is in a topic.
 #[derive(Clone, Copy)]
 struct Cursor {
-    /// The offset that it will ask for.
+    /// The offset that the client will ask for next.
     expected: u64,
-    /// The topic has no event from there up to this offset.
+    /// The topic has no event from `expected` up to this offset.
     position: u64,
     last_event: Duration,
     /// The rules of the archive when its subscriber was opened.
@@ -41,7 +45,12 @@ struct Cursor {
 }
 
 type Answer<'r> = Partition<&'r str, Result<Fetched, Code>>;
-type SubscriberPermit<'a> = Permit<'a, (u64, PartitionId), Subscriber>;
+
+/// A subscriber that is out of the pool, and its place within the pool's limit.
+struct ActiveSubscriber<'a> {
+    subscriber: Subscriber,
+    permit: Permit<'a, SubscriberKey, Subscriber>,
+}
 
 /// One partition of a request.
 struct Reading<'a, 'r> {
@@ -49,9 +58,9 @@ struct Reading<'a, 'r> {
     topic: &'r str,
     bytes_max: usize,
     cursor: Result<Cursor, Code>,
-    subscriber: Option<(Subscriber, SubscriberPermit<'a>)>,
+    subscriber: Option<ActiveSubscriber<'a>>,
     batches: BatchWriter,
-    /// The offset of their first record.
+    /// The offset of the first record in `batches`.
     first_offset: Option<u64>,
 }
 
@@ -68,7 +77,8 @@ impl<'a> Fetching<'a> {
         Self { gateway, connection, cursors: BTreeMap::new(), turn: 0 }
     }
 
-    /// Keep the share until the client has taken the response.
+    /// Collects records until there are enough, or the request's time is over. The caller must keep the share of the memory budget
+    /// until the client has taken the response.
     pub fn answer<'r>(&mut self, account: &Account, request: &Fetch<'r>) -> (Vec<Answer<'r>>, Share) {
         let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0).min(RESPONSE_BYTES_MAX);
         let wait = Duration::from_millis(request.wait_ms.max(0).unsigned_abs().into());
@@ -80,6 +90,7 @@ impl<'a> Fetching<'a> {
         let first = self.turn % all.len().max(1);
         self.turn += 1;
         all.rotate_left(first);
+
         let mut response = Response {
             share: self.gateway.responses.empty_share(),
             records: 0,
@@ -100,6 +111,7 @@ impl<'a> Fetching<'a> {
             for reading in &mut all {
                 is_complete |= reading.read(&mut response, now);
             }
+
             // With a minimum of zero, a reader still waits for records that exist.
             let has_enough = response.bytes >= size(request.bytes_min)
                 && (response.bytes > 0 || !all.iter().any(|reading| reading.is_behind(account)));
@@ -109,11 +121,12 @@ impl<'a> Fetching<'a> {
             }
             let subscribers = all.iter_mut().filter_map(|reading| reading.subscriber.as_mut());
             let mut clients: Vec<_> =
-                subscribers.map(|(subscriber, _)| subscriber as &mut dyn Client).collect();
+                subscribers.map(|active| &mut active.subscriber as &mut dyn Client).collect();
             if cluster.wait(&mut clients, left.min(UPDATE_INTERVAL)).is_err() {
                 break;
             }
         }
+
         if response.has_overdrawn() {
             all.iter_mut().for_each(|reading| reading.subscriber = None);
         }
@@ -125,6 +138,7 @@ impl<'a> Fetching<'a> {
         (request.partitions.iter().zip(all).map(finish).collect(), response.share)
     }
 
+    /// Checks each partition, and continues its cursor or starts a new cursor.
     fn begin<'r>(
         &mut self,
         account: &Account,
@@ -135,15 +149,17 @@ impl<'a> Fetching<'a> {
         let mut new_places = Vec::new();
         for asked in &request.partitions {
             let topic = asked.topic;
-            let key = (self.connection, asked.id());
+            let key = SubscriberKey { connection: self.connection, partition: asked.id() };
             let offset = asked.check().map_err(|refusal| refusal.code).and_then(|()| {
                 account.check_readable(topic)?;
                 u64::try_from(asked.value.offset)
                     .map(|offset| offset.max(1))
                     .map_err(|_| Code::OffsetOutOfRange)
             });
-            let known = self.cursors.remove(&key.1).filter(|known| offset == Ok(known.expected));
-            let subscriber = self.gateway.subscribers.take(&key).filter(|_| known.is_some());
+            let known = self.cursors.remove(&key.partition).filter(|known| offset == Ok(known.expected));
+            // If the client has jumped to another offset, its old subscriber closes here.
+            let pooled = self.gateway.subscribers.take(&key).filter(|_| known.is_some());
+            let subscriber = pooled.map(|(subscriber, permit)| ActiveSubscriber { subscriber, permit });
             let cursor = known.map(Ok).unwrap_or_else(|| {
                 let offset = offset?;
                 new_places.push(all.len());
@@ -153,7 +169,7 @@ impl<'a> Fetching<'a> {
             let bytes_max = size(asked.value.bytes_max);
             let batches = BatchWriter::default();
             all.push(Reading {
-                id: key.1,
+                id: key.partition,
                 topic,
                 bytes_max,
                 cursor,
@@ -162,6 +178,8 @@ impl<'a> Fetching<'a> {
                 first_offset: None,
             });
         }
+
+        // A new cursor must not be beyond the end of the log.
         if !new_places.is_empty() {
             let topics: Vec<_> = new_places.iter().map(|place| all[*place].topic).collect();
             let log_end = account.ends.update(&topics).map(|()| account.ends.watermarks().log_end);
@@ -189,40 +207,50 @@ impl<'a> Fetching<'a> {
                 reading.subscriber = None;
             }
             let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
+
             // A subscriber reads ahead, so it can have events that later rules erase. A limited client can't see which ones do.
             let rules_index = account.ends.watermarks().rules_index();
-            reading.subscriber.take_if(|_| rules_index > cursor.rules_index);
+            if rules_index > cursor.rules_index {
+                reading.subscriber = None;
+            }
             cursor.rules_index = rules_index;
             if reading.subscriber.is_some() {
                 let is_needed =
                     quiet_until.is_none() || account.cluster.now() < cursor.last_event + QUIET_AFTER;
-                reading
-                    .subscriber
-                    .take_if(|_| !(is_needed || (has_few && pool.open_count() <= pool.open_max * 3 / 4)));
+                let stays_open = is_needed || (has_few && pool.open_count() <= pool.open_max * 3 / 4);
+                if !stays_open {
+                    reading.subscriber = None;
+                }
                 continue;
             }
+
             cursor.position = quiet_until.unwrap_or(cursor.position);
             let is_wanted = quiet_until.is_none() || (has_few && pool.open_count() < pool.open_max / 2);
             if !is_wanted || opened >= OPENED_MAX {
                 continue;
             }
-            // If all are in use, the topic whose turn is last gives up its own.
-            let of_last = || all.iter_mut().rev().find_map(|last| Some(last.subscriber.take()?.1));
+
+            // If all permits are in use, the topic whose turn is last gives up its subscriber.
+            let of_last = || all.iter_mut().rev().find_map(|last| Some(last.subscriber.take()?.permit));
             let Some(permit) = pool.permit_new().or_else(of_last) else { continue };
             opened += 1;
             // Kafka has no error for a gap, and a client would start again at the topic's first offset.
             let from = ReadFrom::Passing(StartAt::Offset(cursor.position), Passing::LOSSES);
             match account.cluster.open_read(&Read::new(&[reading.topic], from)) {
-                Ok(opened) => reading.subscriber = Some((opened.subscriber, permit)),
+                Ok(opened) => {
+                    reading.subscriber = Some(ActiveSubscriber { subscriber: opened.subscriber, permit })
+                }
                 Err(error) => {
                     reading.cursor = Err(read_error(&error));
-                    // Each further one could wait as long.
+                    // Each further subscriber could wait as long.
                     opened = if error.is_temporary() { OPENED_MAX } else { opened };
                 }
             }
         }
     }
 
+    /// Makes the answer for one partition, and keeps its cursor and subscriber for the next request. `asked` is the request's
+    /// offset.
     fn finish(
         &mut self,
         account: &Account,
@@ -239,14 +267,15 @@ impl<'a> Fetching<'a> {
         if reading.first_offset.is_some_and(|first| first < watermarks.deletions.start(reading.topic)) {
             return Err(Code::NotLeader);
         }
+
         let end = watermarks.end(reading.topic);
         let log_start = watermarks.start(reading.topic);
         // A client at the topic's end never gets to a later loss, which can have had the last records.
         let reached = quiet_until.unwrap_or(cursor.position);
-        let passed =
-            asked.unsigned_abs()..if reached >= end { reached.max(watermarks.log_start) } else { reached };
-        watermarks.log_passed_losses(reading.topic, passed);
+        let passed_end = if reached >= end { reached.max(watermarks.log_start) } else { reached };
+        watermarks.log_passed_losses(reading.topic, asked.unsigned_abs()..passed_end);
         drop(watermarks);
+
         // Retention has moved the end, but has deleted nothing that this client has not read.
         let is_in_gap = asked < end.cast_signed() && reached >= end;
         // A client is at the end only if its own offset equals the high watermark, and only batches move that on.
@@ -261,12 +290,14 @@ impl<'a> Fetching<'a> {
             Some(_) if !takes_empty_batches => cursor.expected,
             _ => end.max(cursor.expected),
         };
+
         if self.cursors.len() >= CURSORS_MAX {
             self.cursors.clear();
         }
         self.cursors.insert(reading.id.clone(), cursor);
-        if let Some((subscriber, permit)) = reading.subscriber {
-            permit.give_back((self.connection, reading.id), subscriber);
+        if let Some(ActiveSubscriber { subscriber, permit }) = reading.subscriber {
+            permit
+                .give_back(SubscriberKey { connection: self.connection, partition: reading.id }, subscriber);
         }
         Ok(Fetched { high_watermark, log_start: log_start.min(high_watermark), batches })
     }
@@ -274,7 +305,7 @@ impl<'a> Fetching<'a> {
 
 impl Drop for Fetching<'_> {
     fn drop(&mut self) {
-        self.gateway.subscribers.close_idle(|(connection, _), _| *connection == self.connection);
+        self.gateway.subscribers.close_idle(|key, _| key.connection == self.connection);
     }
 }
 
@@ -322,11 +353,12 @@ impl Reading<'_, '_> {
         }
     }
 
+    /// True: the next event does not fit into the response.
     fn read_events(&mut self, response: &mut Response, now: Duration) -> Result<bool, Error> {
         let Ok(cursor) = &mut self.cursor else {
             return Ok(false);
         };
-        let Some((subscriber, _)) = &mut self.subscriber else {
+        let Some(ActiveSubscriber { subscriber, .. }) = &mut self.subscriber else {
             return Ok(false);
         };
         let mut take = |event: StoredEvent<'_>| {
@@ -349,6 +381,7 @@ impl Reading<'_, '_> {
                 Cursor { expected: event.offset + 1, position: event.offset + 1, last_event: now, ..*cursor };
             true
         };
+
         let is_full = loop {
             match subscriber.offer(&mut take)? {
                 Some(true) => {}

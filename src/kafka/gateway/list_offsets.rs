@@ -1,4 +1,7 @@
 //! ListOffsets: the first and the last offset of a topic, and the search by time.
+//!
+//! The first two come from the high watermarks. The nodes find a time only for the log as a whole. So a search by time reads on
+//! from there to the topic's next event.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -42,6 +45,7 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     if let Some(step) = account.cluster.explain_clock_step(time) {
         warn(format_args!("a client searches the topic '{}' by time: {step}", shown(topic)));
     }
+
     let is_kept = account.ends.watermarks().is_kept(topic);
     // A read from a future time would wait for it. The log's start is read after that offset, because it can move.
     let is_past = in_log < account.ends.watermarks().log_end;
@@ -50,10 +54,12 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     if last_offset < in_log && !may_be_archived {
         return Ok(Found::default());
     }
+
     let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
     // The table can lack the archived events.
     let search = Search { account, topic, end: in_log.max(last_offset + 1) };
     let found = search.find_first(from, 0);
+
     let watermarks = account.ends.watermarks();
     let start = watermarks.start(topic);
     let is_deleted = |offset| offset < watermarks.deletions.start(topic);
@@ -88,6 +94,7 @@ impl Search<'_> {
             ReadFrom::Passing(StartAt::Offset(start), _) => Some(start),
             _ => first_lost,
         };
+
         let deadline = cluster.now() + TIMEOUT;
         let mut found = Found::default();
         while found.offset.is_none()
@@ -103,6 +110,7 @@ impl Search<'_> {
                 passed_from = Some(event.offset);
             }
         }
+
         if let Some(first) = passed_from {
             ends.watermarks().log_passed_losses(self.topic, first..subscriber.position().offset);
         }

@@ -1,4 +1,10 @@
 //! The file of `--logins`: passwords for the certificates of clients.
+//!
+//! Kafka clients log in with a name and a password, but the nodes know only certificates. A login maps one to the other, so the
+//! gateway needs no permissions of its own for clients.
+//!
+//! The gateway reads the file again while it runs. An unchanged login keeps its account. The account of a changed or removed login
+//! is revoked, which closes its connections.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,14 +20,20 @@ use super::log::{shown, warn};
 use super::reset_guard::ResetGuard;
 use crate::base::files::read_regular_file;
 use crate::client::Cluster;
+use crate::net::CredentialFiles;
 
 const KEYS: [&str; 4] = ["password", "tls_cert", "tls_key", "tls_ca"];
 
 #[derive(Clone, PartialEq, Eq)]
 struct Login {
     password_hash: [u8; 32],
-    /// Certificate, key and CA.
-    files: [PathBuf; 3],
+    files: CredentialFiles,
+}
+
+#[derive(Clone)]
+struct KnownLogin {
+    login: Login,
+    account: Arc<Account>,
 }
 
 pub struct Logins {
@@ -31,7 +43,7 @@ pub struct Logins {
     guard: Arc<ResetGuard>,
     /// The account of `--tls-cert`.
     of_gateway: Option<Arc<Account>>,
-    known: Mutex<BTreeMap<String, (Login, Arc<Account>)>>,
+    known: Mutex<BTreeMap<String, KnownLogin>>,
 }
 
 impl Logins {
@@ -60,24 +72,26 @@ impl Logins {
         if parsed.is_empty() {
             warn(format_args!("{} has no login, so no client can connect; add one", self.file.display()));
         }
+
         let old = self.known.lock().clone();
         let mut new = BTreeMap::new();
         for (name, login) in parsed {
             let account = match old.get(&name) {
-                Some((known, account)) if *known == login => Arc::clone(account),
+                Some(known) if known.login == login => Arc::clone(&known.account),
                 _ => {
-                    let [cert, key, ca] = &login.files;
+                    let CredentialFiles { cert, key, ca } = &login.files;
                     let cluster = self.cluster.clone().with_tls_files(cert, key, ca);
                     let cluster = cluster.map_err(|error| failure(format!("[{}]: {error}", shown(&name))))?;
                     Arc::new(Account::new(cluster, Arc::clone(&self.guard), self.of_gateway.clone()))
                 }
             };
-            new.insert(name, (login, account));
+            new.insert(name, KnownLogin { login, account });
         }
+
         let mut known = self.known.lock();
         *known = new;
-        for (name, (login, account)) in &old {
-            if known.get(name).is_none_or(|(new, _)| new != login) {
+        for (name, KnownLogin { login, account }) in &old {
+            if known.get(name).is_none_or(|new| new.login != *login) {
                 account.is_revoked.store(true, Ordering::Relaxed);
                 tracing::info!("login '{}' was changed or removed, so its connections close", shown(name));
             }
@@ -85,7 +99,7 @@ impl Logins {
         Ok(())
     }
 
-    /// The account for a token of SASL PLAIN. The error is the name in it.
+    /// The account for a token of SASL PLAIN. The error has the name from the token.
     pub fn check(&self, token: &[u8]) -> Result<Arc<Account>, String> {
         let parts: Vec<&[u8]> = token.splitn(3, |byte| *byte == 0).collect();
         let [acts_as, name, password] = parts[..] else { return Err(String::new()) };
@@ -94,16 +108,16 @@ impl Logins {
         let given = Sha256::digest(password);
         // The time of this comparison says nothing about the password.
         let is_right = |login: &Login| {
-            std::hint::black_box(given.iter().zip(login.password_hash).fold(0, |all, (a, b)| all | (a ^ b)))
-                == 0
+            let different_bits = given.iter().zip(login.password_hash).fold(0, |all, (a, b)| all | (a ^ b));
+            std::hint::black_box(different_bits) == 0
         };
         let known = self.known.lock();
-        let found = known.get(&*name).filter(|(login, _)| is_right(login) && is_own);
-        found.map(|(_, account)| Arc::clone(account)).ok_or_else(|| name.into_owned())
+        let found = known.get(&*name).filter(|known| is_right(&known.login) && is_own);
+        found.map(|known| Arc::clone(&known.account)).ok_or_else(|| name.into_owned())
     }
 
     pub fn accounts(&self) -> Vec<Arc<Account>> {
-        self.known.lock().values().map(|(_, account)| Arc::clone(account)).collect()
+        self.known.lock().values().map(|known| Arc::clone(&known.account)).collect()
     }
 }
 
@@ -130,7 +144,8 @@ fn parse(text: &str, dir: &Path) -> Result<BTreeMap<String, Login>, String> {
         let file =
             |key| text(if table.contains_key(key) { key } else { "tls_cert" }).map(|file| dir.join(file));
         let password_hash = Sha256::digest(text("password")?).into();
-        Ok(Login { password_hash, files: [file("tls_cert")?, file("tls_key")?, file("tls_ca")?] })
+        let files = CredentialFiles { cert: file("tls_cert")?, key: file("tls_key")?, ca: file("tls_ca")? };
+        Ok(Login { password_hash, files })
     };
     tables.iter().map(|(name, table)| Ok((name.clone(), parse_login(name, table)?))).collect()
 }
@@ -145,7 +160,10 @@ mod tests {
     fn files_are_beside_the_logins() {
         let logins =
             parse("[a]\npassword = 'x'\ntls_cert = 'a.pem'\ntls_ca = '/ca.pem'", Path::new("/etc")).unwrap();
-        assert_eq!(logins["a"].files, ["/etc/a.pem", "/etc/a.pem", "/ca.pem"].map(Path::new));
+        let files = &logins["a"].files;
+        assert_eq!(files.cert, Path::new("/etc/a.pem"));
+        assert_eq!(files.key, Path::new("/etc/a.pem"));
+        assert_eq!(files.ca, Path::new("/ca.pem"));
     }
 
     #[test]

@@ -1,7 +1,14 @@
-//! The gateway for Kafka clients (decision 0029). It is an ordinary client of the cluster.
+//! The gateway for Kafka clients (decision 0029). It is an ordinary client of the cluster, so a defect in a parser stops no node.
 //!
-//! Only `server` has sockets and threads. All else answers decoded requests, and takes its time and its waits from the
-//! [`Cluster`], so the simulator runs it.
+//! Kafka has a log for each partition, but Tercet has one log for all topics. So a Kafka topic has one partition, whose offsets are
+//! those of the shared log, with gaps. Idempotent producers become named producers (`producers.rs`), and committed offsets become
+//! positions of consumers (`positions.rs`). Created and deleted topics are rows in tables (`topics/`).
+//!
+//! Gateways share only what the cluster stores, and any gateway can serve any topic. This file has the state that all connections
+//! of one gateway share, and its periodic tasks.
+//!
+//! Only `server` has sockets and threads. All else answers decoded requests, and takes its time and its waits from the [`Cluster`],
+//! so the simulator runs it.
 
 mod account;
 mod allowed;
@@ -95,7 +102,7 @@ struct Counts {
     published_records: AtomicU64,
     fetched_records: AtomicU64,
     refused_batches: AtomicU64,
-    /// They count as repeated, or as new, without a proof.
+    /// Batches that were taken for repeated, or for new, although the gateway could not verify that.
     unverified_batches: AtomicU64,
     pauses: AtomicU64,
 }
@@ -104,9 +111,16 @@ fn count(counter: &AtomicU64, added: u64) {
     counter.fetch_add(added, Ordering::Relaxed);
 }
 
-/// What all connections share.
+/// Identifies an idle subscriber in the pool.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct SubscriberKey {
+    connection: u64,
+    partition: PartitionId,
+}
+
+/// The state that all connections share.
 pub struct Gateway {
-    /// Only for its time. Each account has its own one.
+    /// Only for the clock, waits and random numbers. Requests use the `Cluster` of their account.
     cluster: Cluster,
     access: Access,
     allows_publish: bool,
@@ -119,7 +133,7 @@ pub struct Gateway {
     coordinator: Coordinator,
     producers: Producers,
     /// The subscriber of each connection and partition.
-    subscribers: Pool<(u64, PartitionId), Subscriber>,
+    subscribers: Pool<SubscriberKey, Subscriber>,
     /// For large requests, until they are answered.
     requests: Budget,
     /// For the records of Fetch, until the client has taken them.
@@ -206,12 +220,12 @@ impl Gateway {
     }
 
     /// Reads the logins again, and removes what nobody uses. It doesn't wait for the cluster.
-    pub fn tidy(&self) {
+    pub fn maintain(&self) {
         if let Access::Logins(logins) = &self.access {
             logins.read_again();
         }
-        self.coordinator.tidy(&self.brokers);
-        self.producers.tidy();
+        self.coordinator.remove_stale(&self.brokers);
+        self.producers.release_idle();
         self.subscribers.close_idle(|_, idle| idle >= SUBSCRIBER_IDLE_MAX);
     }
 

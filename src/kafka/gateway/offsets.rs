@@ -1,4 +1,10 @@
 //! Requests about groups that need the cluster: committing and fetching offsets, and those of tools.
+//!
+//! This file checks the requests, and `positions.rs` stores the offsets as positions of consumers. A position can be beyond the end
+//! of a quiet topic, or before its start, but Kafka clients expect an offset within the topic. So `read_offsets` lowers an offset
+//! to the end. It raises an offset to the start only if the group has certainly missed no event.
+//!
+//! The functions `advance_…` run periodically. They move the positions at quiet topics on, so that retention can go on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,14 +12,14 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 
 use super::account::{Account, TIMEOUT, group_error};
-use super::coordinator::SharedPositions;
+use super::coordinator::{ActiveGroup, SharedPositions};
 use super::facts::SETTINGS_AGE_MAX;
 use super::log::{shown, warn};
 use super::pauses::PATIENCE;
 use super::positions::{GroupName, Positions};
 use super::{Gateway, topics};
 use crate::client::{Error, PositionStore};
-use crate::kafka::wire::response::{Committed, GroupDescription};
+use crate::kafka::wire::response::{GroupDescription, GroupOffsets, ListedGroup};
 use crate::kafka::wire::{Caller, Code, Partition, PartitionId, Refusal};
 
 /// Groups with members wait for the same thread.
@@ -29,8 +35,8 @@ pub struct Groups<'a> {
 }
 
 impl Groups<'_> {
-    /// An error if another gateway coordinates it.
-    pub fn find(self, id: &str) -> Result<GroupName, Code> {
+    /// The full name of the group. An error if the id is invalid, or another gateway coordinates the group.
+    pub fn resolve(self, id: &str) -> Result<GroupName, Code> {
         let name = GroupName::new(&self.account.prefix, id).inspect_err(|_| {
             warn(format_args!(
                 "the name of the group '{}' is empty or too long; choose another one",
@@ -45,14 +51,13 @@ impl Groups<'_> {
         caller: &Caller<'_>,
         offsets: &[Partition<&'r str, i64>],
     ) -> Vec<Partition<&'r str, Result<(), Code>>> {
-        let name = self.find(caller.group);
+        let name = self.resolve(caller.group);
         let received = self.account.cluster.now();
         let check = |offset: &Partition<&str, i64>| {
             name.as_ref().map_err(|code| *code).and_then(|name| self.check_topic(name, offset))?;
             // A reader that closes after the deletion of its topic must not bring its position back.
-            if topics::is_deleted(self.gateway, self.account, offset.topic)
-                .map_err(|error| group_error(&error))?
-            {
+            let is_deleted = topics::is_deleted(self.gateway, self.account, offset.topic);
+            if is_deleted.map_err(|error| group_error(&error))? {
                 return Err(Code::UnknownTopicOrPartition);
             }
             let is_known = || offset.value <= self.account.ends.watermarks().log_end.cast_signed();
@@ -61,6 +66,7 @@ impl Groups<'_> {
             }
             if is_known() { Ok(()) } else { Err(Code::OffsetOutOfRange) }
         };
+
         let mut results: Vec<_> = offsets.iter().map(|offset| offset.with(check(offset))).collect();
         let valid = offsets.iter().zip(&results).filter(|(_, result)| result.value.is_ok());
         let valid = valid.map(|(offset, _)| (offset.id(), offset.value)).collect();
@@ -91,10 +97,11 @@ impl Groups<'_> {
     ) -> Result<(), Code> {
         let shared = self.gateway.coordinator.positions(name).unwrap_or_default();
         let mut positions = lock(&shared)?;
-        // After the lock, so that a member of the next generation reads what this one has stored.
+        // This check follows the lock, so that a member of the next generation reads what this request has stored.
         self.gateway.coordinator.check_commit(name, caller)?;
         self.account.ends.update_if_due(&offsets.keys().map(|it| &*it.topic).collect::<Vec<_>>());
         positions.forget_deleted(&self.account.ends);
+
         // The client may have committed a later offset at another gateway meanwhile.
         let check_age = || match self.account.cluster.now() - received {
             waited if waited >= PATIENCE => Err(Error::NoProgress { waiting: 1, waited }),
@@ -114,7 +121,7 @@ impl Groups<'_> {
         })
     }
 
-    /// `work` returns false if another program has changed a position.
+    /// `work` returns false if another program has changed a position. Then the members must join again.
     fn change(
         self,
         name: &GroupName,
@@ -133,15 +140,11 @@ impl Groups<'_> {
         Err(Code::UnknownMemberId)
     }
 
-    /// Also returns the error of the whole request. After a failure, this never answers 'no offset': the client would then skip or
-    /// repeat events.
-    pub fn fetch(
-        self,
-        group: &str,
-        asked: Option<&[Partition<&str, ()>]>,
-    ) -> (Option<Code>, Vec<Partition<String, Committed>>) {
+    /// After a failure, this never answers 'no offset': the client would then skip or repeat events. Without `asked`, it returns
+    /// all offsets.
+    pub fn fetch(self, group: &str, asked: Option<&[Partition<&str, ()>]>) -> GroupOffsets {
         let row = |PartitionId { topic, index }, value| Partition { topic, index, value };
-        let found = self.find(group).and_then(|name| {
+        let found = self.resolve(group).and_then(|name| {
             let Some(asked) = asked else {
                 let all = self.read_offsets(&name, None)?.into_iter();
                 return Ok(all.map(|(id, offset)| row(id, Ok(Some(offset)))).collect());
@@ -159,14 +162,16 @@ impl Groups<'_> {
             Ok(checked.into_iter().map(answer).collect())
         });
         match found {
-            Ok(partitions) => (None, partitions),
+            Ok(partitions) => GroupOffsets { error: None, partitions },
             Err(code) => {
-                (Some(code), asked.unwrap_or_default().iter().map(|it| row(it.id(), Err(code))).collect())
+                let failed = asked.unwrap_or_default().iter().map(|it| row(it.id(), Err(code)));
+                GroupOffsets { error: Some(code), partitions: failed.collect() }
             }
         }
     }
 
-    /// No offset is beyond the end of its topic. One is before its start only if unread records may have been deleted.
+    /// No offset is beyond the end of its topic. An offset is before the topic's start only if unread records may have been
+    /// deleted.
     fn read_offsets(
         self,
         name: &GroupName,
@@ -178,6 +183,7 @@ impl Groups<'_> {
         let listed = self.account.with_positions(name.id(), |store| name.list(store))?;
         let asked = asked.unwrap_or_else(|| listed.keys().cloned().collect());
         let existing = || asked.iter().filter(|it| listed.contains_key(it));
+
         if let Some(positions) = &mut positions {
             ends.update_if_due(&[]);
             positions.forget_deleted(ends);
@@ -188,10 +194,12 @@ impl Groups<'_> {
                 if code == Code::UnknownMemberId { Code::CoordinatorLoadInProgress } else { code }
             })?;
         }
+
         let topics: Vec<_> = existing().map(|it| &*it.topic).collect();
         if !topics.is_empty() {
             ends.update(&topics).map_err(|error| group_error(&error))?;
         }
+
         let mut offsets = BTreeMap::new();
         for partition in &asked {
             let end = ends.watermarks().end(&partition.topic);
@@ -209,26 +217,30 @@ impl Groups<'_> {
         Ok(offsets)
     }
 
-    /// The names and types of protocol of those that this gateway coordinates. Clients ask all gateways.
-    pub fn list(self) -> Result<Vec<(String, String)>, Code> {
+    /// The groups that this gateway coordinates. Clients ask all gateways.
+    pub fn list(self) -> Result<Vec<ListedGroup>, Code> {
         let prefix = &self.account.prefix;
         let consumers = self.account.with_positions("", |store| store.list(prefix))?;
         let stored = consumers.iter().filter_map(|consumer| GroupName::of_consumer(prefix, &consumer.name));
-        let active =
-            self.gateway.coordinator.list().into_iter().filter(|(name, ..)| name.belongs_to(self.account));
-        let all =
-            stored.map(|name| (name, CONSUMER.to_owned())).chain(active.map(|(name, _, kind)| (name, kind)));
-        let all: BTreeMap<_, _> = all.map(|(name, kind)| (name.id().to_owned(), kind)).collect();
-        Ok(all.into_iter().filter(|(id, _)| self.gateway.brokers.is_own(id)).collect())
+        let mut protocol_types: BTreeMap<String, String> =
+            stored.map(|name| (name.id().to_owned(), CONSUMER.to_owned())).collect();
+        for group in self.gateway.coordinator.list() {
+            if group.name.belongs_to(self.account) {
+                protocol_types.insert(group.name.id().to_owned(), group.protocol_type);
+            }
+        }
+        let own = protocol_types.into_iter().filter(|(id, _)| self.gateway.brokers.is_own(id));
+        Ok(own.map(|(id, protocol_type)| ListedGroup { id, protocol_type }).collect())
     }
 
     pub fn describe(self, id: &str) -> Result<GroupDescription, Code> {
-        let name = self.find(id)?;
+        let name = self.resolve(id)?;
         if let Some(description) = self.gateway.coordinator.describe(&name) {
             return Ok(description);
         }
         let is_unknown = self.account.with_positions(id, |store| name.list(store))?.is_empty();
-        let (state, protocol_type) = if is_unknown { ("Dead", "") } else { ("Empty", CONSUMER) };
+        let state = if is_unknown { "Dead" } else { "Empty" };
+        let protocol_type = if is_unknown { "" } else { CONSUMER };
         Ok(GroupDescription { state, protocol_type: protocol_type.to_owned(), ..GroupDescription::default() })
     }
 
@@ -237,7 +249,7 @@ impl Groups<'_> {
             warn(format_args!("the group '{}' is not deleted: {}", shown(id), Refusal::of_read_only()));
             return Err(Code::GroupAuthorizationFailed);
         }
-        let name = self.find(id)?;
+        let name = self.resolve(id)?;
         if self.gateway.coordinator.positions(&name).is_some() {
             return Err(Code::NonEmptyGroup);
         }
@@ -267,7 +279,7 @@ fn skip_quiet(account: &Account, topic: &str, offset: u64) -> Option<u64> {
 
 /// Moves on the positions of all groups with members.
 pub fn advance_members(gateway: &Gateway) {
-    for (name, account, _) in gateway.coordinator.list() {
+    for ActiveGroup { name, account, .. } in gateway.coordinator.list() {
         let Some(shared) = gateway.coordinator.positions(&name) else { continue };
         let Ok(mut positions) = lock(&shared) else { continue };
         account.ends.update_if_due(&positions.topics());
@@ -295,13 +307,15 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             ));
         }
     };
+
     let mut groups: BTreeMap<GroupName, Vec<(PartitionId, u64)>> = BTreeMap::new();
     for consumer in consumers {
         let Some(name) = GroupName::of_consumer(&account.prefix, &consumer.name) else { continue };
         let partition = name.partition_of(&consumer.name).zip(consumer.position);
         groups.entry(name).or_default().extend(partition);
     }
-    // The time may not be enough for all. Then the next call begins with those that were left out.
+
+    // The time may not be enough for all groups, so the oldest positions come first.
     let mut groups = Vec::from_iter(groups);
     groups.sort_by_key(|(_, partitions)| partitions.iter().map(|(_, position)| *position).min());
     let deadline = account.cluster.now() + ADVANCING_MAX;
@@ -314,10 +328,11 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
         partitions.retain(|(it, position)| {
             *position < first_recent && skip_quiet(account, &it.topic, *position).is_some()
         });
+
         let advance = |store: &mut PositionStore| {
             let mut positions = Positions::default();
             positions.open(store, &name, partitions.iter().map(|(it, _)| it))?;
-            // They were deleted meanwhile, and opening has created them again.
+            // These consumers were deleted meanwhile, and opening has created them again.
             positions.without_position().iter().try_for_each(|it| positions.delete(store, &name, it))?;
             positions.advance_quiet(store, &name, |topic, offset| skip_quiet(account, topic, offset))
         };

@@ -1,6 +1,9 @@
 //! Notices when this process has not run, for example after SIGSTOP or while its machine swapped.
 //!
 //! Its clients may have moved to another gateway meanwhile. Their requests in its sockets would then undo newer ones.
+//!
+//! The cluster can't fence such requests. So the gateway notes several times a second that it runs, and a longer gap is a pause.
+//! All connections from before the end of a pause must close.
 
 use std::time::Duration;
 

@@ -1,6 +1,12 @@
 //! The committed offsets of a group are the positions of the consumers `kafka/GROUP/TOPIC`.
 //!
 //! If a group is at the end of a topic, its position moves on with the log. Otherwise a quiet topic would hold retention back.
+//!
+//! So a position can be ahead of the committed offset, and a commit below the position is not always a step back. `Positions`
+//! remembers both numbers, and resets a consumer only if the topic may have events in between.
+//!
+//! An operator or another gateway can change a position too. The gateway opens each consumer first, so its next change notices
+//! that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -79,7 +85,7 @@ impl GroupName {
         format!("{}{}", self.prefix, partition.name())
     }
 
-    /// Its consumers.
+    /// The group's consumers.
     pub fn list(&self, store: &mut PositionStore) -> Result<BTreeMap<PartitionId, ConsumerStatus>, Error> {
         let all = store.list(&self.prefix)?.into_iter();
         Ok(all.filter_map(|consumer| Some((self.partition_of(&consumer.name)?, consumer))).collect())
@@ -93,17 +99,23 @@ struct Stored {
     committed: u64,
 }
 
-/// A change, and what is committed afterwards. `None`: the position.
-type Change<'a> = (&'a PartitionId, PositionChange, Option<u64>);
+/// A change of the position in one partition.
+struct Change<'a> {
+    partition: &'a PartitionId,
+    request: PositionChange,
+    /// The committed offset afterwards. `None`: it equals the position.
+    committed: Option<u64>,
+}
 
 /// The consumers of a group that this gateway has opened. Each call returns false if another program has opened, reset or deleted
 /// one of them.
 #[derive(Default)]
 pub struct Positions {
     opened: BTreeMap<PartitionId, Stored>,
-    /// The members were told that these have no offset. If one has a position all the same, another gateway has stored it.
+    /// The members were told that these partitions have no offset. If a position exists all the same, another gateway has stored
+    /// it.
     missing: BTreeSet<PartitionId>,
-    /// The opened positions are from after these.
+    /// The deletions of topics that `forget_deleted` has already applied.
     deletions: Arc<Deletions>,
 }
 
@@ -112,7 +124,7 @@ impl Positions {
         self.opened.keys().map(|partition| &*partition.topic).collect()
     }
 
-    /// The deletion of a topic has deleted these positions. That needs no rebalance: the members continue in the new topic.
+    /// Forgets the positions that were deleted with their topics. That needs no rebalance: the members continue in the new topic.
     pub fn forget_deleted(&mut self, ends: &Ends) {
         let known = std::mem::replace(&mut self.deletions, Arc::clone(&ends.watermarks().deletions));
         self.opened.retain(|PartitionId { topic, .. }, stored| {
@@ -129,7 +141,7 @@ impl Positions {
         }
     }
 
-    /// Notes where the members continue, and returns it.
+    /// Returns the offset at which the members continue, and notes that they were told so.
     pub fn hand_out(&mut self, partition: &PartitionId, topic_end: u64) -> Option<u64> {
         if !self.opened.contains_key(partition) && self.missing.len() < MISSING_MAX {
             self.missing.insert(partition.clone());
@@ -140,7 +152,7 @@ impl Positions {
         Some(offset)
     }
 
-    /// Opens those that are not open yet. From then on, a commit notices a reset by another program.
+    /// Opens the consumers that are not open yet. From then on, a commit notices a reset by another program.
     pub fn open<'a>(
         &mut self,
         store: &mut PositionStore,
@@ -150,8 +162,19 @@ impl Positions {
         let new: Vec<_> = partitions.filter(|it| !self.opened.contains_key(it)).collect();
         let open =
             |it: &PartitionId| PositionChange::Open { name: name.consumer_of(it), filter: it.topic.clone() };
-        Ok(self.apply(store, new.iter().map(|it| (*it, open(it), None)).collect())?
-            && new.into_iter().all(|it| !self.missing.remove(it) || self.opened[it].consumer.position() == 0))
+        let changes =
+            new.iter().map(|&partition| Change { partition, request: open(partition), committed: None });
+        if !self.apply(store, changes.collect())? {
+            return Ok(false);
+        }
+
+        for partition in new {
+            let was_missing = self.missing.remove(partition);
+            if was_missing && self.opened[partition].consumer.position() > 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// `check_age` fails if the client may have given up this request.
@@ -166,27 +189,35 @@ impl Positions {
         if !self.open(store, name, offsets.keys())? {
             return Ok(false);
         }
+
         let mut advances = Vec::new();
         let mut resets = Vec::new();
         for (partition, &offset) in offsets {
             let Stored { consumer, committed } = self.opened[partition];
             let to = ends.skip_quiet(&partition.topic, offset).unwrap_or(offset);
             assert!(to >= offset, "a position is at least what was committed");
-            // Nothing fences a reset, so there is one only if the group wants events again.
+            // Nothing fences a reset, so the position is reset only if the group wants events again.
             let is_reset = offset < committed && !ends.is_gap(&partition.topic, to..consumer.position())?;
-            // A reset alone would not notice that of an operator.
+            // An advance comes first even before a reset, because only an advance notices that an operator has changed the
+            // position.
             let advance = PositionChange::Advance(consumer, to.max(consumer.position()));
-            advances.push((partition, advance, Some(if is_reset { committed } else { offset })));
+            let committed = if is_reset { committed } else { offset };
+            advances.push(Change { partition, request: advance, committed: Some(committed) });
             if is_reset {
-                resets.push((
-                    partition,
-                    PositionChange::Reset { name: name.consumer_of(partition), to },
-                    Some(offset),
-                ));
+                assert!(to < consumer.position(), "a reset only moves a position back");
+                let reset = PositionChange::Reset { name: name.consumer_of(partition), to };
+                resets.push(Change { partition, request: reset, committed: Some(offset) });
             }
         }
-        Ok(self.apply(store, advances)?
-            && (resets.is_empty() || check_age().and_then(|()| self.apply(store, resets))?))
+
+        if !self.apply(store, advances)? {
+            return Ok(false);
+        }
+        if resets.is_empty() {
+            return Ok(true);
+        }
+        check_age()?;
+        self.apply(store, resets)
     }
 
     /// Moves on the positions that are at the end of their topics. `skip_quiet` says how far a topic has no event from an offset on.
@@ -205,12 +236,16 @@ impl Positions {
         let advances = all.iter().filter_map(|(partition, &Stored { consumer, committed })| {
             let position = Some(consumer.position()).filter(|position| *position > 0)?;
             let to = skip_quiet(&partition.topic, position).filter(|to| *to > position)?;
-            Some((partition, PositionChange::Advance(consumer, to), Some(committed)))
+            Some(Change {
+                partition,
+                request: PositionChange::Advance(consumer, to),
+                committed: Some(committed),
+            })
         });
         self.apply(store, advances.collect())
     }
 
-    /// Those that have no position, although they were opened.
+    /// The partitions that have no position, although they were opened.
     pub fn without_position(&self) -> Vec<PartitionId> {
         self.opened.iter().filter(|(_, it)| it.consumer.position() == 0).map(|(id, _)| id.clone()).collect()
     }
@@ -226,8 +261,9 @@ impl Positions {
     }
 
     fn apply(&mut self, store: &mut PositionStore, all: Vec<Change<'_>>) -> Result<bool, Error> {
-        let results = store.change(&all.iter().map(|(_, change, _)| change.clone()).collect::<Vec<_>>())?;
-        for ((partition, _, committed), result) in all.into_iter().zip(results) {
+        let requests: Vec<_> = all.iter().map(|change| change.request.clone()).collect();
+        let results = store.change(&requests)?;
+        for (Change { partition, committed, .. }, result) in all.into_iter().zip(results) {
             let Some(consumer) = result else { return Ok(false) };
             let committed = committed.unwrap_or(consumer.position());
             assert!(committed <= consumer.position(), "a position is at least what was committed");

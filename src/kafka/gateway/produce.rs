@@ -1,7 +1,12 @@
-//! The Produce requests of one connection. Further ones are read while earlier ones wait for their commit.
+//! The Produce requests of one connection.
 //!
-//! An error for a batch means that nothing of it is stored. If that is unknown, the connection closes. The client then repeats all
-//! its open batches, in order.
+//! To wait for each commit would allow only one request in each round trip. So `start` passes the batches to publishers and
+//! returns, `poll` collects the acknowledgements, and `respond` answers in the order of the requests. A producer leaves the
+//! gateway's pool while it has batches in flight.
+//!
+//! An error for a batch means that nothing of the batch is stored. If that is unknown, the connection closes, and the client
+//! repeats all its open batches in order. Hence the nested results: a `Refusal` is for one batch, and a `PublishError` closes the
+//! connection.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
@@ -42,7 +47,7 @@ pub enum PublishError {
 
 /// A request without a response.
 struct Pending {
-    /// `None`: the client wants none.
+    /// `None`: the client wants no response (`acks=0`).
     response: Option<Writer>,
     batches: Vec<Partition<String, Produced>>,
     /// Number of batches in flight.
@@ -57,7 +62,7 @@ struct Active<'a> {
     key: ProducerKey,
     producer: Producer,
     permit: Permit<'a, ProducerKey, Producer>,
-    /// It was opened for the current batch, so its sequence is the cluster's.
+    /// The producer was opened for the current batch, so its sequence is the cluster's.
     is_new: bool,
     sent: VecDeque<Sent>,
 }
@@ -66,8 +71,10 @@ struct Active<'a> {
 struct Sent {
     first_sequence: u64,
     last_sequence: u64,
-    /// The number of its request, and its place there.
-    place: (usize, usize),
+    /// Counts the Produce requests of the connection, like `Publishing::first_number`.
+    request_number: usize,
+    /// The place of the batch in its request.
+    batch_index: usize,
 }
 
 pub struct Publishing<'a> {
@@ -103,7 +110,8 @@ impl<'a> Publishing<'a> {
     /// Publishes the batches of a request. `client` is for the log.
     pub fn start(
         &mut self,
-        (account, client): (&Account, &str),
+        account: &Account,
+        client: &str,
         request: &Produce<'_>,
         response: Writer,
         share: Option<Share>,
@@ -117,7 +125,7 @@ impl<'a> Publishing<'a> {
         let response = request.wants_response.then_some(response);
         let batches = request.batches.iter().map(open).collect();
         self.gateway.unanswered.fetch_add(1, Ordering::SeqCst);
-        // It is not complete before its last batch is sent.
+        // `in_flight` starts at 1, so that the request is not complete before its last batch is sent.
         self.pending.push_back(Pending {
             response,
             batches,
@@ -145,6 +153,7 @@ impl<'a> Publishing<'a> {
             }
         }
         self.pending[last].in_flight -= 1;
+
         if !request.wants_response && self.pending[last].batches.iter().any(|batch| batch.value.is_err()) {
             return self.finish_all().and(Err(PublishError::Refused));
         }
@@ -177,6 +186,7 @@ impl<'a> Publishing<'a> {
         at: usize,
     ) -> Result<Result<(), Refusal>, PublishError> {
         let topic = &*partition.topic;
+        // Only one connection at a time may expand a large batch. The lock is held until this function returns.
         let mut large_batch = None;
         let records = batch.records(SMALL_BATCH_BYTES).or_else(|refusal| {
             if refusal.code != Code::MessageTooLarge {
@@ -190,6 +200,7 @@ impl<'a> Publishing<'a> {
             Err(refusal) => return Ok(Err(refusal)),
         };
         account.created.note_written(topic);
+
         // A refused topic ends its publisher, so no other batch may be in flight with the first one.
         let is_trial = !account.writable.contains(topic);
         if is_trial {
@@ -205,7 +216,10 @@ impl<'a> Publishing<'a> {
         match published {
             Err(PublishError::Cluster(Error::Refused { text, .. })) if is_trial => {
                 self.abandon();
-                self.pending.back_mut().into_iter().for_each(|request| request.in_flight = 1);
+                // The refused batch is no longer in flight. Only the extra count of `start` remains.
+                if let Some(request) = self.pending.back_mut() {
+                    request.in_flight = 1;
+                }
                 Ok(Err(Code::TopicAuthorizationFailed.because(text)))
             }
             published => published,
@@ -221,7 +235,7 @@ impl<'a> Publishing<'a> {
         at: usize,
     ) -> Result<Result<(), Refusal>, PublishError> {
         let found = match batch.producer {
-            Some(stamp) => self.prepare_idempotent(account, partition, (stamp, batch.count), records)?,
+            Some(stamp) => self.prepare_idempotent(account, partition, stamp, batch.count, records)?,
             None => self.activate(ProducerKey::Connection(self.connection), |_| {
                 Producer::open_anonymous(account).map(Ok)
             })?,
@@ -232,14 +246,16 @@ impl<'a> Publishing<'a> {
             Ok(place) => &mut self.active[place],
             Err(refusal) => return Ok(Err(refusal)),
         };
+
         let producer = &mut active.producer;
         let first_sequence = producer.publisher.next_sequence();
-        // All were decoded once before.
+        // `Batch::records` has checked all records, so no error is dropped here.
         for record in records.iter().map_while(Result::ok) {
             with_event(&partition.topic, &record, |event| producer.publisher.add(event))?;
         }
         let end = first_sequence + batch.count;
         assert_eq!(producer.publisher.next_sequence(), end, "each record has a sequence");
+        // A repeated batch adds no records.
         if end > producer.next_sequence {
             count(&self.gateway.counts.published_records, end - producer.next_sequence);
             if batch.producer.is_some() {
@@ -251,19 +267,21 @@ impl<'a> Publishing<'a> {
         active.sent.push_back(Sent {
             first_sequence,
             last_sequence: end - 1,
-            place: (self.first_number + last, at),
+            request_number: self.first_number + last,
+            batch_index: at,
         });
         active.is_new = false;
         self.pending[last].in_flight += 1;
         Ok(Ok(()))
     }
 
-    /// The place of the publisher for this batch. Its next sequence is that of the batch.
+    /// Returns the place in `active` of the producer for this batch, whose publisher then has the batch's first sequence.
     fn prepare_idempotent(
         &mut self,
         account: &Account,
         partition: &PartitionId,
-        (stamp, count): (ProducerStamp, u64),
+        stamp: ProducerStamp,
+        count: u64,
         records: &Records<'_>,
     ) -> Result<Result<usize, Refusal>, PublishError> {
         let ProducerStamp { id, epoch, .. } = stamp;
@@ -285,9 +303,8 @@ impl<'a> Publishing<'a> {
             out_of_order(text)
         };
         loop {
-            let place = match self
-                .activate(key.clone(), |gateway| Producer::open(gateway, account, stamp, partition))?
-            {
+            let open = |gateway: &Gateway| Producer::open(gateway, account, stamp, partition);
+            let place = match self.activate(key.clone(), open)? {
                 Ok(place) => place,
                 refused => return Ok(refused),
             };
@@ -297,6 +314,7 @@ impl<'a> Publishing<'a> {
             if sequence == expected && sequence == producer.publisher.next_sequence() {
                 return Ok(Ok(place));
             } else if !sent.is_empty() {
+                // An unexpected sequence is judged only when no batch is in flight.
                 self.finish_all()?;
             } else if sequence != expected && !*is_new {
                 // Another gateway may have used the name, or deleted it with its topic.
@@ -328,8 +346,9 @@ impl<'a> Publishing<'a> {
         if let Some(place) = self.active.iter().position(|active| active.key == key) {
             return Ok(Ok(place));
         }
-        let (producer, permit, is_new) = match self.gateway.producers.pool.take(&key) {
-            Some((producer, permit)) => (producer, permit, false),
+        let sent = VecDeque::new();
+        let active = match self.gateway.producers.pool.take(&key) {
+            Some((producer, permit)) => Active { key, producer, permit, is_new: false, sent },
             None => {
                 // A new epoch fences the batches that are in flight.
                 if matches!(key, ProducerKey::Idempotent { epoch: 1.., .. }) {
@@ -337,12 +356,12 @@ impl<'a> Publishing<'a> {
                 }
                 let permit = self.wait_for_permit()?;
                 match open(self.gateway)? {
-                    Ok(producer) => (producer, permit, true),
+                    Ok(producer) => Active { key, producer, permit, is_new: true, sent },
                     Err(refusal) => return Ok(Err(refusal)),
                 }
             }
         };
-        self.active.push(Active { key, producer, permit, is_new, sent: VecDeque::new() });
+        self.active.push(active);
         Ok(Ok(self.active.len() - 1))
     }
 
@@ -364,13 +383,14 @@ impl<'a> Publishing<'a> {
         self.check_pause()?;
         for Active { producer, sent, .. } in self.active.iter_mut().filter(|active| !active.sent.is_empty()) {
             for ack in producer.publisher.poll(Duration::ZERO)? {
-                let Some(&Sent { first_sequence, last_sequence, place: (number, at) }) = sent.front() else {
+                let Some(&Sent { first_sequence, last_sequence, request_number, batch_index }) = sent.front()
+                else {
                     break;
                 };
                 assert!(ack.sequence <= last_sequence, "acknowledgements come in order");
-                let request = &mut self.pending[number - self.first_number];
+                let request = &mut self.pending[request_number - self.first_number];
                 if ack.sequence == first_sequence {
-                    request.batches[at].value = Ok(ack.offset);
+                    request.batches[batch_index].value = Ok(ack.offset);
                 }
                 if ack.sequence == last_sequence {
                     producer.recent.note_acknowledged(last_sequence);
@@ -379,6 +399,7 @@ impl<'a> Publishing<'a> {
                 }
             }
         }
+
         for active in self.active.extract_if(.., |active| active.sent.is_empty()) {
             active.permit.give_back(active.key, active.producer);
         }

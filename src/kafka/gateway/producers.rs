@@ -2,6 +2,11 @@
 //!
 //! A producer has a name for each epoch and partition: `kafka/ID.EPOCH/TOPIC`. The cluster's sequences begin at 1. So if the first
 //! batch has another sequence than 0, the name has it too: `kafka/ID.EPOCH+BASE/TOPIC`.
+//!
+//! One name for each producer would not do, because Kafka counts sequences for each partition and epoch. With these names, the
+//! cluster deduplicates also after a client has moved to another gateway. Opening a name fences its earlier publisher.
+//!
+//! Kafka clients never close their producers. So the gateway deletes idle names when `producers.max` is nearly full.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,15 +27,23 @@ use crate::kafka::wire::{Code, PartitionId, ProducerStamp, Record, Refusal};
 /// After this many, Kafka's sequences begin at 0 again.
 const SEQUENCES: u64 = 1 << 31;
 const FREE_MEMORY_AFTER: Duration = Duration::from_secs(1);
-/// A batch waits this long for an earlier one that another gateway may be storing, and looks this often.
-const EARLIER_WAIT: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(20)];
+/// A batch waits this long for an earlier one that another gateway may be storing.
+const EARLIER_WAIT_MAX: Duration = Duration::from_millis(500);
+const EARLIER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const CLOSE_AFTER: Duration = Duration::from_secs(60);
-/// Clients never close their producers. From these percentages of `producers.max` on, those go that are idle for these times. A
-/// client can repeat a batch for about a minute.
-const DELETE_FROM: [(u64, Duration); 2] = [(90, Duration::from_secs(1)), (80, Duration::from_secs(60))];
+/// A client can repeat a batch for about a minute.
+const USUAL_DELETION: Threshold = Threshold { percent: 80, idle_min: Duration::from_secs(60) };
+/// The cluster will soon refuse new producers.
+const URGENT_DELETION: Threshold = Threshold { percent: 90, idle_min: Duration::from_secs(1) };
 /// Each round deletes this percentage more than it must.
 const DELETED_EXTRA: u64 = 10;
 const DELETING_MAX: Duration = Duration::from_secs(5);
+
+/// From `percent` of `producers.max` on, the gateway deletes the producers that are idle for `idle_min`.
+struct Threshold {
+    percent: u64,
+    idle_min: Duration,
+}
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ProducerKey {
@@ -46,9 +59,9 @@ pub enum ProducerKey {
 
 pub struct Producer {
     pub publisher: Publisher,
-    /// Empty: it is anonymous.
+    /// Empty: the producer is anonymous.
     pub name: String,
-    /// Kafka's sequence for our first one.
+    /// The sequence of Kafka that is the cluster's sequence 1.
     base: u32,
     /// The sequence after all events that are stored or in flight.
     pub next_sequence: u64,
@@ -62,6 +75,12 @@ struct Start {
     base: u32,
 }
 
+struct ParsedStart<'a> {
+    start: Start,
+    /// The part `EPOCH` or `EPOCH+BASE` of the name.
+    text: &'a str,
+}
+
 /// A name that the cluster knows.
 #[derive(Clone, Copy, Debug)]
 struct Known {
@@ -73,7 +92,7 @@ struct Known {
 /// The names of one producer for one partition.
 struct Names<'a> {
     account: &'a Account,
-    /// The beginning of all of them.
+    /// The beginning of all these names.
     prefix: String,
     partition: &'a PartitionId,
 }
@@ -118,7 +137,7 @@ impl Producer {
         }))
     }
 
-    /// Our sequence for one of Kafka.
+    /// Converts a sequence of Kafka to the cluster's sequence.
     pub fn sequence_of(&self, sequence: u32) -> u64 {
         find_sequence(sequence.wrapping_sub(self.base), self.next_sequence)
     }
@@ -131,10 +150,11 @@ impl Names<'_> {
     }
 
     /// The start in a name of this producer for any partition, and its text.
-    fn parse<'n>(&self, name: &'n str) -> Option<(Start, &'n str)> {
+    fn parse<'n>(&self, name: &'n str) -> Option<ParsedStart<'n>> {
         let (text, _) = name.strip_prefix(&self.prefix)?.split_once('/')?;
         let (epoch, base) = text.split_once('+').unwrap_or((text, "0"));
-        Some((Start { epoch: epoch.parse().ok()?, base: base.parse().ok()? }, text))
+        let start = Start { epoch: epoch.parse().ok()?, base: base.parse().ok()? };
+        Some(ParsedStart { start, text })
     }
 
     fn open(&self, start: Start) -> Result<Producer, Error> {
@@ -150,17 +170,16 @@ impl Names<'_> {
     ) -> Result<Result<Producer, Refusal>, Error> {
         let cluster = &self.account.cluster;
         let mut opened = None::<(Start, Producer)>;
-        let deadline = cluster.now() + EARLIER_WAIT[0];
+        let deadline = cluster.now() + EARLIER_WAIT_MAX;
         loop {
             let known = self.list(opened.is_some())?;
             let is_earlier = |it: &Known| it.start.epoch == stamp.epoch && it.start.base < stamp.sequence;
-            if known.iter().any(is_earlier)
-                && !known.iter().any(|it| it.has_events)
-                && cluster.now() < deadline
-            {
-                cluster.wait(&mut [], EARLIER_WAIT[1])?;
+            let expects_earlier_batch = known.iter().any(is_earlier) && !known.iter().any(|it| it.has_events);
+            if expects_earlier_batch && cluster.now() < deadline {
+                cluster.wait(&mut [], EARLIER_CHECK_INTERVAL)?;
                 continue;
             }
+
             let start = match choose(stamp, &known) {
                 Ok(start) => start,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -169,6 +188,7 @@ impl Names<'_> {
                 opened = Some((start, self.open(start)?));
                 continue;
             };
+
             if producer.next_sequence == 1 {
                 // Opening a name fences its publisher. The last epoch with events has done that for all before it.
                 let fenced = known.iter().filter(|it| it.has_events).map(|it| it.start.epoch).max();
@@ -195,6 +215,7 @@ impl Names<'_> {
         }
     }
 
+    /// With `is_confirmed`, the list includes each name that was opened before this call.
     fn list(&self, mut is_confirmed: bool) -> Result<Vec<Known>, Error> {
         let mut known = Vec::new();
         let mut after = self.prefix.clone();
@@ -203,18 +224,26 @@ impl Names<'_> {
             let page =
                 self.account.with_store(&self.prefix, |store| store.list_producers(&after, is_first))?;
             known.extend(page.iter().filter_map(|row| {
-                let (start, _) = self.parse(&row.name).filter(|(start, _)| self.name(*start) == row.name)?;
+                let start = self.parse(&row.name).filter(|parsed| self.name(parsed.start) == row.name)?.start;
                 Some(Known { id: row.id, start, has_events: row.next_sequence > 1 })
             }));
             let Some(last) = page.last() else { break };
-            // A producer can have thousands of partitions, so this passes the names of the others.
-            after = match self.parse(&last.name).map(|(start, text)| (self.name(start), text)) {
-                Some((own, _)) if own > last.name => last.name.as_str().max(&own[..own.len() - 1]).to_owned(),
-                Some((_, text)) => format!("{}{text}0", self.prefix),
-                None => last.name.clone(),
-            };
+            after = self.skip_other_partitions(&last.name);
         }
         Ok(known)
+    }
+
+    /// The name after which the list continues. A producer can have thousands of partitions, and only this partition matters.
+    fn skip_other_partitions(&self, last: &str) -> String {
+        let Some(ParsedStart { start, text }) = self.parse(last) else { return last.to_owned() };
+        let own = self.name(start);
+        if own.as_str() > last {
+            let before_own = &own[..own.len() - 1];
+            last.max(before_own).to_owned()
+        } else {
+            // '0' follows '/', so this text sorts after all names with this start.
+            format!("{}{text}0", self.prefix)
+        }
     }
 }
 
@@ -249,6 +278,7 @@ pub fn is_of_topic(prefix: &str, name: &str, topic: &str) -> bool {
     stamp.is_some_and(|(stamp, _)| shorten(format!("{prefix}{stamp}/{topic}")) == name)
 }
 
+/// Replaces the end of a name that is too long by a hash of the whole name.
 fn shorten(mut name: String) -> String {
     if name.len() > PRODUCER_NAME_BYTES_MAX {
         let hash = format!("#{:016x}", hash64(0, name.as_bytes()));
@@ -258,7 +288,7 @@ fn shorten(mut name: String) -> String {
     name
 }
 
-/// Our sequences begin at 1 and never wrap, so this takes the one that is nearest to `next`.
+/// Kafka's sequences wrap, but the cluster's begin at 1 and never do. Of all that match, this takes the sequence nearest to `next`.
 fn find_sequence(sequence: u32, next: u64) -> u64 {
     let ahead = (u64::from(sequence) + 1).wrapping_sub(next) % SEQUENCES;
     let is_earlier = ahead > SEQUENCES / 2 && next + ahead > SEQUENCES;
@@ -277,7 +307,7 @@ impl Producers {
         Self { pool: Pool::new(cluster, open_max), closed: Arc::default(), next_search: Mutex::default() }
     }
 
-    pub fn tidy(&self) {
+    pub fn release_idle(&self) {
         self.pool.close_idle(|_, idle| idle >= CLOSE_AFTER);
         self.pool.for_each_idle(|producer, idle| {
             if idle >= FREE_MEMORY_AFTER {
@@ -300,7 +330,8 @@ impl Producers {
             }
         }
         // Searches in vain take a tenth of the time at most.
-        *next_search = started + (gateway.cluster.now() - started) * if deleted == 0 { 10 } else { 0 };
+        let pause_factor = if deleted == 0 { 10 } else { 0 };
+        *next_search = started + (gateway.cluster.now() - started) * pause_factor;
     }
 }
 
@@ -320,17 +351,21 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
     // Other programs add names too.
     let is_half_full =
         account.facts.get(SETTINGS_AGE_MAX).is_some_and(|it| it.producers * 2 >= it.producers_max);
-    let Some(facts) = is_half_full.then(|| account.facts.get(DELETE_FROM[0].1)).flatten() else {
+    if !is_half_full {
+        return Ok(());
+    }
+    let Some(facts) = account.facts.get(URGENT_DELETION.idle_min) else {
         return Ok(());
     };
-    let is_reached = |(percent, _): &(u64, Duration)| facts.producers * 100 >= facts.producers_max * percent;
-    let Some((percent, idle_min)) =
-        DELETE_FROM.into_iter().find(is_reached).filter(|_| facts.producers_max > 0)
-    else {
+    let is_reached = |threshold: &Threshold| facts.producers * 100 >= facts.producers_max * threshold.percent;
+    let reached = [URGENT_DELETION, USUAL_DELETION].into_iter().find(is_reached);
+    let Some(Threshold { percent, idle_min }) = reached.filter(|_| facts.producers_max > 0) else {
         return Ok(());
     };
+
     let mut idle = list_own(account)?;
-    if idle_min == DELETE_FROM[0].1 && !idle.is_empty() && idle.iter().all(|it| it.idle < idle_min) {
+    let is_urgent = percent == URGENT_DELETION.percent;
+    if is_urgent && !idle.is_empty() && idle.iter().all(|it| it.idle < idle_min) {
         // The log's time stands still while nothing is written, for example because all new producers are refused.
         account.cluster.wait(&mut [], idle_min)?;
         let later: BTreeSet<_> = list_own(account)?.into_iter().map(|it| (it.id, it.next_sequence)).collect();
@@ -338,10 +373,12 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
     } else {
         idle.retain(|it| it.idle >= idle_min);
     }
+
     idle.sort_by_key(|it| std::cmp::Reverse(it.idle));
     let surplus = facts.producers - facts.producers_max * (percent - DELETED_EXTRA) / 100;
     let deadline = account.cluster.now() + DELETING_MAX;
     for producer in idle.iter().take(surplus as usize).take_while(|_| account.cluster.now() < deadline) {
+        assert!(producer.name.starts_with(&account.prefix), "a gateway deletes only producers of gateways");
         match account.cluster.delete_producer(&producer.name) {
             // Another gateway was faster.
             Ok(_) | Err(Error::UnknownProducer { .. }) => account.facts.add_producers(-1),

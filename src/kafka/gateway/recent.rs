@@ -1,4 +1,8 @@
 //! The last batches of each idempotent producer, as far as this gateway has sent them.
+//!
+//! `repeats.rs` must know whether a batch equals the batch that is stored under its sequences. A search in the log is slow, and
+//! fails after retention. So the gateway remembers checksums, in memory only. When a producer closes, its history moves to
+//! `ClosedProducers`, which forgets the older half whenever the newer half is full.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -61,7 +65,7 @@ impl Recent {
             && self.history.iter().all(|sent| sent.sequences != *sequences)
     }
 
-    /// `None`: it has no batch with these sequences.
+    /// `None`: the history has no batch with these sequences.
     pub fn compare(&self, sequences: &Range<u64>, records: &Records<'_>) -> Option<Difference> {
         let sent = self.history.iter().find(|sent| sent.sequences == *sequences)?;
         Some(if sent.checksum != records.checksum() {

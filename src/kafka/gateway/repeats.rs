@@ -45,7 +45,7 @@ impl KnownSequences<'_> {
             return Ok(false);
         }
         // Another checksum can come from new timestamps alone.
-        let offset = self.find_offset(producer)?;
+        let offset = self.request_first_offset(producer)?;
         let search = Search { batch: self, producer, offset };
         let found = unless_refused(
             account.with_rights(self.topic, Needs::Publish, |it| search.compare(&it.cluster)),
@@ -77,8 +77,9 @@ impl KnownSequences<'_> {
         Ok(is_repeated)
     }
 
-    /// The cluster doesn't store the first record again, but says where it is. `None`: it has forgotten that.
-    fn find_offset(&self, producer: &mut Producer) -> Result<Option<u64>, Error> {
+    /// Publishes the first record again. The cluster doesn't store the duplicate, but answers with its offset. `None`: that is
+    /// forgotten.
+    fn request_first_offset(&self, producer: &mut Producer) -> Result<Option<u64>, Error> {
         let first = self.records.iter().next().and_then(Result::ok).expect("a batch has a valid record");
         producer.publisher.set_next_sequence(self.sequences.start);
         match with_event(self.topic, &first, |event| producer.publisher.publish(event)) {
@@ -92,12 +93,12 @@ impl KnownSequences<'_> {
 struct Search<'a> {
     batch: &'a KnownSequences<'a>,
     producer: &'a Producer,
-    /// That of the first one. `None`: the cluster has forgotten it.
+    /// The offset of the first of these events. `None`: the cluster has forgotten it.
     offset: Option<u64>,
 }
 
 impl Search<'_> {
-    /// `None`: no difference was found, but some are missing.
+    /// `None`: no difference was found, but some events are missing.
     fn compare(&self, cluster: &Cluster) -> Result<Option<Difference>, Error> {
         let KnownSequences { topic, sequences, records, .. } = self.batch;
         let stored = sequences.start..sequences.end.min(self.producer.next_sequence);
@@ -108,6 +109,7 @@ impl Search<'_> {
             Some(opened) => opened?,
         };
         subscriber.end_before(end);
+
         let deadline = cluster.now() + SEARCH_MAX;
         let mut records = stored.clone().zip(records.iter().map_while(Result::ok));
         let mut missing = stored.end - stored.start;

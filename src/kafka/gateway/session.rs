@@ -1,4 +1,6 @@
 //! A connection without a socket, for the simulator.
+//!
+//! Each method calls the same code as a request in `server/connection.rs`, but takes and returns decoded values.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,33 +42,32 @@ impl<'a> Session<'a> {
     /// `None`: the connection must close.
     pub fn list_topics(&self) -> Option<Vec<String>> {
         let metadata = topics::metadata(self.gateway, &self.account, None, false).ok()?;
-        Some(metadata.topics.into_iter().map(|(topic, _)| topic).collect())
+        Some(metadata.topics.into_iter().map(|topic| topic.name).collect())
     }
 
     /// Asks for metadata, and forbids creation.
     pub fn look_up(&self, topic: &str) -> Result<(), Code> {
         let metadata = topics::metadata(self.gateway, &self.account, Some(&[topic]), false);
-        metadata.expect("only a list fails as a whole").topics.remove(0).1.map(drop)
+        metadata.expect("only a list fails as a whole").topics.remove(0).leader.map(drop)
     }
 
     pub fn create(&self, topic: NewTopic<'_>) -> Result<(), Code> {
         topics::create(self.gateway, &self.account, &[topic], false)
             .remove(0)
-            .1
+            .result
             .map_err(|refusal| refusal.code)
     }
 
     pub fn delete(&self, topic: &str) -> Result<(), Code> {
         topics::delete(self.gateway, &self.account, &[topic], self.accepted)
             .remove(0)
-            .1
+            .result
             .map_err(|refusal| refusal.code)
     }
 
     /// All requests are in flight together. If responses are missing, the connection must close.
     pub fn produce(&mut self, requests: &[Produce<'_>]) -> Vec<Produced> {
-        let start =
-            |request| self.publishing.start((&self.account, "a client"), request, Writer::new(0), None);
+        let start = |request| self.publishing.start(&self.account, "a client", request, Writer::new(0), None);
         let _ = requests.iter().try_for_each(start).and_then(|()| self.publishing.finish_all());
         let mut all = Vec::new();
         let Ok(()) = self.publishing.respond(|_, batches| {
@@ -77,7 +78,8 @@ impl<'a> Session<'a> {
     }
 
     pub fn fetch(&mut self, request: &Fetch<'_>) -> Result<Fetched, Code> {
-        self.fetching.answer(&self.account, request).0.remove(0).value
+        let (mut partitions, _share) = self.fetching.answer(&self.account, request);
+        partitions.remove(0).value
     }
 
     pub fn list_offset(&self, partition: Partition<&str, i64>) -> Result<Found, Code> {
@@ -86,9 +88,9 @@ impl<'a> Session<'a> {
 
     /// Joins, and ends the rebalance.
     pub fn join(&self, join: &Join<'_>) -> Result<Joined, Code> {
-        let name = self.groups().find(join.caller.group)?;
+        let name = self.groups().resolve(join.caller.group)?;
         let coordinator = &self.gateway.coordinator;
-        let joined = coordinator.join(&self.account, &name, join, ("client", [0; 4].into()))?;
+        let joined = coordinator.join(&self.account, &name, join, "client", [0; 4].into())?;
         let caller = Caller { generation: joined.generation, member_id: &joined.member_id, ..join.caller };
         coordinator.sync(&name, &caller, &[]).map(|_| joined)
     }
@@ -98,7 +100,7 @@ impl<'a> Session<'a> {
     }
 
     pub fn committed(&self, group: &str, partition: Partition<&str, ()>) -> Committed {
-        self.groups().fetch(group, Some(&[partition])).1.remove(0).value
+        self.groups().fetch(group, Some(&[partition])).partitions.remove(0).value
     }
 
     fn groups(&self) -> Groups<'_> {

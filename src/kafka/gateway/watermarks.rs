@@ -1,4 +1,10 @@
 //! Where each topic starts and ends. Its high watermark is the offset after its last event.
+//!
+//! All topics share one log. If a topic ended where the log ends, a Kafka client of a quiet topic would never reach the end. So
+//! this table has the last offset of each topic. `ends.rs` fills it; this file sends no requests.
+//!
+//! The table can be incomplete: retention can delete events before they are counted, and the number of topics is limited. It notes
+//! both cases, because a reader may skip offsets only where its topic has certainly had no event.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -28,7 +34,7 @@ pub struct HighWatermarks {
     /// The offset after the last counted event. Zero: nothing is counted.
     pub log_end: u64,
     pub log_start: u64,
-    /// As of that start.
+    /// The rules of the archive, read together with `log_start`.
     pub rules: Arc<ArchiveRules>,
     /// The table lacks the archived events of these spans. They are in order.
     pub uncounted: Vec<Span>,
@@ -58,7 +64,7 @@ pub struct ArchiveCount {
 }
 
 impl HighWatermarks {
-    /// Zero: it has no event.
+    /// Zero: the topic has no event.
     pub fn last_offset(&self, topic: &str) -> u64 {
         self.last_offsets.get(topic).copied().unwrap_or(0)
     }
@@ -128,7 +134,7 @@ impl HighWatermarks {
         self.last_stored(topic) >= self.start(topic).max(1)
     }
 
-    /// An error: they can be in a part that isn't counted.
+    /// An error: the topic's events can be in a part that isn't counted.
     pub fn has_events(&self, topic: &str) -> Result<bool, Error> {
         if self.has_counted_events(topic) {
             return Ok(true);
@@ -178,11 +184,12 @@ impl HighWatermarks {
         self.add_topics(count.last_offsets);
     }
 
+    /// False: the topic may have been left out, because the table was full.
     pub fn knows(&self, topic: &str) -> bool {
         !self.is_partial || self.last_offsets.contains_key(topic)
     }
 
-    /// An empty table that will have these topics, and if there is space those of this one.
+    /// An empty table that will have `topics`, and also the current topics if there is space.
     pub fn for_recount(&self, topics: &[&str]) -> Self {
         let kept = self.last_offsets.keys().filter(|_| self.last_offsets.len() < 2 * TOPICS_MAX).cloned();
         let topics = kept.chain(topics.iter().map(|topic| (*topic).into()));

@@ -59,6 +59,7 @@ impl<'a> Batch<'a> {
         if r.i32()?.cast_unsigned() != crc32c::crc32c(r.rest()) {
             return Err(Code::CorruptMessage.because("the checksum of the batch is wrong; send it again"));
         }
+
         let attributes = r.i16()?;
         let last_offset_delta = r.i32()?;
         if attributes & TRANSACTION_BITS != 0 {
@@ -73,6 +74,7 @@ impl<'a> Batch<'a> {
         if count < 1 || last_offset_delta != count - 1 {
             return Err(wrong_count());
         }
+
         let producer = match u32::try_from(sequence) {
             _ if id < 0 => None,
             Ok(sequence) => Some(ProducerStamp { id, epoch, sequence }),

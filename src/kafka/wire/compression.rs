@@ -1,4 +1,6 @@
 //! Decompresses the records of a batch, up to a limit.
+//!
+//! A small batch can expand to gigabytes, so the limit applies during the decompression.
 
 use std::borrow::Cow;
 use std::fmt::Display;

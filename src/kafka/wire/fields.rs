@@ -1,4 +1,6 @@
-//! Numbers, strings and arrays.
+//! Reads and writes the basic types of Kafka's protocol: big-endian numbers, varints, strings and arrays.
+//!
+//! Lengths and counts come from clients. So the reader checks them against the remaining bytes, and limits the items of a request.
 
 /// Most items in all arrays of a request. An item needs more memory than its bytes, and so does its answer.
 pub(super) const ITEMS_MAX: usize = 1 << 16;
@@ -196,7 +198,7 @@ impl Writer {
         self.i32(bytes.len() as i32).raw(bytes)
     }
 
-    /// Like [`bytes`](Self::bytes), but doesn't copy many.
+    /// Like [`bytes`](Self::bytes), but a large buffer is not copied.
     pub fn owned_bytes(&mut self, bytes: Vec<u8>) -> &mut Self {
         if bytes.len() <= COPIED_BYTES_MAX {
             return self.bytes(&bytes);

@@ -1,4 +1,8 @@
-//! Records, and the attributes that an event needs to give one back unchanged. `docs/KAFKA.md` has the table.
+//! Converts between Kafka's records and events.
+//!
+//! A record has a key and headers, and its values can be null. An event has only a body and attributes. So reserved attributes
+//! stand for the key and for nulls, and a header with a reserved name gets a prefix. A Kafka client then gets its record back
+//! unchanged. `docs/KAFKA.md` has the table.
 
 use std::borrow::Cow;
 
@@ -37,17 +41,21 @@ impl From<Malformed> for Refusal {
     }
 }
 
+fn bad_timestamp() -> Refusal {
+    Code::InvalidTimestamp.because("bad timestamp; use milliseconds since 1970, before the year 2554")
+}
+
 fn too_many_attributes() -> Refusal {
     Code::InvalidRecord.because("key and headers exceed 64 attributes or 32 KiB; move data into the value")
 }
 
 impl Records<'_> {
-    /// It lacks the batch's base timestamp, but has the differences to it.
+    /// The checksum covers the differences of the timestamps, but not the batch's base timestamp.
     pub fn checksum(&self) -> u32 {
         crc32fast::hash(&self.bytes)
     }
 
-    /// Stop at the first error.
+    /// The caller must stop at the first error.
     pub fn iter(&self) -> impl Iterator<Item = Result<Record<'_>, Refusal>> {
         let mut r = Reader::new(&self.bytes);
         std::iter::from_fn(move || {
@@ -65,10 +73,8 @@ impl<'a> Record<'a> {
         let timestamp_unix_ns = match base_timestamp_ms.checked_add(timestamp_delta) {
             Some(-1) => None,
             ms => {
-                Some(ms.and_then(|ms| u64::try_from(ms).ok()?.checked_mul(NS_PER_MS)).ok_or_else(|| {
-                    Code::InvalidTimestamp
-                        .because("bad timestamp; use milliseconds since 1970, before the year 2554")
-                })?)
+                let ns = ms.and_then(|ms| u64::try_from(ms).ok()?.checked_mul(NS_PER_MS));
+                Some(ns.ok_or_else(bad_timestamp)?)
             }
         };
         let key = r.varint_bytes()?;

@@ -125,7 +125,7 @@ pub struct Join<'a> {
     pub protocol_type: &'a str,
     /// Names and metadata. The preferred one comes first.
     pub protocols: Vec<(&'a str, &'a [u8])>,
-    /// Without a member's id, it asks for one, and then joins again.
+    /// A new member first asks for its id, and then joins again with that id.
     pub asks_for_id: bool,
 }
 
@@ -264,9 +264,10 @@ impl<'a> Request<'a> {
                 topics: r.nullable_array(Reader::string)?.filter(|all| version > 0 || !all.is_empty()),
                 creates_topics: version < 4 || r.i8()? != 0,
             },
-            // A timeout stands between them.
             Api::CreateTopics => {
-                Self::CreateTopics { topics: r.array(read_new_topic)?, only_validates: r.take(5)?[4] != 0 }
+                let topics = r.array(read_new_topic)?;
+                let _timeout_ms = r.i32()?;
+                Self::CreateTopics { topics, only_validates: r.i8()? != 0 }
             }
             Api::DescribeConfigs => Self::DescribeConfigs(r.array(|r| {
                 Ok(ConfigQuery { resource_type: r.i8()?, name: r.string()?, keys: r.array(Reader::string)? })

@@ -133,14 +133,20 @@ pub struct Metadata<'a> {
     pub brokers: Vec<&'a Broker>,
     pub cluster_id: Option<String>,
     pub controller: i32,
-    /// Each with its leader.
-    pub topics: Vec<(String, Result<i32, Code>)>,
+    pub topics: Vec<TopicLeader>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TopicLeader {
+    pub name: String,
+    /// The id of the broker that serves the topic.
+    pub leader: Result<i32, Code>,
 }
 
 pub fn metadata(w: &mut Writer, Metadata { brokers, cluster_id, controller, topics }: &Metadata<'_>) {
     w.throttle_since(3).array(brokers, |w, broker| w.broker(broker).since(1, |w| w.nullable_string(None)));
     w.since(2, |w| w.nullable_string(cluster_id.as_deref())).since(1, |w| w.i32(*controller));
-    w.array(topics, |w, (name, leader)| {
+    w.array(topics, |w, TopicLeader { name, leader }| {
         w.code(leader.err()).string(name).since(1, |w| w.i8(0));
         w.array(leader.ok(), |w, leader| {
             w.code(None).i32(0).i32(leader).since(7, |w| w.i32(NO_EPOCH));
@@ -152,12 +158,20 @@ pub fn metadata(w: &mut Writer, Metadata { brokers, cluster_id, controller, topi
     w.since(8, |w| w.i32(OPERATIONS_UNKNOWN));
 }
 
-pub fn create_topics(w: &mut Writer, topics: &[(&str, Result<(), Refusal>)]) {
-    w.throttle_since(2).array(topics, |w, (name, result)| w.string(name).code_of(result).text_of(result));
+/// The answer for one topic of CreateTopics or DeleteTopics.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TopicResult<'a> {
+    pub name: &'a str,
+    pub result: Result<(), Refusal>,
 }
 
-pub fn delete_topics(w: &mut Writer, topics: &[(&str, Result<(), Refusal>)]) {
-    w.throttle_since(1).array(topics, |w, (name, result)| w.string(name).code_of(result));
+pub fn create_topics(w: &mut Writer, topics: &[TopicResult<'_>]) {
+    w.throttle_since(2)
+        .array(topics, |w, TopicResult { name, result }| w.string(name).code_of(result).text_of(result));
+}
+
+pub fn delete_topics(w: &mut Writer, topics: &[TopicResult<'_>]) {
+    w.throttle_since(1).array(topics, |w, TopicResult { name, result }| w.string(name).code_of(result));
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -211,7 +225,9 @@ pub fn fetch(w: &mut Writer, partitions: &mut [Partition<&str, Result<Fetched, C
     // There is no fetch session.
     w.throttle_since(1).since(7, |w| w.code(None).i32(0));
     w.partitions(partitions, |w, result| {
-        let (end, start) = result.as_ref().ok().map(|it| (it.high_watermark, it.log_start)).unzip();
+        let fetched = result.as_ref().ok();
+        let end = fetched.map(|it| it.high_watermark);
+        let start = fetched.map(|it| it.log_start);
         w.code(result.as_ref().err().copied()).offset(end).offset(end).since(5, |w| w.offset(start));
         // There are no aborted transactions, and no preferred replica.
         w.empty_array().since(11, |w| w.i32(-1));
@@ -270,17 +286,29 @@ pub fn offset_commit(w: &mut Writer, partitions: &mut [Partition<&str, Result<()
 /// The offset that a group has committed, if any.
 pub type Committed = Result<Option<u64>, Code>;
 
-pub fn offset_fetch(w: &mut Writer, error: Option<Code>, partitions: &mut [Partition<String, Committed>]) {
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GroupOffsets {
+    /// The error of the whole request.
+    pub error: Option<Code>,
+    pub partitions: Vec<Partition<String, Committed>>,
+}
+
+pub fn offset_fetch(w: &mut Writer, GroupOffsets { error, partitions }: &mut GroupOffsets) {
     w.throttle_since(3).partitions(partitions, |w, result| {
         w.offset(result.ok().flatten()).since(5, |w| w.i32(NO_EPOCH)).string("").code(result.err())
     });
-    w.since(2, |w| w.code(error));
+    w.since(2, |w| w.code(*error));
 }
 
-/// Names and types of protocol.
-pub fn list_groups(w: &mut Writer, groups: Result<Vec<(String, String)>, Code>) {
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedGroup {
+    pub id: String,
+    pub protocol_type: String,
+}
+
+pub fn list_groups(w: &mut Writer, groups: Result<Vec<ListedGroup>, Code>) {
     w.throttle_since(1).code(groups.as_ref().err().copied());
-    w.array(groups.unwrap_or_default(), |w, (name, protocol_type)| w.string(&name).string(&protocol_type));
+    w.array(groups.unwrap_or_default(), |w, group| w.string(&group.id).string(&group.protocol_type));
 }
 
 pub fn describe_groups(w: &mut Writer, groups: Vec<(&str, Result<GroupDescription, Code>)>) {

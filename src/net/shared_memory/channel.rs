@@ -1,5 +1,8 @@
 //! A non-blocking stream of bytes in shared memory.
 //!
+//! A read or write gets its region of a ring from `positions.rs`, and copies the bytes. Then it wakes the other process with one
+//! byte on the `doorbell` socket (a *bell*), if that process has asked for it.
+//!
 //! Dropping a channel writes nothing, so a forked child doesn't disturb the connection of its parent.
 
 use std::io::{self, ErrorKind, IoSlice};

@@ -55,8 +55,12 @@ impl Exchange {
     /// Begins the node's side.
     pub fn offer(ring_bytes: usize, client_port: u16, poll: &Registration) -> io::Result<Self> {
         let (mapping, file) = Mapping::create(ring_bytes)?;
-        let invitation =
-            Invitation { client_port, name: draw()?, client_secret: draw()?, node_secret: draw()? };
+        let invitation = Invitation {
+            client_port,
+            name: random_u128()?,
+            client_secret: random_u128()?,
+            node_secret: random_u128()?,
+        };
         let socket = open_socket()?;
         refuse_descriptors(&socket);
         socket.bind(&address_of(&invitation)?)?;
@@ -178,7 +182,7 @@ pub(super) fn address_of(invitation: &Invitation) -> io::Result<SockAddr> {
     SockAddr::unix(format!("\0tercet-{:032x}", invitation.name))
 }
 
-fn draw() -> io::Result<u128> {
+fn random_u128() -> io::Result<u128> {
     let mut bytes = [0; SECRET_BYTES];
     getrandom(&mut bytes, GetRandomFlags::NONBLOCK)?;
     Ok(u128::from_le_bytes(bytes))

@@ -24,6 +24,14 @@ struct Header {
     client: Side,
 }
 
+/// Where the bytes of one copy are in a ring.
+struct Location {
+    /// The distance from the ring's start.
+    at: usize,
+    /// This many bytes fit before the ring's end. The rest wraps around to the start.
+    before_end: usize,
+}
+
 pub(in super::super) struct Mapping {
     start: *mut u8,
     ring_bytes: usize,
@@ -72,7 +80,7 @@ impl Mapping {
     /// Copies bytes into this side's ring.
     pub fn copy_in(&self, position: u64, bytes: &[u8]) {
         let ring = self.ring(self.is_node);
-        let (at, before_end) = self.locate(position, bytes.len());
+        let Location { at, before_end } = self.locate(position, bytes.len());
         let (first, wrapped) = bytes.split_at(before_end);
         // SAFETY: `locate` keeps both parts within the ring, and no slice points into the mapping.
         unsafe {
@@ -84,7 +92,7 @@ impl Mapping {
     /// Copies bytes out of the other side's ring.
     pub fn copy_out(&self, position: u64, out: &mut [u8]) {
         let ring = self.ring(!self.is_node);
-        let (at, before_end) = self.locate(position, out.len());
+        let Location { at, before_end } = self.locate(position, out.len());
         let (first, wrapped) = out.split_at_mut(before_end);
         // SAFETY: as in `copy_in`. A process that writes meanwhile changes only which bytes arrive, and all bytes are valid.
         unsafe {
@@ -97,11 +105,11 @@ impl Mapping {
         self.start.wrapping_add(if is_of_node { HEADER_BYTES } else { HEADER_BYTES + self.ring_bytes })
     }
 
-    /// The place of a position in a ring, and how many of `count` bytes fit before the ring's end.
-    fn locate(&self, position: u64, count: usize) -> (usize, usize) {
+    /// Where `count` bytes from this position of the stream are in a ring.
+    fn locate(&self, position: u64, count: usize) -> Location {
         assert!(count <= self.ring_bytes, "a copy fits into the ring");
         let at = (position % self.ring_bytes as u64) as usize;
-        (at, count.min(self.ring_bytes - at))
+        Location { at, before_end: count.min(self.ring_bytes - at) }
     }
 }
 

@@ -14,7 +14,7 @@ use super::positions::Changes;
 struct Watched {
     token: Token,
     channel: Arc<Channel>,
-    /// It is reported once in any case, because another poll may have taken its changes.
+    /// A new channel is reported once in any case, because another poll may have taken its changes.
     is_new: bool,
 }
 
@@ -22,7 +22,7 @@ struct Watched {
 #[derive(Default)]
 pub(in super::super) struct ChannelSet {
     watched: Mutex<Vec<Watched>>,
-    /// Saves polls without channels the lock.
+    /// Lets a poll without channels skip the lock.
     has_channels: AtomicBool,
 }
 

@@ -14,7 +14,7 @@ use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::Monitor;
-use crate::metrics::{ConsumerGauges, CounterKey, names};
+use crate::metrics::{BucketCount, ConsumerGauges, CounterKey, names};
 use crate::protocol::client::standby_counters;
 
 /// The first upper bound of a histogram's buckets. Each further one is twice as high.
@@ -481,7 +481,7 @@ pub(super) fn render_text(monitor: &Monitor) -> String {
     text
 }
 
-type Times = Vec<(u64, u64)>;
+type Times = Vec<BucketCount>;
 
 /// All values at the time of a request.
 #[derive(Debug)]
@@ -496,25 +496,25 @@ struct Reading {
 impl Reading {
     /// 0 while the node has not started its threads.
     fn value(&self, name: &str, instance: Option<u16>) -> u64 {
-        let found = self.counters.iter().find(|(key, _)| *key == (name, instance));
+        let found = self.counters.iter().find(|(key, _)| key.name == name && key.instance == instance);
         found.map_or(0, |(_, value)| *value)
     }
 
-    fn times(&self, name: &str, instance: Option<u16>) -> &[(u64, u64)] {
-        let found = self.histograms.iter().find(|(key, _)| *key == (name, instance));
+    fn times(&self, name: &str, instance: Option<u16>) -> &[BucketCount] {
+        let found = self.histograms.iter().find(|(key, _)| key.name == name && key.instance == instance);
         found.map_or(&[], |(_, times)| times)
     }
 
     /// A removed node keeps its counters until the next start.
     fn peers(&self) -> impl Iterator<Item = u16> {
-        let is_member = |((name, _), value): &&(CounterKey, u64)| *name == "peer_is_member" && *value > 0;
-        self.counters.iter().filter(is_member).filter_map(|((_, peer), _)| *peer)
+        let is_member = |(key, value): &&(CounterKey, u64)| key.name == "peer_is_member" && *value > 0;
+        self.counters.iter().filter(is_member).filter_map(|(key, _)| key.instance)
     }
 
     /// The name of each ring and its stalls, with those of all peers.
     fn ring_stalls(&self) -> Vec<(&'static str, u64)> {
         let mut rings: Vec<(&'static str, u64)> = Vec::new();
-        for ((name, _), stalls) in &self.counters {
+        for (CounterKey { name, .. }, stalls) in &self.counters {
             let Some(ring) = name.strip_prefix("ring_stalls_") else { continue };
             match rings.iter_mut().find(|(known, _)| *known == ring) {
                 Some((_, sum)) => *sum += stalls,
@@ -588,18 +588,19 @@ fn escape(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n")
 }
 
-fn encode_times(out: &mut MetricEncoder<'_>, times: &[(u64, u64)]) -> fmt::Result {
+fn encode_times(out: &mut MetricEncoder<'_>, times: &[BucketCount]) -> fmt::Result {
     let bound_ns = |bucket: usize| BUCKET_NS_MIN << bucket;
     let mut buckets: Vec<(f64, u64)> =
         (0..BUCKETS).map(|bucket| (bound_ns(bucket) as f64 / 1e9, 0)).collect();
     buckets.push((f64::MAX, 0));
-    for (ns, count) in times {
+    for BucketCount { ns, count } in times {
         let bucket = (0..BUCKETS).find(|bucket| *ns <= bound_ns(*bucket)).unwrap_or(BUCKETS);
         let (_, bucket_count) = &mut buckets[bucket];
         *bucket_count += count;
     }
-    let sum_s = times.iter().fold(0.0, |sum, (ns, count)| sum + *ns as f64 * *count as f64 / 1e9);
-    let count = times.iter().map(|(_, count)| count).sum();
+    let sum_s =
+        times.iter().fold(0.0, |sum, BucketCount { ns, count }| sum + *ns as f64 * *count as f64 / 1e9);
+    let count = times.iter().map(|bucket| bucket.count).sum();
     out.encode_histogram::<NoLabelSet>(sum_s, count, &buckets, None)
 }
 

@@ -3,6 +3,11 @@
 //! ```text
 //! Stable ── a member joins, leaves or is silent ─▶ Joining ── all have joined ─▶ Syncing ── the leader assigns ─▶ Stable
 //! ```
+//!
+//! The members divide the topics themselves: one member is the *leader*, and computes the assignments of all. The group only
+//! collects the subscriptions and passes the assignments on. Each rebalance starts a new *generation*, which fences older requests.
+//!
+//! No function here waits or does I/O. If a result is `None`, `coordinator.rs` waits and calls again.
 
 #[cfg(test)]
 mod tests;
@@ -28,8 +33,9 @@ enum Phase {
 
 #[derive(Debug)]
 struct Member {
-    /// Without `metadata`.
+    /// The fields for responses, without `metadata`.
     shown: response::Member,
+    /// The name of each protocol that the member supports, with its metadata.
     protocols: Vec<(String, Vec<u8>)>,
     session_timeout: Duration,
     rebalance_timeout: Duration,
@@ -41,7 +47,8 @@ struct Member {
 }
 
 impl Member {
-    /// The topics in its subscription. That also has its partitions and generation, which a restart changes.
+    /// The topics in the member's subscription. The rest of a subscription has partitions and a generation, which a restart
+    /// changes.
     fn topics(&self, protocol: &str) -> Option<Vec<&str>> {
         let mut r = Reader::new(self.metadata(protocol)?);
         let mut topics = r.i16().and_then(|_version| r.array(Reader::string)).ok()?;
@@ -61,13 +68,21 @@ impl Member {
     }
 }
 
+/// The amounts that count towards the coordinator's limits.
+#[derive(Clone, Copy)]
+pub struct GroupSize {
+    pub members: usize,
+    /// The size of the members' subscriptions and assignments.
+    pub bytes: usize,
+}
+
 #[derive(Default, Debug)]
 pub struct Group {
     phase: Phase,
     generation: i32,
     pub protocol_type: String,
     protocol: String,
-    /// The first one is the leader.
+    /// The first member is the leader.
     members: Vec<Member>,
 }
 
@@ -76,13 +91,12 @@ impl Group {
         self.members.is_empty()
     }
 
-    /// The number of members, and the bytes that they have sent.
-    pub fn size(&self) -> (usize, usize) {
+    pub fn size(&self) -> GroupSize {
         let bytes = |member: &Member| {
             let protocols = member.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
             protocols.sum::<usize>() + member.shown.assignment.len()
         };
-        (self.members.len(), self.members.iter().map(bytes).sum())
+        GroupSize { members: self.members.len(), bytes: self.members.iter().map(bytes).sum() }
     }
 
     /// Begins to join, and returns the member's id. A new member gets that of `newcomer`.
@@ -100,14 +114,15 @@ impl Group {
             "" => (caller.instance_id.and_then(|id| self.find_instance(id)), newcomer.id.clone()),
             id => (Some(self.find(caller)?), id.to_owned()),
         };
+
         let others =
             || self.members.iter().enumerate().filter(|(at, _)| Some(*at) != place).map(|(_, other)| other);
         let is_common = |(name, _): &(&str, &[u8])| others().all(|other| other.metadata(name).is_some());
-        if !join.protocols.iter().any(is_common)
-            || (others().count() > 0 && join.protocol_type != self.protocol_type)
-        {
+        let has_other_type = others().count() > 0 && join.protocol_type != self.protocol_type;
+        if has_other_type || !join.protocols.iter().any(is_common) {
             return Err(Code::InconsistentGroupProtocol);
         }
+
         let duration = |ms: i32| Duration::from_millis(ms.max(0).unsigned_abs().into());
         let mut member = Member {
             shown: response::Member {
@@ -126,6 +141,7 @@ impl Group {
             is_waiting: false,
             earlier_id: None,
         };
+
         if let Some(place) = place.filter(|place| self.keeps_assignment(*place, &member, join.protocol_type))
         {
             let earlier = &mut self.members[place];
@@ -134,8 +150,10 @@ impl Group {
             *earlier = member;
             return Ok(id);
         }
+
         join.protocol_type.clone_into(&mut self.protocol_type);
         let place = place.unwrap_or(self.members.len());
+        // This replaces a known member, or appends a new member.
         self.members.splice(place..self.members.len().min(place + 1), [member]);
         self.rebalance(now);
         self.members[place].is_waiting = true;
@@ -239,17 +257,18 @@ impl Group {
     pub fn tick(&mut self, now: Duration) -> bool {
         let is_late =
             matches!(self.phase, Phase::Joining(deadline) | Phase::Syncing(deadline) if now >= deadline);
-        let before = (self.members.len(), self.phase);
+        let members_before = self.members.len();
+        let phase_before = self.phase;
         self.members.retain(|member| {
             member.is_waiting || !(is_late || now >= member.last_seen + member.session_timeout)
         });
-        if self.members.len() < before.0 {
+        if self.members.len() < members_before {
             self.rebalance(now);
         }
         if matches!(self.phase, Phase::Joining(_)) && self.members.iter().all(|member| member.is_waiting) {
             self.begin_generation(now);
         }
-        before != (self.members.len(), self.phase)
+        self.members.len() != members_before || self.phase != phase_before
     }
 
     pub fn describe(&self) -> GroupDescription {
@@ -278,6 +297,7 @@ impl Group {
         }
     }
 
+    /// Checks the caller's id and generation, and renews its session. Returns its place among the members.
     fn note_request(&mut self, caller: &Caller<'_>, now: Duration) -> Result<usize, Code> {
         let place = self.find(caller)?;
         if caller.generation != self.generation {
@@ -288,12 +308,8 @@ impl Group {
     }
 
     fn deadline(&self, now: Duration) -> Duration {
-        now + self
-            .members
-            .iter()
-            .map(|member| member.rebalance_timeout.max(member.session_timeout))
-            .max()
-            .unwrap_or_default()
+        let timeouts = self.members.iter().map(|member| member.rebalance_timeout.max(member.session_timeout));
+        now + timeouts.max().unwrap_or_default()
     }
 
     fn rebalance(&mut self, now: Duration) {

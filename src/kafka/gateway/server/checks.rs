@@ -1,4 +1,6 @@
-//! Checks whether the other gateways answer.
+//! Checks whether the other gateways answer, and notes that in `Brokers`, which divides topics and groups among them.
+//!
+//! A check sends ApiVersions. A connection alone would show nothing, because the kernel accepts it also for a stopped process.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -26,7 +28,8 @@ pub fn watch(brokers: &Brokers, place: usize) {
             None | Some(Err(_)) => connect(address).and_then(check),
             Some(Ok(stream)) => Ok(stream),
         };
-        match (brokers.set_up(place, checked.is_ok()), &checked) {
+        let was_up = brokers.set_up(place, checked.is_ok());
+        match (was_up, &checked) {
             (false, Ok(_)) => tracing::info!("gateway {address} is up, and takes its topics and groups"),
             (true, Err(error)) => {
                 let is_silent = error.kind() == io::ErrorKind::WouldBlock;

@@ -1,4 +1,8 @@
 //! One connection: its login, and its requests in order.
+//!
+//! The connection's thread decodes each request, passes it to the module that answers it, and sends the response. Kafka clients
+//! expect the responses in the order of their requests. Only Produce requests overlap; any other request first waits until all
+//! batches are answered.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -85,19 +89,21 @@ struct Connection<'a> {
     needs_tls: bool,
     host: IpAddr,
     accepted: Duration,
-    /// Its name in the log.
+    /// The client's name in log messages.
     client: String,
     login: Login,
     publishing: Publishing<'a>,
     fetching: Fetching<'a>,
 }
 
-/// The connection has a number, and the time at which it was accepted.
+/// Answers requests until the connection ends. `number` is unique in this gateway, and `accepted` is when the connection began.
 pub fn serve(
     gateway: &Gateway,
-    (stream, cert): (TcpStream, Option<ListenCert>),
+    stream: TcpStream,
+    cert: Option<ListenCert>,
     host: IpAddr,
-    (number, accepted): (u64, Duration),
+    number: u64,
+    accepted: Duration,
 ) {
     let needs_tls = cert.is_some();
     let Ok(socket) = Socket::new(stream, cert) else { return };
@@ -110,6 +116,7 @@ pub fn serve(
     let client = format!("a client at {host}");
     let mut connection =
         Connection { gateway, socket, needs_tls, host, accepted, client, login, publishing, fetching };
+
     let Err(mut end) = connection.run();
     // A client with `acks=0` doesn't wait for its batches.
     if !matches!(end, End::Publish(_))
@@ -139,12 +146,11 @@ impl Connection<'_> {
         loop {
             self.publishing.poll()?;
             self.respond()?;
-            let (is_over, limit) = match &self.login {
-                Login::Done(account) => (
-                    account.is_revoked.load(Ordering::Relaxed) || last_request.elapsed() >= IDLE_TIMEOUT,
-                    REQUEST_BYTES_MAX,
-                ),
-                _ => (opened.elapsed() >= LOGIN_TIMEOUT, SMALL_BYTES),
+            let is_over = match &self.login {
+                Login::Done(account) => {
+                    account.is_revoked.load(Ordering::Relaxed) || last_request.elapsed() >= IDLE_TIMEOUT
+                }
+                _ => opened.elapsed() >= LOGIN_TIMEOUT,
             };
             if is_over || self.gateway.is_stopping.load(Ordering::SeqCst) {
                 return Err(End::Normal);
@@ -153,6 +159,8 @@ impl Connection<'_> {
                 self.publishing.wait(None, CHECK_INTERVAL)?;
                 continue;
             }
+            // A client without a login gets no share of the memory for large requests.
+            let limit = if matches!(self.login, Login::Done(_)) { REQUEST_BYTES_MAX } else { SMALL_BYTES };
             match inbox.receive(&mut self.socket, limit, &self.gateway.requests) {
                 Ok(Received::Request(bytes, share)) => {
                     self.handle(&bytes, share)?;
@@ -186,6 +194,7 @@ impl Connection<'_> {
             self.log_in(bytes)?;
             return Ok(send(&mut self.socket, Writer::new(0))?);
         }
+
         count(&self.gateway.counts.requests, 1);
         let mut reader = Reader::new(bytes);
         let header = Header::decode(&mut reader).map_err(RequestError::from)?;
@@ -194,13 +203,15 @@ impl Connection<'_> {
         }
         let request = Request::decode(&header, &mut reader)?;
         let mut w = header.begin_response();
+
         let is_check = request == Request::ApiVersions && header.client_id == CHECK_CLIENT_ID;
         if self.needs_tls && !self.socket.uses_tls() && !is_check {
             return Err(End::NoTls);
         }
         if let (Request::Produce(produce), Login::Done(account)) = (&request, &self.login) {
-            return Ok(self.publishing.start((account, &self.client), produce, w, share)?);
+            return Ok(self.publishing.start(account, &self.client, produce, w, share)?);
         }
+
         self.finish_batches()?;
         let mut result = Ok(());
         // The memory of a response counts until the client has taken it.
@@ -232,18 +243,25 @@ impl Connection<'_> {
     }
 
     fn begin_login(&mut self, mechanism: &str, version: i16, w: &mut Writer) -> Result<(), End> {
-        let (code, mechanisms, end): (_, &[_], _) = match (&self.gateway.access, &self.login) {
-            (Access::Anonymous(_), _) => (Code::UnsupportedSaslMechanism, &[], End::UnwantedLogin),
+        match (&self.gateway.access, &self.login) {
+            (Access::Anonymous(_), _) => {
+                response::sasl_handshake(w, Some(Code::UnsupportedSaslMechanism), &[]);
+                Err(End::UnwantedLogin)
+            }
             (_, Login::Missing) if mechanism == PLAIN => {
                 self.login = Login::Begun { is_raw: version == 0 };
                 response::sasl_handshake(w, None, &[PLAIN]);
-                return Ok(());
+                Ok(())
             }
-            (_, Login::Missing) => (Code::UnsupportedSaslMechanism, &[PLAIN], End::NoLogin),
-            _ => (Code::IllegalSaslState, &[PLAIN], End::Normal),
-        };
-        response::sasl_handshake(w, Some(code), mechanisms);
-        Err(end)
+            (_, Login::Missing) => {
+                response::sasl_handshake(w, Some(Code::UnsupportedSaslMechanism), &[PLAIN]);
+                Err(End::NoLogin)
+            }
+            _ => {
+                response::sasl_handshake(w, Some(Code::IllegalSaslState), &[PLAIN]);
+                Err(End::Normal)
+            }
+        }
     }
 
     fn log_in(&mut self, token: &[u8]) -> Result<(), End> {
@@ -302,36 +320,32 @@ impl Connection<'_> {
         let coordinator = &self.gateway.coordinator;
         match request {
             Request::JoinGroup(join) => {
-                let name = groups.find(join.caller.group);
+                let name = groups.resolve(join.caller.group);
                 response::join_group(
                     w,
-                    name.and_then(|name| coordinator.join(account, &name, &join, (client_id, self.host))),
+                    name.and_then(|name| coordinator.join(account, &name, &join, client_id, self.host)),
                 );
             }
             Request::SyncGroup(caller, assignments) => {
-                response::sync_group(
-                    w,
-                    groups.find(caller.group).and_then(|name| coordinator.sync(&name, &caller, &assignments)),
-                );
+                let name = groups.resolve(caller.group);
+                response::sync_group(w, name.and_then(|name| coordinator.sync(&name, &caller, &assignments)));
             }
             Request::Heartbeat(caller) => {
-                response::heartbeat(
-                    w,
-                    groups.find(caller.group).and_then(|name| coordinator.heartbeat(&name, &caller)),
-                );
+                let name = groups.resolve(caller.group);
+                response::heartbeat(w, name.and_then(|name| coordinator.heartbeat(&name, &caller)));
             }
             Request::LeaveGroup(members) => {
                 let left = members
                     .into_iter()
-                    .map(|it| (it, groups.find(it.group).and_then(|name| coordinator.leave(&name, &it))));
+                    .map(|it| (it, groups.resolve(it.group).and_then(|name| coordinator.leave(&name, &it))));
                 response::leave_group(w, &left.collect::<Vec<_>>());
             }
             Request::OffsetCommit(caller, offsets) => {
                 response::offset_commit(w, &mut groups.commit(&caller, &offsets))
             }
             Request::OffsetFetch { group, partitions } => {
-                let (error, mut offsets) = groups.fetch(group, partitions.as_deref());
-                response::offset_fetch(w, error, &mut offsets);
+                let mut offsets = groups.fetch(group, partitions.as_deref());
+                response::offset_fetch(w, &mut offsets);
             }
             Request::ListGroups => response::list_groups(w, groups.list()),
             Request::DescribeGroups(ids) => {

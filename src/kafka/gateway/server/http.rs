@@ -10,6 +10,7 @@ use super::Server;
 use crate::client::Error;
 use crate::http::{HttpServer, Limits};
 use crate::kafka::gateway::Gateway;
+use crate::kafka::gateway::coordinator::GroupCounts;
 use crate::net::BindError;
 
 const LIMITS: Limits = Limits {
@@ -56,35 +57,66 @@ fn check_ready(gateway: &Gateway) -> Result<(), String> {
     result
 }
 
+struct Metric {
+    name: &'static str,
+    kind: &'static str,
+    value: u64,
+    help: &'static str,
+}
+
+impl Metric {
+    fn counter(name: &'static str, value: &AtomicU64, help: &'static str) -> Self {
+        Self { name, kind: "counter", value: value.load(Ordering::Relaxed), help }
+    }
+
+    const fn gauge(name: &'static str, value: usize, help: &'static str) -> Self {
+        Self { name, kind: "gauge", value: value as u64, help }
+    }
+}
+
+/// All metrics, in the text format of Prometheus.
 fn render(Server { gateway, connections, .. }: &Server) -> String {
     let counts = &gateway.counts;
-    let (groups, members) = gateway.coordinator.count();
+    let GroupCounts { groups, members } = gateway.coordinator.count();
     let brokers = &gateway.brokers;
-    let counters: [(_, &AtomicU64, _); 6] = [
-        ("requests_total", &counts.requests, "Requests of clients and of other gateways"),
-        ("published_records_total", &counts.published_records, "Records that were sent to the cluster"),
-        ("fetched_records_total", &counts.fetched_records, "Records that were sent to readers"),
-        ("refused_batches_total", &counts.refused_batches, "Batches that have got an error"),
-        (
+    let counters = [
+        Metric::counter("requests_total", &counts.requests, "Requests of clients and of other gateways"),
+        Metric::counter(
+            "published_records_total",
+            &counts.published_records,
+            "Records that were sent to the cluster",
+        ),
+        Metric::counter(
+            "fetched_records_total",
+            &counts.fetched_records,
+            "Records that were sent to readers",
+        ),
+        Metric::counter("refused_batches_total", &counts.refused_batches, "Batches that have got an error"),
+        Metric::counter(
             "unverified_batches_total",
             &counts.unverified_batches,
             "Idempotent batches that may be lost or doubled",
         ),
-        ("pauses_total", &counts.pauses, "Pauses of the process that have closed all connections"),
+        Metric::counter(
+            "pauses_total",
+            &counts.pauses,
+            "Pauses of the process that have closed all connections",
+        ),
     ];
     let gauges = [
-        ("connections", connections.load(Ordering::Relaxed), "Open connections"),
-        ("publishers", gateway.producers.pool.open_count(), "Open publishers"),
-        ("subscribers", gateway.subscribers.open_count(), "Open subscribers"),
-        ("groups", groups, "Groups with members at this gateway"),
-        ("members", members, "Members of these groups"),
-        ("gateways_down", brokers.addresses.len() - brokers.up().count(), "Other gateways that don't answer"),
+        Metric::gauge("connections", connections.load(Ordering::Relaxed), "Open connections"),
+        Metric::gauge("publishers", gateway.producers.pool.open_count(), "Open publishers"),
+        Metric::gauge("subscribers", gateway.subscribers.open_count(), "Open subscribers"),
+        Metric::gauge("groups", groups, "Groups with members at this gateway"),
+        Metric::gauge("members", members, "Members of these groups"),
+        Metric::gauge(
+            "gateways_down",
+            brokers.addresses.len() - brokers.up().count(),
+            "Other gateways that don't answer",
+        ),
     ];
-    let counters = counters.map(|(name, value, help)| (name, "counter", value.load(Ordering::Relaxed), help));
     let mut text = String::new();
-    for (name, kind, value, help) in
-        counters.into_iter().chain(gauges.map(|(name, value, help)| (name, "gauge", value as u64, help)))
-    {
+    for Metric { name, kind, value, help } in counters.into_iter().chain(gauges) {
         let name = format!("tercet_kafka_{name}");
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
     }

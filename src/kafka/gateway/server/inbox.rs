@@ -1,4 +1,7 @@
-//! Receives whole requests. Only one whose beginning has really arrived gets the memory that it announces.
+//! Collects the bytes of one connection until a request is complete.
+//!
+//! A request begins with its length. If that alone reserved the memory, a few bytes from each of many clients could use it up. So a
+//! request gets a share of the gateway's budget only after its first 64 KiB have arrived.
 
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
@@ -14,8 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The text continues 'the client sent'.
 #[derive(Debug, thiserror::Error)]
 pub enum InboxError {
-    #[error("no request of Kafka (it looks like {0}); {1}")]
-    OtherProtocol(&'static str, &'static str),
+    #[error("no request of Kafka (it looks like {protocol}); {advice}")]
+    OtherProtocol { protocol: &'static str, advice: &'static str },
     #[error("a request of {bytes} bytes, but the limit is {}; send smaller ones", size_text(*limit as u64))]
     TooLarge { bytes: usize, limit: usize },
     #[error("only a part of a request within {TIMEOUT:?}; check the network")]
@@ -73,11 +76,12 @@ impl Inbox {
             match socket.read(space) {
                 Ok(0) => return Err(InboxError::Closed),
                 Ok(count) => self.received += count,
-                Err(error) => return self.judge(error),
+                Err(error) => return self.handle_read_error(error),
             }
         }
     }
 
+    /// Enlarges the buffer: first to the small size, then to the whole request. False: the budget has no space now.
     fn grow(&mut self, length: usize, budget: &Budget) -> bool {
         if self.bytes.is_empty() {
             self.bytes = vec![0; length.min(SMALL_BYTES)];
@@ -91,11 +95,14 @@ impl Inbox {
         self.share.is_some()
     }
 
-    fn judge(&mut self, error: io::Error) -> Result<Received, InboxError> {
+    fn handle_read_error(&mut self, error: io::Error) -> Result<Received, InboxError> {
         match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => {
-                let is_late =
-                    self.received > 0 && self.started.get_or_insert_with(Instant::now).elapsed() > TIMEOUT;
+                if self.received == 0 {
+                    return Ok(Received::Nothing);
+                }
+                let started = self.started.get_or_insert_with(Instant::now);
+                let is_late = started.elapsed() > TIMEOUT;
                 if is_late { Err(InboxError::TooSlow) } else { Ok(Received::Nothing) }
             }
             io::ErrorKind::InvalidData => Err(InboxError::Tls(error)),
@@ -107,9 +114,12 @@ impl Inbox {
         let bytes = u32::from_be_bytes(self.length) as usize;
         match self.length {
             _ if bytes <= limit => Ok(bytes),
-            [0x16, 0x03, ..] => Err(InboxError::OtherProtocol("TLS", "turn that off, or add --listen-cert")),
+            [0x16, 0x03, ..] => Err(InboxError::OtherProtocol {
+                protocol: "TLS",
+                advice: "turn that off, or add --listen-cert",
+            }),
             [first @ .., _] if first.iter().all(u8::is_ascii_uppercase) => {
-                Err(InboxError::OtherProtocol("HTTP", "use `tercet web` for that"))
+                Err(InboxError::OtherProtocol { protocol: "HTTP", advice: "use `tercet web` for that" })
             }
             _ => Err(InboxError::TooLarge { bytes, limit }),
         }

@@ -25,7 +25,7 @@ const STACK_BYTES: usize = 512 << 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the gateway notes that it runs, and checks the number of producers.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
-const TIDY_INTERVAL: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the positions of groups at quiet topics move on.
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -36,9 +36,15 @@ pub struct Ports {
     pub connections_max: usize,
 }
 
+/// The certificate of `--listen-cert`. The server reads the file again and again, so a renewal needs no restart.
+struct CertFile {
+    file: PathBuf,
+    current: Mutex<ListenCert>,
+}
+
 struct Server {
     gateway: Arc<Gateway>,
-    cert: Option<(PathBuf, Mutex<ListenCert>)>,
+    cert: Option<CertFile>,
     connections: AtomicUsize,
 }
 
@@ -48,7 +54,9 @@ pub fn serve(
     ports: &Ports,
     release_memory: fn(),
 ) -> Result<Option<HttpServer>, BadOptions> {
-    let read_cert = |file: &PathBuf| ListenCert::read(file).map(|cert| (file.clone(), Mutex::new(cert)));
+    let read_cert = |file: &PathBuf| {
+        ListenCert::read(file).map(|cert| CertFile { file: file.clone(), current: Mutex::new(cert) })
+    };
     let cert = ports.listen_cert.as_ref().map(read_cert).transpose().map_err(to_bad_options)?;
     let server = Arc::new(Server { gateway: Arc::clone(gateway), cert, connections: AtomicUsize::new(0) });
     let listener = socket::listen(ports.listen).map_err(to_bad_options)?;
@@ -56,7 +64,7 @@ pub fn serve(
         ports.http_listen.map(|listen| http::start(listen, &server)).transpose().map_err(to_bad_options)?;
     let start_threads = || {
         server.repeat("kafka-tick", TICK_INTERVAL, |it| it.gateway.note_running(it.gateway.cluster.now()))?;
-        server.repeat("kafka-tidy", TIDY_INTERVAL, Server::tidy)?;
+        server.repeat("kafka-tidy", MAINTENANCE_INTERVAL, Server::maintain)?;
         if gateway.allows_publish {
             server.repeat("kafka-names", TICK_INTERVAL, |it| it.gateway.producers.make_room(&it.gateway))?;
         }
@@ -106,14 +114,14 @@ impl Server {
         })
     }
 
-    fn tidy(&self) {
-        if let Some((file, cert)) = &self.cert {
+    fn maintain(&self) {
+        if let Some(CertFile { file, current }) = &self.cert {
             match ListenCert::read(file) {
-                Ok(read) => *cert.lock() = read,
+                Ok(read) => *current.lock() = read,
                 Err(error) => warn(format_args!("{error}; the earlier certificate stays in use until then")),
             }
         }
-        self.gateway.tidy();
+        self.gateway.maintain();
     }
 
     fn accept_all(self: &Arc<Self>, listener: &TcpListener, connections_max: usize) {
@@ -126,10 +134,11 @@ impl Server {
                     return Ok(());
                 }
                 self.connections.fetch_add(1, Ordering::Relaxed);
-                let accepted = (number, self.gateway.cluster.now());
+                let accepted = self.gateway.cluster.now();
                 let spawned = self.spawn("kafka-client", move |server| {
-                    let cert = server.cert.as_ref().map(|(_, cert)| cert.lock().clone());
-                    connection::serve(&server.gateway, (stream, cert), client.ip().to_canonical(), accepted);
+                    let cert = server.cert.as_ref().map(|cert| cert.current.lock().clone());
+                    let host = client.ip().to_canonical();
+                    connection::serve(&server.gateway, stream, cert, host, number, accepted);
                     server.connections.fetch_sub(1, Ordering::Relaxed);
                 });
                 spawned.inspect_err(|_| {

@@ -51,7 +51,8 @@ struct WithoutWaiting<'a>(&'a TcpStream);
 
 impl Read for WithoutWaiting<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        Ok(recv(self.0, into, RecvFlags::DONTWAIT)?.0)
+        let (count, _) = recv(self.0, into, RecvFlags::DONTWAIT)?;
+        Ok(count)
     }
 }
 

@@ -1,4 +1,8 @@
-//! DescribeConfigs shows what applies to a topic, whatever a client has asked for. AlterConfigs can only keep it for longer.
+//! DescribeConfigs and AlterConfigs.
+//!
+//! A topic's stored settings are only what a client has asked for: the log's retention and the rules of the archive decide. So
+//! DescribeConfigs shows what really applies. AlterConfigs changes the topic's rule and then its row. It never shortens a rule,
+//! because that would delete events.
 
 use super::lookup::Lookup;
 use super::retention::{Retention, is_repartition};
@@ -107,6 +111,7 @@ fn alter_topic(
     if account.is_allowed(topic, Needs::Publish)? != Some(true) {
         account.check_administrator()?;
     }
+
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
     lookup.check_known(gateway, topic, is_changelog(topic))?;
@@ -119,9 +124,10 @@ fn alter_topic(
         ));
         old.settings.retain(|name, _| !CHANGEABLE.contains(&name.as_str()));
     }
+
     let new = settings::apply(&old.settings, request)?;
     check_ignored(request, &old.settings, retention)?;
-    check_length(topic, &old.settings, &new, retention)?;
+    check_not_shortened(topic, &old.settings, &new, retention)?;
     let wanted_ns = settings::find_wanted_age_ns(&new);
     match wanted_ns {
         Some(age_ns) if !is_repartition(topic) => {
@@ -139,6 +145,7 @@ fn alter_topic(
     if only_validates {
         return Ok(());
     }
+
     let has_new_rule = rule_ns > retention.rule_ns;
     if has_new_rule {
         lookup.warn_of_deleted_records(topic);
@@ -159,7 +166,7 @@ fn has_effect(name: &str, value: &str, retention: Retention) -> bool {
     CHANGEABLE.contains(&name) || list_configs(&TopicSettings::new(), retention).iter().any(is_same)
 }
 
-/// `retention` is that after the request.
+/// `retention` is the retention after the request.
 pub(super) fn warn_of_unmet_settings(topic: &str, settings: &TopicSettings, retention: Retention) {
     if let Some(age_ns) = settings::find_wanted_age_ns(settings) {
         retention.warn_if_longer(topic, age_ns);
@@ -187,7 +194,7 @@ fn check_ignored(
     Ok(())
 }
 
-fn check_length(
+fn check_not_shortened(
     topic: &str,
     old: &TopicSettings,
     new: &TopicSettings,

@@ -1,4 +1,7 @@
 //! CreateTopics, and the topics that a request for metadata creates.
+//!
+//! The log needs no creation of a topic, but Kafka programs list their topics and rely on their settings. So a creation writes a
+//! row to the table of topics (`created.rs`). With `--allow-keep`, it first adds a rule of the archive for the wanted retention.
 
 use super::Answers;
 use super::configs::warn_of_unmet_settings;
@@ -11,6 +14,7 @@ use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::{self, TopicSettings, Unstored, unless_lasting};
 use crate::kafka::gateway::log::warn;
+use crate::kafka::wire::response::TopicResult;
 use crate::kafka::wire::{Code, NewTopic, Refusal};
 
 const UNSTORED_MAX: usize = 10_000;
@@ -20,10 +24,11 @@ pub fn create<'r>(
     account: &Account,
     topics: &[NewTopic<'r>],
     only_validates: bool,
-) -> Vec<(&'r str, Result<(), Refusal>)> {
+) -> Vec<TopicResult<'r>> {
     let mut answers = Answers::new("create");
     let answer = |topic: &NewTopic<'r>| {
-        (topic.name, answers.answer(topic.name, || create_one(gateway, account, topic, only_validates)))
+        let result = answers.answer(topic.name, || create_one(gateway, account, topic, only_validates));
+        TopicResult { name: topic.name, result }
     };
     topics.iter().map(answer).collect()
 }
@@ -59,6 +64,7 @@ fn create_one(
         return Err(Code::TopicAuthorizationFailed
             .because("this login may not publish it; change the clients file of the nodes"));
     }
+
     warn_of_layout(account, new)?;
     settings::check_size(&settings)?;
     match settings::check(&settings) {
@@ -66,6 +72,7 @@ fn create_one(
         Err(refusal) => warn(format_args!("a setting for the new topic '{topic}' has no effect: {refusal}")),
         Ok(()) => {}
     }
+
     let rule_ns = wanted_ns.filter(|_| gateway.allows_keep && !is_repartition(topic));
     match rule_ns {
         Some(age_ns) => Keep { topic, age_ns, is_creation: true, only_validates }.apply(account)?,
@@ -78,6 +85,7 @@ fn create_one(
     if only_validates {
         return Ok(());
     }
+
     if rule_ns.is_some() {
         lookup.warn_of_deleted_records(topic);
     }
@@ -139,7 +147,7 @@ fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, 
     if let Some(is_new) = store(account, topic, &settings)? {
         return Ok(is_new);
     }
-    let start = Lookup::new(account, &[])?.find_start(topic);
+    let start = Lookup::new(account, &[])?.deletion_start(topic);
     let mut unstored = account.created.unstored.lock();
     if unstored.len() >= UNSTORED_MAX {
         return Err(
@@ -152,7 +160,8 @@ fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, 
 
 /// For a request for metadata.
 pub(super) fn add_automatically(account: &Account, lookup: Lookup<'_>, topic: &str) -> Result<(), Refusal> {
-    if add(account, topic, TopicSettings::new())? && lookup.find_deletion(topic).is_some() {
+    let is_new = add(account, topic, TopicSettings::new())?;
+    if is_new && lookup.find_deletion(topic).is_some() {
         warn(format_args!(
             "a request for metadata has created the deleted topic '{topic}' again, without settings; if it needs a rule, use `tercet topic keep`"
         ));
@@ -174,7 +183,7 @@ pub fn store_again(gateway: &Gateway, account: &Account) -> Result<(), Refusal> 
         return Ok(());
     }
     let _changing = gateway.lock_topics()?;
-    // This forgets those that were deleted meanwhile.
+    // A new lookup forgets the unstored topics that were deleted meanwhile.
     Lookup::new(account, &[])?;
     let deadline = account.cluster.now() + created::TIMEOUT;
     let all = account.created.unstored.lock().clone();

@@ -1,6 +1,9 @@
-//! DeleteTopics.
+//! DeleteTopics. The events stay in the log, and Kafka clients no longer get them.
 //!
-//! No entry of the log can do all its steps. The topic exists until the last one, so a request that has failed can be repeated.
+//! A deletion has five steps. It deletes the topic's producers, stores the new start offset (`deletions.rs`), and deletes the
+//! positions of groups. Then it stops the rule that a client has made, and removes the topic's row.
+//!
+//! No entry of the log can do all steps. The row stays until the last step, so a request that has failed can be repeated.
 
 use std::time::Duration;
 
@@ -15,6 +18,7 @@ use crate::kafka::gateway::ends::AGE_MAX;
 use crate::kafka::gateway::log::warn;
 use crate::kafka::gateway::positions::GroupName;
 use crate::kafka::gateway::{Gateway, producers};
+use crate::kafka::wire::response::TopicResult;
 use crate::kafka::wire::{Code, Refusal};
 
 /// `accepted` is when the client's connection began.
@@ -23,18 +27,19 @@ pub fn delete<'r>(
     account: &Account,
     topics: &[&'r str],
     accepted: Duration,
-) -> Vec<(&'r str, Result<(), Refusal>)> {
+) -> Vec<TopicResult<'r>> {
     // The client may have repeated its request at another gateway, and filled a new topic.
     let check_age = || match gateway.is_from_the_past(accepted) {
         true => Err(Error::NotReady { text: "this gateway has paused; try again".to_owned() }),
         false => Ok(()),
     };
     let mut answers = Answers::new("delete");
-    let answer =
-        |topic: &&'r str| (*topic, answers.answer(topic, || delete_one(gateway, account, topic, &check_age)));
+    let answer = |&name: &&'r str| {
+        let result = answers.answer(name, || delete_one(gateway, account, name, &check_age));
+        TopicResult { name, result }
+    };
     let results: Vec<_> = topics.iter().map(answer).collect();
-    let deleted =
-        Vec::from_iter(results.iter().filter(|(_, result)| result.is_ok()).map(|(topic, _)| *topic));
+    let deleted = Vec::from_iter(results.iter().filter(|topic| topic.result.is_ok()).map(|topic| topic.name));
     if !deleted.is_empty()
         && let Err(error) = wait_for_gateways(account, &deleted)
     {
@@ -79,6 +84,7 @@ fn delete_one(
     let start = account.cluster.last_offset()?.unwrap_or(0) + 1;
     check_age()?;
     let deletion = Deletion::store(&account.cluster, topic, start)?;
+    assert!(deletion.start >= start, "a deletion hides all records from before its request");
     tracing::info!(
         "the topic '{topic}' is deleted, so Kafka clients get no record before offset {}",
         deletion.start
@@ -110,7 +116,7 @@ fn find_prefixes(name: &str) -> impl Iterator<Item = &str> {
     prefixes.filter(|prefix| *prefix == "kafka/" || prefix.ends_with("/kafka/"))
 }
 
-/// Those of all logins.
+/// The consumers of all groups at this topic, of all logins.
 fn list_positions(account: &Account, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
     let mut consumers = account.with_store(topic, |store| store.list(""))?;
     consumers.retain(|ConsumerStatus { name, .. }| {
@@ -120,7 +126,7 @@ fn list_positions(account: &Account, topic: &str) -> Result<Vec<ConsumerStatus>,
     Ok(consumers)
 }
 
-/// Afterwards each of them can begin at sequence 0, or continue.
+/// Deletes the topic's idempotent producers. Afterwards each client can begin at sequence 0, or continue.
 fn delete_producers(
     account: &Account,
     topic: &str,

@@ -1,4 +1,7 @@
 //! Whether a topic exists: it has events, or a client has created it.
+//!
+//! No single place knows that. A lookup combines the high watermarks, the table of created topics, and the topics that wait for
+//! that table. If the login may not read these, the gateway's own account helps. A lookup writes nothing to the cluster.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +31,11 @@ impl<'a> Lookup<'a> {
                 break;
             }
         }
-        account.created.unstored.lock().retain(|topic, unstored| unstored.start >= lookup.find_start(topic));
+        account
+            .created
+            .unstored
+            .lock()
+            .retain(|topic, unstored| unstored.start >= lookup.deletion_start(topic));
         Ok(lookup)
     }
 
@@ -37,13 +44,13 @@ impl<'a> Lookup<'a> {
     }
 
     /// Zero: the topic was never deleted.
-    pub fn find_start(self, topic: &str) -> u64 {
+    pub fn deletion_start(self, topic: &str) -> u64 {
         self.find_deletion(topic).map_or(0, |deletion| deletion.start)
     }
 
     /// A new rule includes all events that the log or a wider rule still has.
     pub fn warn_of_deleted_records(self, topic: &str) {
-        let start = self.find_start(topic);
+        let start = self.deletion_start(topic);
         let may_have_some = self.counting.is_some_and(|counting| {
             // Its watermarks leave out the topics that it may not read.
             if start > 0 && counting.ends.check_readable(topic).is_err() {
@@ -97,7 +104,7 @@ impl<'a> Lookup<'a> {
         Ok(allowed)
     }
 
-    /// `None`: no client has created it, or the login may not know that.
+    /// `None`: no client has created the topic, or the login may not know that.
     pub fn find_created(self, topic: &str) -> Result<Option<Created>, Error> {
         let stored =
             self.account.with_rights(topic, Needs::ReadOrPublish, |acting| acting.created.read(topic));

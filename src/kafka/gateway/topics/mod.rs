@@ -1,7 +1,7 @@
 //! Requests about topics: which exist, their settings, and their creation and deletion.
 //!
-//! Programs act on these answers. One that hears 'it exists' never asks for compaction, and retention then deletes its state. So an
-//! answer that can't be verified at the moment is an error that clients retry. Only a missing permission gets a final one.
+//! Programs act on these answers. A program that gets 'it exists' never asks for compaction, and retention then deletes its state.
+//! So an answer that can't be verified at the moment is an error that clients retry. Only a missing permission gets a final error.
 
 mod configs;
 mod create;
@@ -27,7 +27,7 @@ use super::account::{Account, TIMEOUT};
 use super::created::{is_changelog, is_state};
 use super::log::{shown, warn};
 use crate::client::Error;
-use crate::kafka::wire::response::Metadata;
+use crate::kafka::wire::response::{Metadata, TopicLeader};
 use crate::kafka::wire::{Code, Refusal, is_valid_topic};
 
 impl From<Error> for Refusal {
@@ -115,7 +115,7 @@ pub fn metadata<'a>(
             Err(Code::RequestTimedOut) => Err(Code::LeaderNotAvailable),
             Err(code) => Err(code),
         };
-        (topic, leader)
+        TopicLeader { name: topic, leader }
     };
     Ok(Metadata {
         topics: found.into_iter().map(add_leader).collect(),
@@ -129,7 +129,8 @@ pub fn metadata<'a>(
     })
 }
 
-/// If there are very many topics to create, later requests create the rest.
+/// Checks the topics of a request for metadata, and creates them if allowed. If that takes too long, later requests create the
+/// rest.
 fn check_names(
     gateway: &Gateway,
     account: &Account,

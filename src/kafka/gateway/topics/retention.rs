@@ -1,4 +1,7 @@
 //! How long the cluster keeps a topic.
+//!
+//! Kafka has a retention for each topic. Tercet has limits for the whole log, and rules of the archive that keep some topics for
+//! longer. `Retention` combines both, so that they can be compared with a topic's settings. It changes nothing in the cluster.
 
 use std::time::Duration;
 

@@ -56,8 +56,9 @@ impl Keep<'_> {
             Some(identity) => find_own(acting, topic, &identity)?.is_some(),
             None => self.is_creation,
         };
-        match acting.cluster.change_archive(ArchiveChange::Keep { pattern: topic, age_ns, may_delete: false })
-        {
+        assert!(age_ns > 0, "a request to keep a topic never stops its rule");
+        let change = ArchiveChange::Keep { pattern: topic, age_ns, may_delete: false };
+        match acting.cluster.change_archive(change) {
             // Another gateway or an operator was faster.
             Err(Error::BadName(_)) if read_rules(acting)?.find_age_ns(topic) >= Some(age_ns) => return Ok(()),
             changed => changed?,

@@ -30,7 +30,7 @@ pub fn check(settings: &TopicSettings) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// They must fit into a row.
+/// The settings must fit into a row.
 pub fn check_size(settings: &TopicSettings) -> Result<(), Refusal> {
     match serde_json::to_vec(settings).is_ok_and(|row| row.len() <= EVENT_BODY_BYTES_MAX) {
         true => Ok(()),
@@ -38,7 +38,7 @@ pub fn check_size(settings: &TopicSettings) -> Result<(), Refusal> {
     }
 }
 
-/// How long these settings keep records. Whoever keeps all of them also keeps the last one of each key.
+/// How long these settings keep records. Compaction is met by keeping all records, which includes the last record of each key.
 pub fn find_wanted_age_ns(settings: &TopicSettings) -> Option<u64> {
     let age_ms = settings.get(RETENTION_MS).and_then(|ms| ms.parse::<i64>().ok());
     match age_ms.map(u64::try_from) {

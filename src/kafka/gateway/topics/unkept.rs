@@ -1,4 +1,7 @@
 //! Warns of topics whose records retention can delete earlier than their clients expect.
+//!
+//! A check at the creation is not enough, because operators can change retention and rules later. So this check runs periodically.
+//! It only logs, and clears the account's list of written topics.
 
 use std::collections::BTreeMap;
 
@@ -33,12 +36,14 @@ pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(),
     created.extend(
         account.created.unstored.lock().iter().map(|(topic, it)| (topic.clone(), it.settings.clone())),
     );
+
     let written = account.created.written.lock().clone();
     // Other gateways refuse these batches.
     if !gateway.has_unknown_topics() {
         let has_no_settings = |topic: &&String| created.get(*topic).is_none_or(TopicSettings::is_empty);
         warn_of_revived_topics(account, written.iter().filter(has_no_settings))?;
     }
+
     let states = written.iter().filter(|topic| is_state(topic));
     let mut wanted: BTreeMap<_, _> = states.map(|topic| (topic, FOREVER_NS)).collect();
     wanted.extend(created.iter().filter_map(|(topic, it)| Some((topic, settings::find_wanted_age_ns(it)?))));

@@ -163,7 +163,7 @@ pub fn run(machine: &Machine, cluster: &Cluster, place: usize) -> Result<(), Err
             socket.is_closed.set(!(is_read && call(session)));
             socket.is_answered.set(is_read && machine.check().is_ok());
         } else if machine.now_ns() >= tidied_ns + NS_PER_S {
-            gateway.tidy();
+            gateway.maintain();
             gateway.advance_groups();
             tidied_ns = machine.now_ns();
         } else {

@@ -49,7 +49,7 @@ fn last_messages_arrive_before_the_end() {
         let mut turn = |poll: &mut Poll| {
             assert!(Instant::now() < deadline, "the receiver did not notice the end");
             poll.poll(&mut events, Some(Duration::from_millis(5))).unwrap();
-            let readiness: Vec<_> = events.iter().map(|event| MioNet::readiness(event).1).collect();
+            let readiness: Vec<_> = events.iter().map(|event| MioNet::readiness(event).readiness).collect();
             let mut work = receiver.do_work(0, &readiness);
             while work > 0 {
                 work = receiver.do_work(0, &[]);

@@ -58,7 +58,7 @@ fn pitfall_49_stuck_peer_is_disconnected() {
         };
         let _ = peer.to_sender.push(command);
         poll.poll(&mut events, Some(Duration::from_millis(5))).unwrap();
-        let readiness: Vec<_> = events.iter().map(|event| MioNet::readiness(event).1).collect();
+        let readiness: Vec<_> = events.iter().map(|event| MioNet::readiness(event).readiness).collect();
         sender.do_work(0, &readiness);
         states.extend(std::iter::from_fn(|| peer.from_sender.pop()));
     }
