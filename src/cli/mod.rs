@@ -1,4 +1,7 @@
 //! The `tercet` command line. Results go to stdout; logs and progress go to stderr.
+//!
+//! This file parses the arguments, runs the command, and turns its failure into one line and an exit code. The commands are in
+//! `commands`, `bench` and `web`. The other modules have the code that commands share.
 
 mod args;
 mod bench;
@@ -50,6 +53,7 @@ fn parse_and_run<D: Disk + Clone + 'static>(
         Ok(arguments) => arguments,
         Err(error) => return refuse_arguments(&error, &words),
     };
+
     let ended = interrupt::survive_file_size_limit()
         .map_err(exit::Failure::from)
         .and_then(|()| output::init_logging().map_err(exit::Failure::usage))
@@ -73,27 +77,31 @@ fn refuse_arguments(error: &clap::Error, words: &[OsString]) -> ExitCode {
     ExitCode::from(exit::USAGE)
 }
 
-/// A script can pass a key or a value that begins with `-h`. It must not take the help and its exit code 0 for a result.
+/// A script can pass a key or a value that begins with `-h`. The script must not take the help and its exit code 0 for a result.
 fn find_text_taken_for_help(words: &[OsString]) -> Option<&OsString> {
     let is_flag = |word: &&OsString| *word == "-h" || *word == "--help";
     let word = words.iter().find(|word| is_flag(word) || word.as_encoded_bytes().starts_with(b"-h"))?;
+
+    // Parse again without the help flags, to see whether the innermost command has a positional argument.
     let others = words.iter().filter(|word| !is_flag(word));
     let root = Arguments::command();
     let parsed = Arguments::command().ignore_errors(true).try_get_matches_from(others);
     let has_text = parsed.is_ok_and(|matches| {
         let mut command = &root;
         let mut matches = &matches;
-        while let Some(inner) =
-            matches.subcommand().and_then(|(name, inner)| Some((command.find_subcommand(name)?, inner)))
+        while let Some((name, inner_matches)) = matches.subcommand()
+            && let Some(inner_command) = command.find_subcommand(name)
         {
-            (command, matches) = inner;
+            command = inner_command;
+            matches = inner_matches;
         }
         let is_given = |argument: &clap::Arg| {
             matches.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine)
         };
         command.get_positionals().any(is_given)
     });
-    (has_text || !is_flag(&word) || words.iter().filter(is_flag).count() > 1).then_some(word)
+    let has_several_flags = words.iter().filter(is_flag).count() > 1;
+    (has_text || !is_flag(&word) || has_several_flags).then_some(word)
 }
 
 /// Containers often get an empty variable for one that is not set.

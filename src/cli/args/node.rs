@@ -1,4 +1,7 @@
-//! The arguments of commands that work with the settings of a node.
+//! The arguments of commands that work with the settings of a node, and checks of directory names.
+//!
+//! Almost any text is a valid relative path. So `host:/backup` or `~/data` would silently create a directory below the current
+//! directory. The checks refuse such names, or warn of them.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +25,7 @@ pub struct NodeOptions {
     pub data_dir: Option<PathBuf>,
 }
 
-/// File, environment and flags.
+/// The sources of the node's settings: the file, the environment and the flags.
 pub fn sources(options: &NodeOptions) -> Result<Sources, Failure> {
     sources_of(&options.config, options.node_id, options.data_dir.as_deref())
 }
@@ -41,7 +44,8 @@ pub fn settings(options: &NodeOptions) -> Result<Settings, Failure> {
     load(&options.config, options.node_id, options.data_dir.as_deref())
 }
 
-/// A mistake in the name of the data directory. Shells replace `~`, but settings files and variables don't. Files from Windows have a carriage return before each line end.
+/// Describes a likely mistake in the name of a directory. Shells replace `~`, but settings files and variables don't. Files from
+/// Windows have a carriage return before each line end.
 pub fn find_mistake(dir: &Path) -> Option<String> {
     let text = dir.to_string_lossy();
     if text.chars().any(char::is_control) {

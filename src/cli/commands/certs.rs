@@ -1,4 +1,5 @@
-//! `tercet certs`.
+//! `tercet certs` creates a CA, and certificates for nodes and clients. `cli::local::certs` writes the files; this file chooses the
+//! holders and prints the result.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! `tercet config`.
+//! `tercet config` checks or prints the settings of a node, without starting the node. It changes nothing.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -1,4 +1,7 @@
 //! `tercet dev`: runs a local cluster until Ctrl-C.
+//!
+//! Each node is a child process, with its settings and data below one directory. A temporary directory is deleted at the end, unless
+//! the nodes did not stop cleanly or a node still runs.
 
 use std::io::ErrorKind::AddrInUse;
 use std::net::{Ipv4Addr, TcpListener};
@@ -16,7 +19,7 @@ use crate::base::limits::NODES_MAX;
 use crate::base::units::counted;
 use crate::cli::args::node::check_new_dir;
 use crate::cli::local::certs::{DAY, Holder, create};
-use crate::cli::local::cluster::{NodeProcesses, Plan, wait_leader};
+use crate::cli::local::cluster::{NodePorts, NodeProcesses, Plan, wait_leader};
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome};
 use crate::cli::terminal::interrupt::{stop_signals, wait_for_second};
 use crate::cli::terminal::output::{flush_stderr, print_stderr, print_stdout};
@@ -59,15 +62,18 @@ pub fn run(options: &DevOptions) -> Outcome {
     };
     check_new_dir(&dir.join("node-1"))?;
     check_node_count(&dir, usize::from(options.nodes))?;
+
     let first = options.base_port;
-    let ports: Vec<_> =
-        (first..first + options.nodes).map(|port| (port, port + PEER_PORT_DISTANCE)).collect();
+    let ports: Vec<_> = (first..first + options.nodes)
+        .map(|port| NodePorts { client: port, peer: port + PEER_PORT_DISTANCE })
+        .collect();
     check_ports(&ports)?;
     let certs = options.tls.then(|| dir.join("certs"));
     if let Some(certs) = &certs {
         let nodes: Vec<Holder> = (1..=options.nodes).map(|id| Holder::Node(NodeId(id))).collect();
         create(certs, &nodes, DAY * 3650, false)?;
     }
+
     let plan = Plan {
         name: "dev",
         dir: dir.clone(),
@@ -89,20 +95,15 @@ pub fn run(options: &DevOptions) -> Outcome {
     }
     wait_leader(&client, Duration::from_secs(10))?;
     print_stdout(format_args!("cluster is ready: {} (data in {})\n", cluster.servers(), dir.display()))?;
+
     let kept = format!("the data is kept in {}", dir.display());
     if !wait_for_signal(&mut signals, &mut cluster) {
-        // Nodes that were started again by hand may use it.
+        // Nodes that were started again by hand may use the directory.
         temporary.map(TempDir::keep);
         return Err(Failure::new(FAILED, format!("all nodes have stopped, see the messages above; {kept}")));
     }
-    let line = format!("tercet: interrupted again; {kept}");
-    std::thread::spawn(move || {
-        if wait_for_second(signals) {
-            print_stderr(line);
-            flush_stderr();
-            std::process::exit(i32::from(INTERRUPTED));
-        }
-    });
+
+    exit_at_second_signal(signals, format!("tercet: interrupted again; {kept}"));
     if !cluster.stop(Duration::from_secs(6)) {
         temporary.map(TempDir::keep);
         return Err(Failure::new(FAILED, format!("a node did not stop cleanly; {kept}")));
@@ -112,6 +113,17 @@ pub fn run(options: &DevOptions) -> Outcome {
         print_stderr(format_args!("tercet: a node that was started by hand still runs, so {kept}"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Lets a second signal print `line` and end the process, without waiting for the nodes.
+fn exit_at_second_signal(signals: Signals, line: String) {
+    std::thread::spawn(move || {
+        if wait_for_second(signals) {
+            print_stderr(line);
+            flush_stderr();
+            std::process::exit(i32::from(INTERRUPTED));
+        }
+    });
 }
 
 /// False: all nodes have stopped by themselves.
@@ -130,8 +142,8 @@ fn wait_for_signal(signals: &mut Signals, cluster: &mut NodeProcesses) -> bool {
     true
 }
 
-fn check_ports(ports: &[(u16, u16)]) -> Result<(), Failure> {
-    for port in ports.iter().flat_map(|(client, peer)| [*client, *peer]) {
+fn check_ports(ports: &[NodePorts]) -> Result<(), Failure> {
+    for port in ports.iter().flat_map(|node| [node.client, node.peer]) {
         if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err_and(|error| error.kind() == AddrInUse) {
             return Err(Failure::usage(format!(
                 "port {port} is in use; choose other ports with --base-port"

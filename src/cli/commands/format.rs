@@ -1,4 +1,7 @@
-//! `tercet format`.
+//! `tercet format` prepares the data directory of a new node, and says which step comes next.
+//!
+//! With `--join`, the directory gets the id of a running cluster, which the command requests from another node. The members don't
+//! change until `tercet member add` or `replace`. A formatted directory is never formatted again, so a script can repeat the command.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -26,6 +29,7 @@ pub struct FormatOptions {
 pub fn run(options: &FormatOptions) -> Outcome {
     let settings = node::settings(&options.node)?;
     check_new_dir(&settings.data_dir)?;
+
     let mut is_member = false;
     let formatted = if let Some(found) = find_formatted(&settings)? {
         // A log with other members belongs to a node that has joined. Then no other node needs to run.
@@ -49,6 +53,7 @@ pub fn run(options: &FormatOptions) -> Outcome {
     } else {
         format(&settings)?
     };
+
     let dir = formatted.data_dir.display();
     let done = if formatted.was_formatted {
         format!("{dir} was already formatted")
@@ -59,6 +64,8 @@ pub fn run(options: &FormatOptions) -> Outcome {
         "{done} for node {} of cluster {} (incarnation {})\n",
         formatted.node_id, formatted.cluster_id, formatted.incarnation
     ))?;
+
+    // Tell the operator what to do next.
     if formatted.was_formatted {
         if options.join && formatted.is_alone {
             output::print_stderr(format_args!(
@@ -93,10 +100,8 @@ pub fn run(options: &FormatOptions) -> Outcome {
 /// Without `--join`, a new node is formatted for a cluster of its own.
 fn check_is_same_cluster(found: &Formatted, status: &NodeStatus) -> Result<(), Failure> {
     let other = status.node_id;
-    let (own, running) = match found.started_id {
-        Some(started) => (started, status.cluster_id),
-        None => (found.cluster_id, status.formatted_id),
-    };
+    let own = found.started_id.unwrap_or(found.cluster_id);
+    let running = if found.started_id.is_some() { status.cluster_id } else { status.formatted_id };
     if own == running {
         return Ok(());
     }

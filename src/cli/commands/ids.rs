@@ -1,4 +1,5 @@
-//! `tercet ids`.
+//! `tercet ids` shows how many ids of events the cluster remembers for deduplication. With `--max`, it first changes that limit for the
+//! whole cluster.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
     if let Some(max) = max {
         cluster.set_ids_max(*max)?;
     }
+
     let cluster = cluster.with_timeout(options.timeout.min(ANSWER_TIMEOUT));
     let rows = cluster.status_by_name()?;
     let answers = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
@@ -47,12 +49,14 @@ pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
         ));
         newest
     });
+
     // Older nodes have only the limit of names.
     let shown = [names::IDS_MAX, names::PRODUCERS_NAMES_MAX].map(|name| counter(newest, name));
     let max = max.map(u64::from).or(shown.into_iter().find(|max| *max > 0)).unwrap_or(0);
     let times = answers().map(|status| counter(status, names::IDS_REMEMBERED_MS));
     let ids = counter(newest, names::IDS);
     let remembered_ms = times.filter(|ms| *ms > 0).min();
+
     if options.json {
         output::print_json(&json!({ "ids": ids, "ids_max": max, "remembered_ms": remembered_ms }))?;
     } else {

@@ -1,4 +1,7 @@
 //! `tercet kafka`: the options and signals of the gateway for Kafka clients.
+//!
+//! The gateway itself is in `crate::kafka::gateway`. This file refuses an unprotected public address, fits the limits to the number of
+//! open files, and serves until a signal arrives.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -77,10 +80,12 @@ pub fn run(options: &KafkaOptions) -> Outcome {
             "other machines can reach {listen}; add --logins and --listen-cert, or --allow-anonymous"
         )));
     }
+
     limit_heaps();
-    let (connections_max, open_max) = fit_limits(raise_file_limit());
+    let Limits { connections_max, open_max } = fit_limits(raise_file_limit());
     let mut signals = node_signals()?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet kafka", TIMEOUT)?;
+
     let handle = signals.handle();
     let own = Options {
         listen: listen.into(),
@@ -108,6 +113,8 @@ pub fn run(options: &KafkaOptions) -> Outcome {
     }
     let mode = if options.allow_publish { "" } else { " (read-only; --allow-publish also accepts events)" };
     print_stderr(format_args!("kafka is ready: {listen}{mode}"));
+
+    // The gateway can also end this wait, by closing `handle`.
     signals.forever().next();
     if let Some(problem) = gateway.problem() {
         return Err(Failure::new(FAILED, problem));
@@ -117,15 +124,21 @@ pub fn run(options: &KafkaOptions) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The limits of connections, and of publishers and subscribers, for this number of open files.
-fn fit_limits(files: usize) -> (usize, usize) {
-    let [connections, open] =
-        [CONNECTIONS_MAX, OPEN_MAX].map(|most| (most * files.min(FILES_NEEDED) / FILES_NEEDED).max(1));
+struct Limits {
+    connections_max: usize,
+    /// The maximum number of publishers, and that of subscribers.
+    open_max: usize,
+}
+
+/// Lowers the limits in proportion, and warns, if the process can open fewer files than they need.
+fn fit_limits(files: usize) -> Limits {
+    let scale = |most: usize| (most * files.min(FILES_NEEDED) / FILES_NEEDED).max(1);
+    let connections = scale(CONNECTIONS_MAX);
     if files < FILES_NEEDED {
         print_stderr(format_args!(
             "warning: the limit of open files ({files}) allows only {connections} connections instead of {CONNECTIONS_MAX}; raise it \
              to {FILES_NEEDED} (`ulimit -n`, or LimitNOFILE in systemd)"
         ));
     }
-    (connections, open)
+    Limits { connections_max: connections, open_max: scale(OPEN_MAX) }
 }

@@ -1,4 +1,7 @@
-//! `tercet member`.
+//! `tercet member` shows the members of the cluster, and asks the leader to add, remove, promote or replace a node.
+//!
+//! The client library performs the steps of each change. This file prints the progress, and waits until a new node has copied the
+//! archive. It also warns if the remaining members may lack topic lists or archived events.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -131,7 +134,7 @@ fn add(options: &MemberAddOptions) -> Outcome {
         true => cluster.add_standby(promote.node, client, peer, on_step),
         false => cluster.add_member(promote.node, client, peer, on_step),
     };
-    let members = members.map_err(explain)?;
+    let members = members.map_err(explain_no_leader)?;
     if members.member(promote.node).is_some_and(|member| member.is_voter) {
         warn_if_even(&members);
     }
@@ -142,7 +145,7 @@ fn add(options: &MemberAddOptions) -> Outcome {
 fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOptions) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, CLIENT_NAME, options.timeout)?;
     let remove = if *accept_loss { Cluster::remove_member_anyway } else { Cluster::remove_member };
-    let members = remove(&cluster, options.node).map_err(explain)?;
+    let members = remove(&cluster, options.node).map_err(explain_no_leader)?;
     warn_if_even(&members);
     warn_of_missing_lists(&cluster, &members);
     warn_of_unknown_files(&cluster, &members, options.node);
@@ -195,7 +198,7 @@ fn promote(options: &MemberPromoteOptions) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, CLIENT_NAME, options.timeout)?;
     let begun = Instant::now();
     let members = cluster.promote_member(options.node, |step| print_progress(options.node, step));
-    let members = members.map_err(explain)?;
+    let members = members.map_err(explain_no_leader)?;
     report(options, &members, begun)
 }
 
@@ -205,14 +208,17 @@ fn replace(options: &MemberReplaceOptions) -> Outcome {
     let begun = Instant::now();
     let node = promote.node;
     let incarnation = options.incarnation.map(Incarnation);
-    let mut is_waiting = false;
+    let mut has_printed_wait = false;
     let members = cluster.replace_member(node, incarnation, |step| {
-        // Prints this step only once, although it is repeated.
-        if step != MemberStep::WaitingForNode || !std::mem::replace(&mut is_waiting, true) {
+        // The library repeats the step `WaitingForNode`, but one line is enough.
+        let is_wait = step == MemberStep::WaitingForNode;
+        let is_repeated = is_wait && has_printed_wait;
+        has_printed_wait |= is_wait;
+        if !is_repeated {
             print_progress(node, step);
         }
     });
-    let members = members.map_err(explain)?;
+    let members = members.map_err(explain_no_leader)?;
     wait_for_archive(&cluster, promote)?;
     warn_of_missing_lists(&cluster, &members);
     report(promote, &members, begun)
@@ -221,7 +227,8 @@ fn replace(options: &MemberReplaceOptions) -> Outcome {
 /// A new node votes before it has copied the archive, but it replaces no other node until then.
 fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result<(), Failure> {
     let node = options.node;
-    let mut progress = (None, Instant::now());
+    let mut last_missing = None;
+    let mut last_progress = Instant::now();
     loop {
         let state = match cluster.archive_state() {
             Err(Error::NeedsUpgrade { .. }) => return Ok(()),
@@ -232,13 +239,15 @@ fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result
         if state.rules.rules.is_empty() || missing == Some(0) {
             return Ok(());
         }
-        if let Some(left) = missing.filter(|_| missing != progress.0) {
+
+        if let Some(left) = missing.filter(|_| missing != last_missing) {
             output::print_stderr(format_args!(
                 "node {node}: copying the archive, {} to go",
                 counted(left, "offset", "offsets")
             ));
-            progress = (missing, Instant::now());
-        } else if progress.1.elapsed() > options.timeout {
+            last_missing = missing;
+            last_progress = Instant::now();
+        } else if last_progress.elapsed() > options.timeout {
             let advice = "It is a member, and keeps trying; see docs/playbooks/archive-has-gaps.md";
             return Err(Failure::new(
                 UNAVAILABLE,
@@ -250,7 +259,7 @@ fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result
 }
 
 /// Operators often change the members because nodes are down. Without a leader, that is no way out. `last` says what to do.
-fn explain(error: Error) -> Failure {
+fn explain_no_leader(error: Error) -> Failure {
     let Error::NoLeader { waited, last } = error else { return error.into() };
     Failure::new(
         UNAVAILABLE,

@@ -1,4 +1,4 @@
-//! `tercet producer`.
+//! `tercet producer` lists the producers that the cluster remembers for deduplication, or deletes a producer there.
 
 use std::process::ExitCode;
 use std::time::Duration;

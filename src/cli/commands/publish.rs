@@ -1,4 +1,10 @@
-//! `tercet publish`.
+//! `tercet publish` publishes one event for each line of its input.
+//!
+//! After a failure, the user can't know which lines are stored. So the sequence numbers follow the lines from `--first-sequence` on,
+//! and by default don't continue after the producer's last event. A repeated command with the same `--producer` then sends the same
+//! numbers, and the cluster stores only the missing lines.
+//!
+//! This file checks the options, opens the publisher and prints the result. `cli::events::engine` sends the lines.
 
 use std::ffi::OsString;
 use std::io::{Cursor, Read};
@@ -168,7 +174,8 @@ pub fn run(options: &PublishOptions) -> Outcome {
     check_options(options)?;
     let has_warned = options.warn_of_past_time();
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet publish", options.timeout)?;
-    let (fields, rules) = options.describe_lines(&cluster);
+    let fields = options.to_fields(&cluster);
+    let rules = options.to_input_rules(&fields);
     let source = open_input(&options.input)?;
     let source = if options.name.is_some() { read_only_line(source, rules)? } else { source };
     let ack_log = AckLog::create(options.ack_log.as_deref())?;
@@ -190,6 +197,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     };
     publisher.set_next_sequence(first_sequence);
     interrupt.add_waker(publisher.waker());
+
     let input = Input::spawn_for(source, rules, &publisher);
     let topic = options.topic.as_deref().unwrap_or_default();
     let producer = options.producer.as_deref();
@@ -210,20 +218,21 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let (tally, outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
     bar.finish_and_clear();
     publisher.abandon();
+
     if options.id.is_some() && producer.is_none() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
         warn_of_forgotten_ids(cluster);
     }
     if !has_warned {
         options.warn_of_past_time();
     }
-    // Prints the result also after an error.
+
+    // The result is printed also after an error. Only the text for a usage error that has stored nothing is left out.
+    let is_usage_error = outcome.as_ref().is_err_and(|failure| failure.code == USAGE);
     if options.json {
         let mut result = tally.to_json();
         result["complete"] = (outcome.is_ok() && !tally.is_last_left_out).into();
         output::print_json(&result)?;
-    } else if !outcome.as_ref().is_err_and(|failure| failure.code == USAGE)
-        || tally.acknowledged > tally.duplicates
-    {
+    } else if !is_usage_error || tally.acknowledged > tally.duplicates {
         let end = if outcome.is_err() { "; stopped early" } else { "" };
         output::print_stdout(format_args!("{}{end}\n", tally.to_line()))?;
     }
@@ -265,13 +274,15 @@ impl PublishOptions {
     /// Returns whether it has warned. A time can also pass while the input arrives.
     fn warn_of_past_time(&self) -> bool {
         let explain = if self.rows { explain_instant_expiry } else { explain_overdue_event };
-        let warning = self.due().and_then(|due| explain(due.time));
-        warning.inspect(|warning| output::print_stderr(format_args!("warning: {warning}"))).is_some()
+        let Some(warning) = self.due().and_then(|due| explain(due.time)) else { return false };
+        output::print_stderr(format_args!("warning: {warning}"));
+        true
     }
 
-    fn describe_lines(&self, cluster: &Cluster) -> (Fields, Rules) {
+    /// How a line becomes an event.
+    fn to_fields(&self, cluster: &Cluster) -> Fields {
         let due = self.due();
-        let fields = Fields {
+        Fields {
             key: self.key.clone(),
             id: self.id.clone(),
             id_prefix: id_prefix(cluster),
@@ -280,14 +291,17 @@ impl PublishOptions {
             repeats_timers: false,
             skips_bad_keys: self.skip_bad_keys,
             due: due.map(|due| Due { name: self.name.as_ref().map(|name| name.as_bytes().to_vec()), ..due }),
-        };
-        let rules = Rules {
+        }
+    }
+
+    /// How the input is split into lines, and which lines are valid.
+    fn to_input_rules(&self, fields: &Fields) -> Rules {
+        Rules {
             is_raw: self.raw,
             is_json: self.is_json(),
             needs_objects: self.is_json() || fields.are_used(),
             needs_newline: self.complete_lines,
-        };
-        (fields, rules)
+        }
     }
 
     /// Whether each line is an event in JSON. Without a topic, the input of `--json` has the format of its counterpart,

@@ -1,4 +1,4 @@
-//! `tercet query`.
+//! `tercet query` sends one request to the service that runs in the nodes, and prints the answer.
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};

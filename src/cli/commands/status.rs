@@ -1,4 +1,7 @@
-//! `tercet status`.
+//! `tercet status` prints the state of each node, and the problems that `cli::health` finds. It changes nothing.
+//!
+//! The exit code tells scripts whether the cluster can commit. A node that calls itself leader doesn't show that: it may have lost its
+//! majority, or the disks may be full. So `check_can_commit` checks both.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -80,6 +83,7 @@ pub fn run(options: &StatusOptions) -> Outcome {
     if let Some(Err(error)) = slowest {
         output::print_stderr(format!("warning: the slowest events are unknown: {error}"));
     }
+
     check_can_commit(cluster, &rows)?;
     if options.check_service {
         require_service(&rows)?;
@@ -107,9 +111,11 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
             rows.len()
         ));
     }
+
     // One wrong address must not make the whole check fail.
     let mut answers_in_order = rows.iter().map(|(_, answer)| answer);
     cluster.servers.retain(|_| !matches!(answers_in_order.next(), Some(Err(Error::WrongCluster { .. }))));
+    // The leader answers this request only after a majority has confirmed its leadership.
     if let Err(error) = cluster.last_offset() {
         return unavailable(format!("the cluster cannot commit: {error}"));
     }
@@ -120,6 +126,7 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
             if disks.is_empty() { "disk full" } else { &disks }
         ));
     }
+
     // Nodes whose disk hangs, or whose last segment is full and whose log cannot grow.
     let is_waiting = |status: &&&NodeStatus| {
         counter(status, names::LOG_IS_WAITING) > 0
@@ -129,11 +136,12 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
     if waiting.is_empty() {
         return Ok(());
     }
+
     let members = cluster.members()?.members;
-    let accepts =
+    let can_write =
         |voter: &&&Member| voter.is_connected && waiting.iter().all(|status| status.node_id != voter.node_id);
     let voters: Vec<&Member> = members.iter().filter(|member| member.is_voter).collect();
-    if voters.iter().filter(accepts).count() > voters.len() / 2 {
+    if voters.iter().filter(can_write).count() > voters.len() / 2 {
         return Ok(());
     }
     unavailable(format!("the cluster cannot commit: {}", describe_refusals(waiting.into_iter())))

@@ -1,4 +1,4 @@
-//! `tercet timer`.
+//! `tercet timer` lists the delayed events that wait in the cluster, or cancels a delayed event.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;

@@ -1,4 +1,4 @@
-//! `tercet transfer`.
+//! `tercet transfer` asks the leader to transfer the leadership to another node, and waits until that node leads.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

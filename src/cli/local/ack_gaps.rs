@@ -1,27 +1,32 @@
-//! Times without acknowledgements.
+//! Records the times in which a load gets no acknowledgement. The longest gap after the kill of a leader is the outage.
 
 use std::time::Duration;
 
 /// Shorter gaps are normal and not recorded.
 const GAP_MIN: Duration = Duration::from_millis(2);
 
+struct Gap {
+    /// The time since the start of the load.
+    end: Duration,
+    length: Duration,
+}
+
 #[derive(Default)]
 pub struct AckGaps {
     last_ack: Duration,
-    /// End and length of each gap.
-    gaps: Vec<(Duration, Duration)>,
+    gaps: Vec<Gap>,
 }
 
 impl AckGaps {
     /// Records an acknowledgement. `now` is the time since the start of the load.
     pub fn record_ack(&mut self, now: Duration) {
         if let Some(length) = now.checked_sub(self.last_ack).filter(|length| *length >= GAP_MIN) {
-            self.gaps.push((now, length));
+            self.gaps.push(Gap { end: now, length });
         }
         self.last_ack = now;
     }
 
-    /// The same for an event that was sent at `since`. The time before that is no gap, because nothing was waiting.
+    /// Records the acknowledgement of an event that was sent at `since`. The time before that is no gap, because nothing was waiting.
     pub fn record_ack_of(&mut self, since: Duration, now: Duration) {
         self.last_ack = self.last_ack.max(since);
         self.record_ack(now);
@@ -29,8 +34,8 @@ impl AckGaps {
 
     /// The longest gap that ended at or after `from` and began before `to`. Without one: [`GAP_MIN`].
     pub fn longest(&self, from: Duration, to: Duration) -> Duration {
-        let gaps = self.gaps.iter().filter(|(end, length)| *end >= from && *end - *length < to);
-        gaps.map(|(_, length)| *length).max().unwrap_or(GAP_MIN)
+        let gaps = self.gaps.iter().filter(|gap| gap.end >= from && gap.end - gap.length < to);
+        gaps.map(|gap| gap.length).max().unwrap_or(GAP_MIN)
     }
 }
 

@@ -1,4 +1,7 @@
 //! A local cluster of node processes, for `dev`, `demo` and `bench`.
+//!
+//! The nodes are child processes of this program, so that a command can kill a single node. Each node gets a configuration file and a
+//! data directory below the directory of the plan. Existing data directories are used again.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,12 +23,19 @@ use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output::print_stderr;
 use crate::config::{LogFormat, NodeAddresses, Settings, Sources, VARIABLE_PREFIX};
 
+#[derive(Clone, Copy)]
+pub struct NodePorts {
+    pub client: u16,
+    pub peer: u16,
+}
+
+/// The cluster to start.
 pub struct Plan {
     pub name: &'static str,
     /// Contains the nodes' data directories and configuration files.
     pub dir: PathBuf,
-    /// Client port and peer port of each node, in the order of their ids.
-    pub ports: Vec<(u16, u16)>,
+    /// The ports of each node, in the order of their ids.
+    pub ports: Vec<NodePorts>,
     /// Environment variables and flags for every node.
     pub sources: Sources,
     /// Write the nodes' logs to files instead of stderr.
@@ -78,10 +88,10 @@ impl NodeProcesses {
             .ports
             .iter()
             .zip(1..)
-            .map(|((client, peer), id)| NodeAddresses {
+            .map(|(ports, id)| NodeAddresses {
                 id: NodeId(id),
-                client: local(*client).into(),
-                peer: local(*peer).into(),
+                client: local(ports.client).into(),
+                peer: local(ports.peer).into(),
             })
             .collect();
         let mut nodes = Vec::new();
@@ -108,7 +118,10 @@ impl NodeProcesses {
         cores: &[NodeCores],
     ) -> Result<Self, Failure> {
         let addresses = free_addresses(2 * cores.len())?;
-        let ports = addresses.chunks(2).map(|pair| (pair[0].port(), pair[1].port())).collect();
+        let ports = addresses
+            .chunks(2)
+            .map(|pair| NodePorts { client: pair[0].port(), peer: pair[1].port() })
+            .collect();
         let plan = Plan { name, dir: dir.to_owned(), ports, sources, quiet: true, certs: None };
         let mut cluster = Self::start_on(&plan, cores)?;
         cluster.wait_ready(START_TIMEOUT)?;
@@ -165,10 +178,8 @@ pub fn wait_leader(cluster: &Cluster, limit: Duration) -> Result<(), Failure> {
         let rows = cluster.status()?;
         let leaders: Vec<_> =
             rows.iter().filter_map(|(_, row)| row.as_ref().ok()).map(|status| status.leader_id).collect();
-        if leaders.len() == rows.len()
-            && leaders[0].is_some()
-            && leaders.iter().all(|leader| *leader == leaders[0])
-        {
+        let have_all_answered = leaders.len() == rows.len();
+        if have_all_answered && leaders[0].is_some() && leaders.iter().all(|leader| *leader == leaders[0]) {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -202,12 +213,13 @@ fn prepare_node(
     let pinned = (!cores.all.is_empty()).then(|| join_cores(&cores.pinned));
     let sources = plan.sources.clone().with_flag("--node-cores", "threads.cores", pinned);
     let mut settings = overwrite(&defaults, sources)?;
-    // This process reads the lines, and the nodes cannot share a port.
+    // This process reads the nodes' logs as text. The nodes can't share one HTTP port, so they get none.
     settings.log_format = LogFormat::Text;
     settings.http.listen = None;
     if let Some(certs) = &plan.certs {
         settings.security.tls_cert = Some(certs.join(format!("node-{}.pem", own.id)));
     }
+
     let config = plan.dir.join(format!("node-{}.toml", own.id));
     write_private(&config, &settings.render())
         .map_err(|error| Failure::usage(format!("cannot write {}: {error}", config.display())))?;

@@ -1,4 +1,7 @@
 //! Compares the events of a load with their acknowledgements.
+//!
+//! The comparison counts lost, duplicated, misplaced and damaged events. Each body is computed from its sequence number, so the load
+//! need not keep the events that it has sent.
 
 use crate::base::prng::Prng;
 

@@ -1,4 +1,7 @@
 //! Divides the cores of this machine between local nodes and the load.
+//!
+//! A spinning thread needs a core of its own, and a load on a node's core would distort the measurement. So this file sets the CPU
+//! affinity of the calling thread, and of the node processes.
 
 use std::io;
 use std::os::unix::process::CommandExt;

@@ -1,4 +1,6 @@
-//! What this machine is, and how fast its network stack and its disk are.
+//! Describes this machine, and measures its loopback round trips and its disk. These numbers bound what a cluster can reach here.
+//!
+//! The measurements write only to a temporary file.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

@@ -1,4 +1,7 @@
 //! A node as a child process. `dev`, `demo` and `bench` use it, and so do the tests and `tercet-lab`.
+//!
+//! A thread reads the node's stderr, passes each line on, and notes the line `node is ready`. The node gets `--die-with-parent`, so a
+//! killed parent leaves no node behind.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -26,11 +29,15 @@ struct Output {
     last_line: String,
 }
 
-/// Dropping it kills the process. The default has none.
+struct Running {
+    child: Child,
+    stderr_reader: JoinHandle<()>,
+}
+
+/// Dropping this value kills the process. The default has no process.
 #[derive(Default)]
 pub struct NodeProcess {
-    /// The process, and the thread that reads its stderr.
-    child: Option<(Child, JoinHandle<()>)>,
+    running: Option<Running>,
     output: Arc<Mutex<Output>>,
 }
 
@@ -53,7 +60,7 @@ impl NodeProcess {
         let stderr = child.stderr.take().expect("stderr is a pipe");
         let output = Arc::<Mutex<Output>>::default();
         let shared = Arc::clone(&output);
-        let reader = std::thread::spawn(move || {
+        let stderr_reader = std::thread::spawn(move || {
             // Reads bytes, because a line that is not UTF-8 must not close the pipe.
             for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
                 let line = String::from_utf8_lossy(&line).into_owned();
@@ -63,7 +70,7 @@ impl NodeProcess {
                 output.last_line = line;
             }
         });
-        Ok(Self { child: Some((child, reader)), output })
+        Ok(Self { running: Some(Running { child, stderr_reader }), output })
     }
 
     /// # Errors
@@ -84,18 +91,19 @@ impl NodeProcess {
     }
 
     pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(|(child, _)| child.id())
+        self.running.as_ref().map(|running| running.child.id())
     }
 
     /// How the process has ended, if it has. Returned once, after the last line of its log.
     pub fn take_exit_status(&mut self) -> Option<ExitStatus> {
-        let status = self.child.as_mut()?.0.try_wait().ok()??;
-        let _ = self.child.take()?.1.join();
+        let status = self.running.as_mut()?.child.try_wait().ok()??;
+        let ended = self.running.take()?;
+        let _ = ended.stderr_reader.join();
         Some(status)
     }
 
     pub fn signal(&self, signal: Signal) {
-        if let Some((child, _)) = &self.child {
+        if let Some(Running { child, .. }) = &self.running {
             let _ = kill_process(Pid::from_child(child), signal);
         }
     }
@@ -113,7 +121,7 @@ impl NodeProcess {
 
     /// Sends SIGKILL and waits for the end.
     pub fn kill(&mut self) {
-        if let Some((mut child, _)) = self.child.take() {
+        if let Some(Running { mut child, .. }) = self.running.take() {
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -121,7 +129,7 @@ impl NodeProcess {
 
     /// `None`: there is no process, or it was killed at the deadline.
     pub fn wait_exit(&mut self, deadline: Instant) -> Option<ExitStatus> {
-        while self.child.is_some() && Instant::now() < deadline {
+        while self.running.is_some() && Instant::now() < deadline {
             if let Some(status) = self.take_exit_status() {
                 return Some(status);
             }

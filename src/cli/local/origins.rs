@@ -1,4 +1,6 @@
 //! The warning of archive files that somebody has copied into a data directory or a backup.
+//!
+//! An archive file doesn't name its cluster, so a copied file can have the events of another cluster or history.
 
 use std::path::Path;
 

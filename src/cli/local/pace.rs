@@ -1,4 +1,7 @@
 //! Open-loop schedules: the time at which each event is due does not depend on earlier events.
+//!
+//! A load that waits for each answer sends nothing while the cluster stalls, and so hides the stall (coordinated omission). This file
+//! only computes times, and reads no clock.
 
 use std::time::Duration;
 
@@ -20,6 +23,7 @@ impl Pace {
         (n as f64 * self.interval_ns) as u64
     }
 
+    /// The number of events that are due before `elapsed_ns`.
     pub fn due_before(&self, elapsed_ns: u64) -> u64 {
         let mut n = (elapsed_ns as f64 / self.interval_ns) as u64;
         // Corrects the rounding error, so that the result agrees with `due_ns`.

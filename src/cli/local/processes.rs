@@ -8,13 +8,14 @@ use std::time::Duration;
 
 /// Ticks per second in `/proc/PID/stat`. Linux guarantees this value.
 const TICKS_PER_SECOND: f64 = 100.0;
+/// The state of a listening socket in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
     /// User and system CPU time.
     pub cpu_s: f64,
-    /// The greatest sum of the next two.
+    /// The greatest sum of `anonymous_bytes` and `mapped_bytes`.
     pub rss_peak_bytes: u64,
     /// The memory that the process needs.
     pub anonymous_bytes: u64,
@@ -34,10 +35,10 @@ pub fn listener(address: SocketAddr) -> Option<u32> {
     let socket = format!("socket:[{}]", listening_inode(&table, address.port())?);
     let processes = fs::read_dir("/proc").ok()?.filter_map(Result::ok);
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse::<u32>().ok());
-    pids.into_iter().find(|pid| holds(*pid, &socket))
+    pids.into_iter().find(|pid| has_open_socket(*pid, &socket))
 }
 
-fn holds(pid: u32, socket: &str) -> bool {
+fn has_open_socket(pid: u32, socket: &str) -> bool {
     // Other users' processes are not readable.
     let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     let mut targets = descriptors.filter_map(Result::ok).filter_map(|fd| fs::read_link(fd.path()).ok());
@@ -149,7 +150,7 @@ impl Interrupts {
         Self(counts)
     }
 
-    /// The core that has handled most of them since `before`.
+    /// The core that has handled most interrupts since `before`.
     pub fn busiest_core_since(&self, before: &Self) -> Option<usize> {
         let growth = |core| self.0[core].saturating_sub(before.0.get(core).copied().unwrap_or(0));
         self.0.keys().filter(|core| growth(*core) > 0).max_by_key(|core| growth(*core)).copied()

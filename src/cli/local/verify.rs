@@ -1,4 +1,7 @@
 //! Checks the log files of a stopped node.
+//!
+//! Right checksums don't show that an entry is valid, so this also checks the contents of each entry. `tercet log` and `tercet demo`
+//! use the check, which repairs nothing.
 
 use std::path::Path;
 
@@ -40,19 +43,20 @@ pub fn check(
     data_dir: &Path,
     visitor: &mut dyn FnMut(&EntryView<'_>, LogIndex),
 ) -> Result<VerifyReport, CheckError> {
-    let mut broken = None;
-    let mut look = |entry: &EntryView<'_>, hint: LogIndex| {
-        if broken.is_none()
+    let mut first_invalid = None;
+    let mut check_entry = |entry: &EntryView<'_>, hint: LogIndex| {
+        if first_invalid.is_none()
             && let Err(error) = entry.check_contents()
         {
-            broken = Some((entry.header().index, error.to_string()));
+            first_invalid =
+                Some(CheckError::Contents { index: entry.header().index, what: error.to_string() });
         }
         visitor(entry, hint);
     };
-    let report =
-        crate::log::verify(&RealDisk, data_dir, &read_options(), &mut look).map_err(CheckError::Log)?;
-    match broken {
-        Some((index, what)) => Err(CheckError::Contents { index, what }),
+    let report = crate::log::verify(&RealDisk, data_dir, &read_options(), &mut check_entry)
+        .map_err(CheckError::Log)?;
+    match first_invalid {
+        Some(error) => Err(error),
         None => Ok(report),
     }
 }

@@ -1,4 +1,5 @@
-//! Exit codes and error messages.
+//! Exit codes, and the [`Failure`] that ends a command: a code for scripts, and one line for people. Errors of the library convert to
+//! it.
 
 use std::fmt::Display;
 use std::process::ExitCode;

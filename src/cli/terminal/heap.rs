@@ -1,6 +1,7 @@
-//! Memory of commands with many threads.
+//! Limits the address space that the allocator reserves in commands with many threads.
 
-/// The C library reserves 64 MiB of addresses for each of up to eight threads a core. `ulimit -v` counts them.
+/// Lets all threads share one heap. By default, glibc reserves 64 MiB of addresses for each of up to eight heaps a core, and
+/// `ulimit -v` counts them.
 pub fn limit_heaps() {
     // SAFETY: the call only changes a setting, and the C library takes its lock for that.
     #[cfg(target_env = "gnu")]

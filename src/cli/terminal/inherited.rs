@@ -1,4 +1,8 @@
-//! What this process has inherited from its caller. Rust's start opens /dev/null in place of closed streams, and ignores SIGPIPE.
+//! Records which standard streams were closed, and whether SIGPIPE and SIGXFSZ were ignored, when this process started.
+//!
+//! A consumer must not print its events to a closed stdout, and `tercet lock` must pass the caller's state on to its command. In `main`
+//! it is too late to look: Rust's runtime has opened /dev/null in place of closed streams, and ignores SIGPIPE. So a function in
+//! `.init_array` records the state earlier, in static variables.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

@@ -1,4 +1,7 @@
 //! Signals. An interrupted client command still prints its results, then exits with code 5.
+//!
+//! An immediate exit would not tell the user what was stored. A flag alone would not end a command that waits for a node. So the first
+//! signal sets the flag of [`Interrupt`], and wakes the polls. A thread ends the process after a grace time, or at a second signal.
 
 use std::ffi::c_int;
 use std::fmt::Display;
@@ -39,7 +42,7 @@ pub fn is_ignored_by(pid: Pid, signal: c_int) -> bool {
     read_ignored(pid.as_raw_nonzero()) & (1 << (signal - 1)) != 0
 }
 
-/// One bit for each signal.
+/// The signals that a process ignores. Bit 0 stands for signal 1.
 fn read_ignored(process: impl Display) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -77,7 +80,7 @@ pub fn exit_at_second(signals: Signals) {
     });
 }
 
-/// A flag that is set by the first stop signal. Clones share it. No signal sets the default.
+/// A flag that is set by the first stop signal. Clones share it. `default()` installs no handler, so only `set` sets that flag.
 #[derive(Clone, Default)]
 pub struct Interrupt {
     set: Arc<AtomicBool>,

@@ -1,4 +1,4 @@
-//! Lines of JSON.
+//! Writes a JSON value as exactly one line, so that scripts can split the output at line ends.
 
 use std::io::{self, Write};
 

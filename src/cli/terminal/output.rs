@@ -1,4 +1,8 @@
-//! Stdin and stdout.
+//! Stdin and stdout of the commands: text, JSON, tables and progress bars.
+//!
+//! `println!` panics if the reader has closed the pipe, or if a non-blocking pipe is full. The functions here accept a closed pipe, and
+//! wait for a full pipe. They also show whether the reader has taken the output, which a consumer must know before it stores its
+//! position.
 
 use std::ffi::c_int;
 use std::fmt::Display;
@@ -109,7 +113,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
 /// Waits until the reader of stdout closes the pipe, for at most `timeout`. True if it is closed. For a file, it never is.
 pub fn wait_until_stdout_closes(timeout: Option<Duration>) -> bool {
     let stdout = io::stdout();
-    // Errors are always reported.
+    // `poll` reports a closed pipe even without flags.
     let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
     let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
     retry_on_intr(|| poll(&mut polled, timeout.as_ref())).is_ok_and(|closed| closed > 0)
@@ -140,7 +144,7 @@ pub fn wait_until_stdout_is_taken(settle: Duration, is_stopped: impl Fn() -> boo
     }
 }
 
-/// What the reader of stdout has not taken yet. `None`: stdout is neither a pipe nor a Unix socket.
+/// The number of bytes that the reader of stdout has not taken yet. `None`: stdout is neither a pipe nor a Unix socket.
 pub fn unread_bytes() -> io::Result<Option<u64>> {
     let stdout = io::stdout();
     match FileType::from_raw_mode(fstat(&stdout)?.st_mode) {
@@ -161,7 +165,7 @@ pub fn is_stdout_remote() -> io::Result<bool> {
     Ok(is_socket && SockRef::from(&stdout).domain()? != Domain::UNIX)
 }
 
-/// True when the reader of stdout closed the pipe, as `| head` does. A socket with unread data returns the second error.
+/// True when the reader of stdout closed the pipe, as `| head` does. A socket with unread data returns `ConnectionReset`.
 pub fn is_broken_pipe(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }

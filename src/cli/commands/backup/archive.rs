@@ -1,4 +1,7 @@
 //! Copies the archive of a cluster into a backup.
+//!
+//! The archive has the events of kept topics that retention has deleted from the log. An update first links the files of the old
+//! backup, so the nodes send only missing or damaged parts. This file writes only to the new copy.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,7 +21,7 @@ use crate::node::{
     ArchiveNeeds, GROUP, NodeFailure, fill_archive, find_damage, open_archive, write_backup_rules,
 };
 
-/// The backup has its log already. Returns the bytes that the nodes have sent.
+/// Call this after the log is copied. Returns the number of bytes that the nodes have sent.
 pub(super) fn copy(
     cluster: &Cluster,
     needs: &mut ArchiveNeeds,
@@ -33,6 +36,7 @@ pub(super) fn copy(
     if let Some(history) = history {
         history.check_archive(cluster, source)?;
     }
+
     let rules = source.read_rules()?;
     let end = needs.log_start(LogIndex(COUNTER_MAX));
     if let Some(old) = old {
@@ -45,6 +49,7 @@ pub(super) fn copy(
     for damage in find_damage(&mut archive)? {
         output::print_stderr(format_args!("warning: in the old backup, {damage}; copying them again"));
     }
+
     let mut bytes = 0;
     let mut has_old_source = false;
     let mut reported = Instant::now();
@@ -67,6 +72,7 @@ pub(super) fn copy(
     })?;
     write_backup_rules(&RealDisk, dir, archive.rules())?;
     marks.add_rules().map_err(explain)?;
+
     if has_old_source {
         let warning = describe_unrecorded_origin("the archive of a node");
         output::print_stderr(format_args!("warning: {warning}"));

@@ -52,7 +52,7 @@ fn warn_of_links(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Deletes a backup. Its identity goes first, so that no command uses the rest after a kill.
+/// Deletes a backup. The identity file is deleted first, so that no command uses the rest after a kill.
 pub(super) fn delete_backup(dir: &Path) -> io::Result<()> {
     warn_of_links(dir)?;
     if dir.is_symlink() {

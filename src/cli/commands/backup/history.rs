@@ -8,6 +8,8 @@
 //! The cluster doesn't know very old terms, or those from before cluster version 9. Then only the kept events can be compared. All
 //! events after a loss differ, so the end is enough: the cluster must have the backup's last kept event, and no further one up to the
 //! backup's last offset.
+//!
+//! The check only decides whether the update may continue. `update.rs` replaces the backup.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,7 +32,7 @@ struct EventStamp {
     written_unix_ns: u64,
 }
 
-/// The end of a backup, as some rules see it.
+/// The end of a backup, counting only the events that the given rules keep.
 struct KeptEnd {
     /// The last event that the rules keep.
     last: Option<EventStamp>,
@@ -39,26 +41,32 @@ struct KeptEnd {
 }
 
 impl KeptEnd {
-    /// It passes over damage, which the update repairs.
+    /// Skips damaged parts of the backup, because the update repairs them.
     fn read(dir: &Path, rules: &ArchiveRules) -> Result<Self, NodeFailure> {
         let names = RealDisk.list(&group_dir(dir, GroupId(0)).join(ARCHIVE_NAME)).unwrap_or_default();
         let headers = Vec::from_iter(names.iter().filter_map(|name| FileHeader::from_name(name)));
         // With the index of the newest file, the archive also reads the files that are from later rules.
         let index = headers.iter().map(|header| header.newest_rules).fold(rules.index, LogIndex::max);
         let mut archive = open_archive(RealDisk, dir, ArchiveRules { index, ..rules.clone() }.into())?;
-        let (in_log, last_in_log) = read_log(dir, rules);
-        let last = match last_in_log {
+        let in_log = read_log(dir, rules);
+        let last = match in_log.last_kept {
             Some(last) => Some(last),
             None => find_last_archived(&mut archive, headers)?,
         };
         let first = last.map_or(rules.first_offset(), |last| last.offset);
-        let gaps = Vec::from_iter(archive.gaps().iter().flat_map(|gap| gap.without([in_log])));
+        let gaps = Vec::from_iter(archive.gaps().iter().flat_map(|gap| gap.without([in_log.comparable])));
         Ok(Self { last, complete: Span::new(first, NEVER).without(gaps) })
     }
 }
 
-/// The offsets that can be compared in the log of a backup, and its last kept event.
-fn read_log(dir: &Path, rules: &ArchiveRules) -> (Span, Option<EventStamp>) {
+/// The events in the log of a backup.
+struct LogSummary {
+    /// The offsets that can be compared with the cluster.
+    comparable: Span,
+    last_kept: Option<EventStamp>,
+}
+
+fn read_log(dir: &Path, rules: &ArchiveRules) -> LogSummary {
     let forgotten = rules.history_or_worst_case().forgotten;
     let mut keep_filter = Sieve::new(Arc::new(rules.clone()));
     let mut first = None;
@@ -67,7 +75,7 @@ fn read_log(dir: &Path, rules: &ArchiveRules) -> (Span, Option<EventStamp>) {
     // After damage, the earlier entries still count.
     let _ = log::read_entries(&RealDisk, dir, &log_options(), &mut |entry, _| {
         let header = entry.header();
-        // An erasure whose record is dropped can match its events.
+        // The rules have forgotten old erasures, which can match the events of this entry.
         if header.index < forgotten {
             return;
         }
@@ -79,7 +87,7 @@ fn read_log(dir: &Path, rules: &ArchiveRules) -> (Span, Option<EventStamp>) {
             last = Some(EventStamp { offset, written_unix_ns: header.timestamp_unix_ns });
         }
     });
-    (Span::new(first.unwrap_or(next), next), last)
+    LogSummary { comparable: Span::new(first.unwrap_or(next), next), last_kept: last }
 }
 
 fn find_last_archived(
@@ -115,6 +123,7 @@ enum Difference {
     Missing(EventStamp),
 }
 
+/// Reads the cluster's archive where the end of the backup is complete. The only kept event there must be `end.last`.
 fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Result<Option<Difference>, Error> {
     let mut keep_filter = Sieve::new(Arc::new(state.rules.clone()));
     let common_gaps = find_common_gaps(state);
@@ -130,6 +139,7 @@ fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Resul
             newest = source.read_rules()?;
             continue;
         };
+
         let mut events = Vec::new();
         let visited = visit_runs(&piece.runs, |archived| {
             if keep_filter.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
@@ -138,6 +148,7 @@ fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Resul
             }
         });
         visited.map_err(|error| Error::BadCopy { text: error.to_string() })?;
+
         if let Some(other) = events.iter().find(|event| Some(**event) != end.last) {
             return Ok(Some(Difference::Other(other.offset)));
         }
@@ -211,6 +222,8 @@ impl HistoryCheck {
         if self.is_continued == Some(true) {
             return Ok(());
         }
+
+        // New rules may have removed a missing event. So the event counts as lost only if the rules of the next round keep it too.
         let mut missing = None;
         loop {
             let state = cluster.archive_state()?;

@@ -1,4 +1,14 @@
-//! `tercet backup` and `tercet restore`.
+//! `tercet backup` copies a running cluster. `tercet restore` makes the data directory of a new cluster from such a copy.
+//!
+//! Copying the files of a node would need a stopped node, which may be behind. So a backup reads committed entries through a client
+//! connection, and writes them into a data directory that belongs to no node. `tercet log` reads a backup like any other data
+//! directory.
+//!
+//! Retention continues during the copy. If the log is trimmed, the backup also needs a checkpoint, the topic lists of the deleted
+//! events, and the archive. If retention overtakes the copy, the command deletes the copy and starts again.
+//!
+//! `crate::node::restore` does the work of a restore; this file checks the arguments and prints the warnings. Both commands change only
+//! local files.
 
 mod archive;
 mod files;
@@ -96,7 +106,7 @@ fn parse_until(text: &str) -> Result<Until, String> {
 }
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// If the log's start passes the copy, it begins again: this often, and then until the timeout.
+/// If retention overtakes the copy, the backup starts again. It makes this many attempts, and further attempts until the timeout.
 const ATTEMPTS_MIN: usize = 3;
 const CHECKPOINT_ATTEMPTS_MAX: usize = 20;
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
@@ -111,7 +121,7 @@ struct Copied {
 struct Destination<'a> {
     /// The directory of the new copy.
     dir: &'a Path,
-    /// The backup that it will replace.
+    /// The backup that the new copy will replace.
     old: Option<&'a OldBackup>,
 }
 
@@ -125,6 +135,7 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
     let interrupt = Interrupt::install(GRACE)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet backup", options.timeout)?;
     let mut source = cluster.log_source()?;
+
     let started = Instant::now();
     for _ in (0..).take_while(|attempt| *attempt < ATTEMPTS_MIN || started.elapsed() < options.timeout) {
         if let Some(copied) = copy_log(&cluster, &mut source, destination, &interrupt)? {
@@ -151,6 +162,11 @@ fn copy_log(
     interrupt: &Interrupt,
 ) -> Result<Option<Copied>, Failure> {
     let Destination { dir, old } = destination;
+    assert!(
+        old.is_none_or(|old| dir == old.new_dir()),
+        "an update must write to its own subdirectory, because a failed copy is deleted"
+    );
+
     let mut end = source.commit_index()?;
     let entries = source.read_log(LogIndex(1))?;
     let mut checkpoint = None;
@@ -160,19 +176,25 @@ fn copy_log(
         end = source.commit_index()?.max(read.id.index);
         checkpoint = Some(read);
     }
+
     let cluster_id = source.cluster_id().expect("a node has answered");
     let first_offset = entries[0].header().base_offset;
     let topics = read_deleted_topics(cluster, first_offset);
     let mut needs = ArchiveNeeds::new(checkpoint.as_slice());
+
+    // An update must come from the cluster of the old backup, and continue its history.
     let identity = old.map(|old| old.check_cluster(cluster_id)).transpose()?;
     let mut history = old.map(|old| old.begin_history_check(end)).transpose()?;
     if let (Some(history), Some(checkpoint)) = (&mut history, &checkpoint) {
         history.compare_terms(&entries[0], checkpoint);
     }
+
     let mut copy = match identity {
         Some(identity) => LogCopy::create_like(RealDisk, dir, identity, &entries[0], checkpoint)?,
         None => LogCopy::create(RealDisk, dir, cluster_id, &entries[0], checkpoint)?,
     };
+
+    // These steps are in a closure, so that each failure reaches the removal of the incomplete copy.
     let complete = || {
         add_deleted_topics(dir, &entries[0], &topics)?;
         let append = |entry: &Entry| {
@@ -180,7 +202,7 @@ fn copy_log(
             needs.note(&entry.view());
             Ok(copy.append(entry.clone())?)
         };
-        let Some(mut copied) = fill(append, entries, end, source, interrupt)? else {
+        let Some(mut copied) = copy_entries(append, entries, end, source, interrupt)? else {
             return Ok(None);
         };
         copied.bytes += archive::copy(cluster, &mut needs, destination, history.as_ref(), source, interrupt)?;
@@ -236,7 +258,7 @@ fn warn_of_missing_lists(cluster: &Cluster, first_known: Offset) {
     }
 }
 
-/// What the topic lists say of the events before `end`. With that, a consumer of a rare topic continues after a restore.
+/// Reads the topic lists of the events before `end`. With these lists, a consumer of a rare topic continues after a restore.
 fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)> {
     let start = |parts: &[(Offset, Vec<u8>)]| parts.first().map_or(end, |(offset, _)| *offset);
     // A node that has joined later lacks older lists. So does one of an older release.
@@ -257,7 +279,8 @@ fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)>
     best
 }
 
-fn fill(
+/// Passes `entries`, and all later entries up to `end`, to `append`. `None`: retention has deleted the next entry.
+fn copy_entries(
     mut append: impl FnMut(&Entry) -> Result<(), Failure>,
     mut entries: Vec<Entry>,
     end: LogIndex,
@@ -308,12 +331,12 @@ fn report(options: &BackupOptions, dir: &Path, copied: &Copied, previous: &[Path
     Ok(ExitCode::SUCCESS)
 }
 
-/// The state. It must reach the log, which starts at `first`.
+/// Reads a checkpoint that leaves no gap before the log, which starts at `first`.
 fn read_checkpoint(source: &mut LogSource, first: LogIndex) -> Result<Checkpoint, Failure> {
     for _ in 0..CHECKPOINT_ATTEMPTS_MAX {
         match Checkpoint::decode(&source.read_checkpoint()?) {
             Ok(checkpoint) if checkpoint.id.index.next() >= first => return Ok(checkpoint),
-            // It comes from a node that is behind, or its parts come from different nodes, because one has failed.
+            // The checkpoint comes from a node that is behind. Or a node has failed, so the parts come from different nodes.
             _ => std::thread::sleep(CHECKPOINT_PAUSE),
         }
     }
@@ -331,12 +354,15 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     if let Some(mistake) = find_mistake(&options.input).filter(|_| !options.input.exists()) {
         return Err(Failure::usage(mistake));
     }
+
     let new_parents = owner::list_missing_parents(&settings.data_dir);
     let restored = restore(&settings, &options.input, until, policy)?;
     owner::copy_owner(&find_backup(&options.input), &options.node.config, &settings.data_dir, &new_parents)?;
+
     let offset = restored.last.last_offset();
     let dir = settings.data_dir.display();
-    let warnings = [explain_uncommitted, find_warning].map(|find| find(&restored, until, &options.input));
+    let warnings = [explain_uncommitted, explain_unexpected_end]
+        .map(|explain| explain(&restored, until, &options.input));
     for warning in warnings.iter().flatten().chain(&restored.archive_warnings) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
@@ -402,7 +428,7 @@ fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Optio
 }
 
 /// Why the new cluster can have fewer events than the user expects.
-fn find_warning(restored: &Restored, until: Until, input: &Path) -> Option<String> {
+fn explain_unexpected_end(restored: &Restored, until: Until, input: &Path) -> Option<String> {
     let last = restored.last;
     let input = input.display();
     match until {

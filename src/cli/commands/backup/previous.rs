@@ -4,6 +4,9 @@
 //! if anything but their age or an erasure removes events, the previous backup stays in a subdirectory `previous-N`, until `--prune`.
 //!
 //! The first backup after such a change can have further events that the change removes only later. So it stays too.
+//!
+//! To decide, this file reads the stored events of the previous backup, and applies the rules of both backups to each event. It moves
+//! and deletes whole previous backups, and writes the file `pruned`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -42,7 +45,7 @@ fn read_rules(dir: &Path) -> Result<Arc<ArchiveRules>, NodeFailure> {
     }
 }
 
-/// The rules of the newest previous backup that doesn't know these.
+/// The rules of the newest previous backup whose rules are older than `rules`.
 fn find_earlier_rules(dir: &Path, rules: &ArchiveRules) -> Option<Arc<ArchiveRules>> {
     let paths = list_numbers(dir).ok()?.into_iter().map(|number| dir.join(format!("{PREFIX}{number}")));
     paths.filter_map(|path| read_rules(&path).ok()).rfind(|earlier| earlier.index < rules.index)
@@ -82,7 +85,7 @@ fn read_last_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
     Ok(last.index)
 }
 
-/// The events up to this entry are in a previous backup. One that can't be read doesn't count.
+/// The events up to this entry are in a previous backup. An unreadable backup doesn't count.
 fn find_end_of_previous(dir: &Path) -> LogIndex {
     let newest = list_numbers(dir).ok().and_then(|mut numbers| numbers.pop());
     newest.and_then(|number| read_last_index(&dir.join(format!("{PREFIX}{number}"))).ok()).unwrap_or_default()
@@ -94,14 +97,15 @@ fn find_pruned(dir: &Path) -> LogIndex {
     LogIndex(text.trim().parse().unwrap_or(0))
 }
 
-/// What the rules of a new backup remove from a previous one, apart from erasures.
+/// The events that the rules of a new backup remove from a previous backup, apart from erasures.
 struct Removals {
     /// A rule was stopped or shortened, also if it has its earlier age again.
     was_shortened: bool,
     /// The patterns of those rules, as far as they are known.
     shortened: BTreeSet<String>,
     events: EventSummary,
-    /// Some of the events were given up, or are too young for the previous rules. Only that shows a shortening in rules without a history.
+    /// Some of the events were given up, or are too young for the previous rules. If the rules have no history, only
+    /// such events show a shortening.
     has_lost_events: bool,
     /// The entry of the last of those events that precedes a shortening which the previous backup knows already.
     last_before_change: LogIndex,
@@ -123,6 +127,8 @@ impl Removals {
             has_lost_events: false,
             last_before_change: LogIndex::ZERO,
         };
+
+        // Collect the changes that can remove events: given-up offsets, raised first offsets, added rules and stops.
         let new_losses: Vec<_> =
             new.lost.iter().flat_map(|lost| lost.without(old.lost.iter().copied())).collect();
         let raised = old.rules.iter().filter_map(|rule| {
@@ -139,11 +145,14 @@ impl Removals {
             added.iter().any(|rule| rule.matches(topic))
                 || stops.iter().any(|stop| index < stop.index && stop.matches(topic))
         };
+
+        // These changes remove no event from `end` on, so the backup is read only up to there.
         let ends = raised.chain(added.iter().map(|rule| rule.keeping.first_offset));
         let ends = ends.chain(stops.iter().map(|stop| find_kept_from(new, &stop.pattern)));
         let Some(end) = ends.chain(new_losses.iter().map(|lost| lost.next)).max() else {
             return Ok(removals);
         };
+
         let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
         let is_given_up = |offset: Offset| new_losses.iter().any(|lost| lost.contains(offset));
         let is_young = |kept: &KeptEvent<'_>| {
@@ -182,7 +191,7 @@ fn has_new_unknown_files(previous: &Path, dir: &Path) -> bool {
 
 /// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
 /// If `--prune` has accepted that, it only shows the events.
-pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
+pub(super) fn must_keep(previous: &Path, dir: &Path) -> bool {
     // If damage hides the answer, the previous backup stays. The warning then names the damage.
     let Ok(removals) = read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) else {
         return true;
@@ -190,6 +199,8 @@ pub(super) fn is_needed(previous: &Path, dir: &Path) -> bool {
     if removals.was_shortened || removals.has_lost_events || has_new_unknown_files(previous, dir) {
         return true;
     }
+
+    // The remaining removals come from an earlier change. An older previous backup may have these events already.
     if removals.last_before_change <= find_end_of_previous(dir) {
         return false;
     }
@@ -284,7 +295,7 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
     }
 }
 
-/// The same, with the erased events whose last copy it has.
+/// Like [`describe`], with the erased events whose last copy is in the previous backup.
 fn describe_with_erased(previous: &Path, dir: &Path, rules: &ArchiveRules) -> String {
     let erased = match find_erased(previous, dir) {
         Ok(erased) if erased.is_empty() => String::new(),
@@ -311,7 +322,7 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
     let mut kept = Vec::new();
     for number in list_numbers(dir).map_err(explain)? {
         let previous = dir.join(format!("{PREFIX}{number}"));
-        // A killed `--prune` has left it.
+        // A killed `--prune` leaves a directory without an identity file.
         if !previous.join(IDENTITY_NAME).try_exists().map_err(explain)? && !prunes {
             print_stderr(format_args!(
                 "warning: {} is no whole backup, but can hold erased events. To delete it, add --prune",
@@ -321,7 +332,7 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
         }
         let contents = describe_with_erased(&previous, dir, &rules);
         if prunes {
-            // A restore may be reading it. NFS can't delete an open file, so the lock ends at once.
+            // A restore may be reading this backup. NFS can't delete an open file, so the lock ends at once.
             drop(lock(&previous)?);
             delete_backup(&previous).map_err(explain)?;
             print_stderr(format_args!("deleted the previous backup {}. {contents}", previous.display()));

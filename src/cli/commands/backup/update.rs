@@ -26,7 +26,7 @@ use crate::node::{NO_NODE, REPLACED_NAME};
 
 const NEW_NAME: &str = "update";
 
-/// Dropping it removes the subdirectory of the new backup.
+/// The locked backup that an update replaces. Dropping this value removes the subdirectory of the new backup.
 pub(super) struct OldBackup {
     dir: PathBuf,
     new_dir: PathBuf,
@@ -74,7 +74,7 @@ impl OldBackup {
             replaced_dir: dir.join(REPLACED_NAME),
             identity,
         };
-        // A killed update has left them.
+        // A killed update can have left an incomplete copy, or an unfinished exchange.
         let _ = fs::remove_dir_all(&old.new_dir);
         old.clear_replaced()?;
         Ok(old)
@@ -148,7 +148,7 @@ impl OldBackup {
             }
         }
         sync_dir(&self.replaced_dir)?;
-        // The later term fits the old log too.
+        // The new hard state can move first, because its later term is valid for the old log too.
         move_durably(&self.new_dir.join(HARD_STATE_NAME), &self.dir.join(HARD_STATE_NAME))?;
         if log_of(&self.dir).try_exists()? {
             move_durably(&log_of(&self.dir), &log_of(&self.replaced_dir))?;
@@ -165,10 +165,11 @@ impl OldBackup {
         let old_log = log_of(&self.replaced_dir);
         let is_backup = exists(&old_log)? && exists(&self.replaced_dir.join(IDENTITY_NAME))?;
         if is_backup && !exists(&log_of(&self.dir))? {
-            // A restore may be reading it. NFS can't delete an open file, so the lock ends before the deletion.
+            // The new log has not arrived, so the old log moves back.
+            // A restore may be reading the old log. NFS can't delete an open file, so the lock ends before the deletion.
             let _lock = lock(&self.replaced_dir)?;
             move_durably(&old_log, &log_of(&self.dir)).map_err(|error| self.explain(&error))?;
-        } else if is_backup && previous::is_needed(&self.replaced_dir, &self.dir) {
+        } else if is_backup && previous::must_keep(&self.replaced_dir, &self.dir) {
             return previous::keep(&self.replaced_dir, &self.dir).map_err(|error| self.explain(&error));
         } else if is_backup {
             previous::show_erased(&self.replaced_dir, &self.dir);

@@ -1,4 +1,6 @@
-//! `tercet consumer`.
+//! `tercet consumer` shows the consumers, resets or deletes their positions in the cluster, and publishes their dead letters again.
+//!
+//! A consumer can keep its state in a table. A reset or a deletion leaves that table unchanged, so these commands warn of it.
 
 mod workers;
 
@@ -126,14 +128,14 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
             "\nit is the offset of a Kafka group; Kafka's tools show the members\n"
         ))?;
     }
-    if let Some(table) = find_state(&cluster, name) {
+    if let Some(table) = find_state_table(&cluster, name) {
         output::print_stdout(format_args!("\nits state is the table '{table}'\n"))?;
     }
     Ok(printed)
 }
 
-/// Older nodes have no states. The table is only a hint, so no failure here is one of the command.
-fn find_state(cluster: &Cluster, name: &str) -> Option<String> {
+/// The table with the consumer's state. It is only a hint, and older nodes have no states, so errors are ignored.
+fn find_state_table(cluster: &Cluster, name: &str) -> Option<String> {
     let states = cluster.clone().with_timeout(ANSWER_TIMEOUT).find_states(consumer_of(name), "");
     states.ok()?.pop().map(|owner| owner.table)
 }
@@ -148,7 +150,8 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         ));
     }
     let to = to.check(&cluster)?;
-    // An error of the reset says more.
+
+    // The old position is needed only for the warning. Its error is not returned, because an error of the reset says more.
     let before = matches!(to, ReadFrom::At(StartAt::Latest) | ReadFrom::Time(_))
         .then(|| cluster.consumer_status(name));
     let position = cluster.reset_consumer_to(name, to)?;
@@ -158,6 +161,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         let name = name.escape_debug();
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
+
     let skips_nothing =
         |old: ConsumerStatus| old.time_waiting == Some(Duration::ZERO) || old.position >= Some(position);
     if before.is_some_and(|status| !status.is_ok_and(skips_nothing)) {
@@ -165,7 +169,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
             "warning: the consumer skips any unread events before that offset; a timer among them doesn't fire again",
         );
     }
-    if let Some(table) = find_state(&cluster, name) {
+    if let Some(table) = find_state_table(&cluster, name) {
         output::print_stderr(format_args!(
             "warning: the consumer's state in the table '{table}' stays as it is, so it lacks any skipped events, and counts any \
              repeated ones twice; see `tercet table list {table}`"
@@ -176,7 +180,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
 
 fn delete(options: &ConsumerOptions) -> Outcome {
     let cluster = cluster(&options.cluster)?;
-    let state = find_state(&cluster, &options.name);
+    let state = find_state_table(&cluster, &options.name);
     let deleted = cluster.delete_consumer(&options.name)?;
     if let Some(table) = state {
         output::print_stderr(format_args!(

@@ -1,4 +1,7 @@
 //! The load of the demo: an open loop that records every acknowledgement, and the gaps between them.
+//!
+//! Events are due on a fixed schedule, and their latency counts from that time. A load that waited for each acknowledgement would send
+//! nothing during the failover, and so hide the outage.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -51,13 +54,14 @@ pub fn run(
 ) -> LoadResult {
     let pace = Pace::new(plan.rate);
     let total = pace.due_before(plan.duration.as_nanos() as u64);
-    let mut seen = LoadResult {
+    let mut result = LoadResult {
         offsets: vec![None; total as usize],
         before: LatencyRecorder::new(),
         all: LatencyRecorder::new(),
         gaps: AckGaps::default(),
         failure: None,
     };
+
     std::thread::sleep(start.saturating_duration_since(Instant::now()));
     let mut scratch = Vec::new();
     let mut sent_count = 0;
@@ -70,20 +74,20 @@ pub fn run(
             let now = start.elapsed();
             let killed = killed.load(Ordering::SeqCst);
             for ack in acks {
-                seen.gaps.record_ack(now);
-                record_ack(&mut seen, &ack, &pace, now, killed);
+                result.gaps.record_ack(now);
+                record_ack(&mut result, &ack, &pace, now, killed);
             }
             Ok(())
         });
         if let Err(error) = polled {
-            seen.failure = Some(error);
+            result.failure = Some(error);
             break;
         }
         if sent_count == total && publisher.in_flight() == 0 {
             break;
         }
     }
-    seen
+    result
 }
 
 fn send(
@@ -103,14 +107,14 @@ fn send(
     Ok(())
 }
 
-fn record_ack(seen: &mut LoadResult, ack: &Ack, pace: &Pace, now: Duration, killed: bool) {
-    if let Some(known) = seen.offsets.get_mut((ack.sequence - 1) as usize) {
+fn record_ack(result: &mut LoadResult, ack: &Ack, pace: &Pace, now: Duration, killed: bool) {
+    if let Some(known) = result.offsets.get_mut((ack.sequence - 1) as usize) {
         *known = ack.offset;
     }
     let latency = now.saturating_sub(Duration::from_nanos(pace.due_ns(ack.sequence - 1)));
     let latency_ns = latency.as_nanos() as u64;
-    seen.all.record_ns(latency_ns);
+    result.all.record_ns(latency_ns);
     if !killed {
-        seen.before.record_ns(latency_ns);
+        result.before.record_ns(latency_ns);
     }
 }

@@ -21,7 +21,8 @@ pub fn read_events(
 ) -> Result<(), Failure> {
     let cluster = Cluster::at(&[server])?.with_timeout(PROGRESS_TIMEOUT);
     let mut subscriber = cluster.subscribe(StartAt::Earliest, topic)?;
-    let mut last_progress = (Instant::now(), subscriber.position());
+    let mut last_progress = Instant::now();
+    let mut last_position = subscriber.position();
     while subscriber.position().offset <= end {
         interrupt.check()?;
         let mut wait = READ_WAIT;
@@ -29,10 +30,11 @@ pub fn read_events(
             on_event(&event);
             wait = Duration::ZERO;
         }
-        if subscriber.position() != last_progress.1 {
-            last_progress = (Instant::now(), subscriber.position());
-        } else if last_progress.0.elapsed() > PROGRESS_TIMEOUT {
-            let line = format!("{server}: no progress after offset {} of {end}", last_progress.1);
+        if subscriber.position() != last_position {
+            last_progress = Instant::now();
+            last_position = subscriber.position();
+        } else if last_progress.elapsed() > PROGRESS_TIMEOUT {
+            let line = format!("{server}: no progress after offset {last_position} of {end}");
             return Err(Failure::new(UNAVAILABLE, line));
         }
     }
@@ -52,13 +54,13 @@ pub fn wait_until_equal(
         interrupt.check()?;
         let rows = cluster.status()?;
         let statuses: Vec<NodeStatus> = rows.into_iter().filter_map(|(_, row)| row.ok()).collect();
-        let settled = |status: &NodeStatus| {
+        let has_caught_up = |status: &NodeStatus| {
             status.last_index == statuses[0].last_index
                 && status.commit_index == status.last_index
                 && status.log_checksum_index == status.last_index
                 && status.last_offset >= Some(at_least).filter(|offset| *offset > 0)
         };
-        if statuses.len() == servers.len() && statuses.iter().all(settled) {
+        if statuses.len() == servers.len() && statuses.iter().all(has_caught_up) {
             return Ok(statuses);
         }
         if begun.elapsed() > PROGRESS_TIMEOUT {

@@ -1,4 +1,4 @@
-//! The report of the demo.
+//! Collects the checks, latencies and numbers of `tercet demo`, and formats them as text or JSON.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -9,48 +9,53 @@ use crate::base::units::show_ns;
 use crate::cli::terminal::output;
 use crate::metrics::LatencySummary;
 
-pub struct Proof {
+pub struct Check {
     /// The key in the JSON output.
     pub name: &'static str,
     /// The line in the text output.
     pub text: String,
-    pub holds: bool,
+    pub has_passed: bool,
+}
+
+struct LatencyRow {
+    label: &'static str,
+    latency: LatencySummary,
 }
 
 #[derive(Default)]
 pub struct Report {
-    proofs: Vec<Proof>,
-    latencies: Vec<(&'static str, LatencySummary)>,
+    checks: Vec<Check>,
+    latencies: Vec<LatencyRow>,
     /// Further fields of the JSON output.
-    numbers: Map<String, Value>,
+    json_fields: Map<String, Value>,
 }
 
 impl Report {
-    pub fn add_proof(&mut self, name: &'static str, holds: bool, text: String) {
-        self.proofs.push(Proof { name, text, holds });
+    pub fn add_proof(&mut self, name: &'static str, has_passed: bool, text: String) {
+        self.checks.push(Check { name, text, has_passed });
     }
 
     /// Adds a field to the JSON output.
     pub fn add_number(&mut self, name: &str, value: impl Into<Value>) {
-        self.numbers.insert(name.to_owned(), value.into());
+        self.json_fields.insert(name.to_owned(), value.into());
     }
 
     pub fn add_latency(&mut self, label: &'static str, summary: LatencySummary) {
-        self.latencies.push((label, summary));
+        self.latencies.push(LatencyRow { label, latency: summary });
     }
 
     pub fn failed_proofs(&self) -> Vec<&'static str> {
-        self.proofs.iter().filter(|proof| !proof.holds).map(|proof| proof.name).collect()
+        self.checks.iter().filter(|check| !check.has_passed).map(|check| check.name).collect()
     }
 
     pub fn to_json(&self) -> Value {
         let us = |ns: u64| ns as f64 / 1e3;
-        let proofs: Map<String, Value> =
-            self.proofs.iter().map(|proof| (proof.name.to_owned(), json!(proof.holds))).collect();
+        let checks: Map<String, Value> =
+            self.checks.iter().map(|check| (check.name.to_owned(), json!(check.has_passed))).collect();
         let latencies: Map<String, Value> = self
             .latencies
             .iter()
-            .map(|(label, latency)| {
+            .map(|LatencyRow { label, latency }| {
                 let row = json!({
                     "events": latency.count,
                     "p50_us": us(latency.p50_ns),
@@ -63,24 +68,26 @@ impl Report {
                 (label.replace(' ', "_"), row)
             })
             .collect();
-        let mut object = self.numbers.clone();
+
+        let mut object = self.json_fields.clone();
         object.insert("ok".to_owned(), json!(self.failed_proofs().is_empty()));
-        object.insert("proofs".to_owned(), Value::Object(proofs));
+        object.insert("proofs".to_owned(), Value::Object(checks));
         object.insert("latency".to_owned(), Value::Object(latencies));
         Value::Object(object)
     }
 
     pub fn to_text(&self, elapsed: Duration) -> String {
         let mut out = String::new();
-        for proof in &self.proofs {
-            let mark = if proof.holds { '✓' } else { '✗' };
+        for check in &self.checks {
+            let mark = if check.has_passed { '✓' } else { '✗' };
             // Writing to a String cannot fail.
-            let _ = writeln!(out, "{mark} {}", proof.text);
+            let _ = writeln!(out, "{mark} {}", check.text);
         }
+
         let mut rows = vec![
             ["latency", "events", "p50", "p90", "p99", "p99.9", "p99.99", "max"].map(str::to_owned).to_vec(),
         ];
-        for (label, latency) in &self.latencies {
+        for LatencyRow { label, latency } in &self.latencies {
             let shown = [
                 latency.p50_ns,
                 latency.p90_ns,

@@ -1,4 +1,7 @@
 //! The steps of the demo, in order.
+//!
+//! Each step adds its checks to the report. A failed check doesn't end the demo, but an error does. The steps change only the demo's
+//! own cluster.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -76,9 +79,9 @@ impl<'a> Demo<'a> {
         let end = self.publish_earthquakes()?;
         self.read_back(end)?;
         self.publish_again(end)?;
-        let (seen, kill) = self.load_and_kill()?;
-        let statuses = self.compare_logs(&seen)?;
-        self.compare_events(&seen, &kill, statuses[0].last_offset.unwrap_or(0))?;
+        let (load_result, kill) = self.load_and_kill()?;
+        let statuses = self.compare_logs(&load_result)?;
+        self.compare_events(&load_result, &kill, statuses[0].last_offset.unwrap_or(0))?;
         self.stop_and_verify(&statuses[0])
     }
 
@@ -177,19 +180,20 @@ impl<'a> Demo<'a> {
         let interrupt = self.interrupt;
         let killed = AtomicBool::new(false);
         let start = Instant::now() + Duration::from_millis(20);
-        let (seen, kill) = std::thread::scope(|scope| {
+
+        let (load_result, kill) = std::thread::scope(|scope| {
             let load = scope.spawn(|| load::run(&mut publisher, &plan, start, &killed, interrupt));
             // The main thread must start the node, because a node is killed when the thread that started it ends.
             let kill = self.kill_and_restart(start, &killed);
             (load.join(), kill)
         });
-        let seen = seen.map_err(|_| Failure::new(FAILED, "the load thread panicked"))?;
+        let load_result = load_result.map_err(|_| Failure::new(FAILED, "the load thread panicked"))?;
         let kill = kill?;
         self.interrupt.check()?;
-        if let Some(error) = seen.failure {
+        if let Some(error) = load_result.failure {
             return Err(error.into());
         }
-        Ok((seen, kill))
+        Ok((load_result, kill))
     }
 
     fn kill_and_restart(&mut self, start: Instant, killed: &AtomicBool) -> Result<LeaderKill, Failure> {
@@ -213,9 +217,9 @@ impl<'a> Demo<'a> {
         Ok(LeaderKill { victim, at, restart: restarted.elapsed() })
     }
 
-    fn compare_logs(&mut self, seen: &LoadResult) -> Result<Vec<NodeStatus>, Failure> {
+    fn compare_logs(&mut self, load_result: &LoadResult) -> Result<Vec<NodeStatus>, Failure> {
         self.begin_step("comparing the three logs")?;
-        let last = seen.offsets.iter().flatten().copied().max().unwrap_or(0);
+        let last = load_result.offsets.iter().flatten().copied().max().unwrap_or(0);
         let begun = Instant::now();
         let statuses = proof::wait_until_equal(&self.servers, last, self.interrupt)?;
         let sums = |status: &NodeStatus| (status.log_checksum, status.producers_checksum);
@@ -239,17 +243,22 @@ impl<'a> Demo<'a> {
         Ok(statuses)
     }
 
-    fn compare_events(&mut self, seen: &LoadResult, kill: &LeaderKill, end: u64) -> Result<(), Failure> {
+    fn compare_events(
+        &mut self,
+        load_result: &LoadResult,
+        kill: &LeaderKill,
+        end: u64,
+    ) -> Result<(), Failure> {
         self.interrupt.check()?;
         let mut faults = Vec::new();
         for server in self.servers.clone() {
-            let mut comparison = Comparison::new(&seen.offsets, self.load.size);
+            let mut comparison = Comparison::new(&load_result.offsets, self.load.size);
             proof::read_events(server, load::TOPIC, end, self.interrupt, |event| {
                 comparison.check_event(event.offset, event.sequence, event.body);
             })?;
             faults.push(comparison.finish());
         }
-        self.report_load(seen, kill);
+        self.report_load(load_result, kill);
         let sum = |of: fn(&Faults) -> u64| faults.iter().map(of).sum::<u64>();
         let lost = sum(|f| f.lost);
         let doubled = sum(|f| f.doubled);
@@ -271,11 +280,11 @@ impl<'a> Demo<'a> {
         Ok(())
     }
 
-    fn report_load(&mut self, seen: &LoadResult, kill: &LeaderKill) {
-        let sent = seen.offsets.len() as u64;
-        let acknowledged = seen.acknowledged();
-        let outage = seen.gaps.longest(kill.at, Duration::MAX);
-        let slowest = Duration::from_nanos(seen.all.max_ns());
+    fn report_load(&mut self, load_result: &LoadResult, kill: &LeaderKill) {
+        let sent = load_result.offsets.len() as u64;
+        let acknowledged = load_result.acknowledged();
+        let outage = load_result.gaps.longest(kill.at, Duration::MAX);
+        let slowest = Duration::from_nanos(load_result.all.max_ns());
         self.report.add_number("rate_per_s", self.load.rate);
         self.report.add_number("size", self.load.size);
         self.report.add_number("sent", sent);
@@ -284,8 +293,8 @@ impl<'a> Demo<'a> {
         self.report.add_number("outage_ms", ms(outage));
         self.report.add_number("slowest_event_ms", ms(slowest));
         self.report.add_number("restart_ms", ms(kill.restart));
-        self.report.add_latency("before the kill", seen.before.summary());
-        self.report.add_latency("whole load", seen.all.summary());
+        self.report.add_latency("before the kill", load_result.before.summary());
+        self.report.add_latency("whole load", load_result.all.summary());
         self.report.add_proof(
             "load_acknowledged",
             acknowledged == sent,
@@ -312,6 +321,7 @@ impl<'a> Demo<'a> {
             clean,
             format!("all nodes stopped cleanly in {:.0} ms", ms(begun.elapsed())),
         );
+
         let index = status.log_checksum_index;
         let checksum = status.log_checksum;
         let mut good = 0;

@@ -1,4 +1,7 @@
 //! The processor time that a node gets. A container or a service often has less than the machine.
+//!
+//! So this file reads the affinity, the cpuset and the CPU quota of the running node from `/proc` and `/sys`. If no node runs, it uses
+//! the limits of this command.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -130,7 +133,7 @@ impl Cores {
     }
 }
 
-/// Most virtual machines have none.
+/// `None`: the cores have no governor, as in most virtual machines.
 fn check_governors(host: &Host, cores: &[usize]) -> Option<Check> {
     let name = "CPU governor";
     let read =

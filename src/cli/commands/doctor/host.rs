@@ -1,4 +1,6 @@
-//! Reads how the system is configured.
+//! Checks the file system, the disk, the clock source, the limit of open files and huge pages for `tercet doctor`.
+//!
+//! [`Host`] reads `/proc` and `/sys` below a root directory, so that tests can supply their own files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Measures the way to other nodes, and how often a thread is interrupted.
+//! Measures the round trips to other nodes, and how long the system pauses a busy thread.
 
 use std::io::ErrorKind;
 use std::net::ToSocketAddrs;
@@ -74,7 +74,7 @@ fn connect(address: SocketAddr, is_refused: &mut bool) -> Result<LatencySummary,
     Ok(recorder.summary())
 }
 
-/// When a thread that never waits did not run.
+/// The times in which a thread did not run, although it never waited.
 pub struct Gaps {
     pub longest_ns: u64,
     pub lost_pct: f64,

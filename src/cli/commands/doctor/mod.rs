@@ -54,20 +54,22 @@ const FLUSH_NS_MAX: u64 = 5_000_000;
 const SLOWEST_RATIO_MAX: u64 = 20;
 
 pub fn run(options: &DoctorOptions) -> Outcome {
-    let (settings, dir) = match &options.config {
-        None => (None, options.data_dir.clone().unwrap_or_else(|| PathBuf::from("."))),
-        Some(config) => {
-            let settings = node::load(config, options.node_id, options.data_dir.as_deref())?;
-            let dir = settings.data_dir.clone();
-            (Some(settings), dir)
-        }
+    let settings = match &options.config {
+        Some(config) => Some(node::load(config, options.node_id, options.data_dir.as_deref())?),
+        None => None,
+    };
+    let dir = match &settings {
+        Some(settings) => settings.data_dir.clone(),
+        None => options.data_dir.clone().unwrap_or_else(|| PathBuf::from(".")),
     };
     let dir = existing_parent(&dir);
+
     output::print_stderr(format_args!("measuring {} and the network for a few seconds …", dir.display()));
     let limits = Limits::measure(&dir).map_err(|error| {
         Failure::usage(format!("cannot write to {}: {error}; use --data-dir", dir.display()))
     })?;
     let peers = settings.as_ref().map_or_else(Vec::new, measure_peers);
+
     let host = Host::default();
     let mut checks = vec![check_flushes(&limits.flush)];
     checks.push(Check::good(
@@ -82,6 +84,7 @@ pub fn run(options: &DoctorOptions) -> Outcome {
     checks.extend(cores.checks(&host, threads, peers.len()));
     checks.extend(wakeups::checks(&host, &cores, threads));
     checks.extend(settings.as_ref().map(check_certificate));
+
     let durability = settings.as_ref().map_or(Durability::Disk, |settings| settings.log.durability);
     let expected = Expected::new(&limits, &peers, durability);
     if options.json {

@@ -14,6 +14,19 @@ const EXIT_LATENCY_US_MAX: u64 = 10;
 /// A network card can have dozens of interrupts.
 const INTERRUPTS_SHOWN_MAX: usize = 4;
 
+/// A sleep state of a core. The state that takes longest to leave sorts last.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SleepState {
+    latency_us: u64,
+    name: String,
+}
+
+/// An interrupt of a device that goes to a pinned core.
+struct DeviceInterrupt {
+    count: u64,
+    text: String,
+}
+
 /// `threads` is `None` without a configuration file.
 pub fn checks(host: &Host, cores: &Cores, threads: Option<&ThreadSettings>) -> Vec<Check> {
     let pinned = threads.map_or(&[][..], |threads| &threads.cores);
@@ -41,15 +54,17 @@ fn check_sleep_states(host: &Host, cores: &Cores, pinned: &[usize]) -> Option<Ch
             };
             has_states = true;
             if latency_us > EXIT_LATENCY_US_MAX && read(state, "disable").as_deref() != Some("1") {
-                deep.insert((latency_us, read(state, "name").unwrap_or_else(|| format!("state{state}"))));
+                let name = read(state, "name").unwrap_or_else(|| format!("state{state}"));
+                deep.insert(SleepState { latency_us, name });
             }
         }
     }
+
     let name = "deep sleep states";
-    let Some((longest_us, _)) = deep.last() else {
+    let Some(SleepState { latency_us: longest_us, .. }) = deep.last() else {
         return has_states.then(|| Check::good(name, "none enabled"));
     };
-    let states: Vec<&str> = deep.iter().map(|(_, name)| name.as_str()).collect();
+    let states: Vec<&str> = deep.iter().map(|state| state.name.as_str()).collect();
     let only = if pinned.is_empty() { String::new() } else { format!(" -c {}", join_cores(pinned)) };
     let advice = format!(
         "an idle core needs up to {longest_us} µs to wake up: disable these states with `cpupower{only} idle-set -D {}`",
@@ -83,11 +98,13 @@ fn check_interrupts(host: &Host, pinned: &[usize]) -> Option<Check> {
         let cores =
             parse_cores(&read("effective_affinity_list").or_else(|| read("smp_affinity_list"))?).ok()?;
         let core = cores.0.into_iter().find(|core| pinned.contains(core))?;
-        Some((count, format!("{number} ({}, {count} times) on core {core}", fields.last()?)))
+        let text = format!("{number} ({}, {count} times) on core {core}", fields.last()?);
+        Some(DeviceInterrupt { count, text })
     };
-    let mut counted = Vec::from_iter(lines.filter_map(describe).filter(|(count, _)| *count > 0));
-    counted.sort_by_key(|(count, _)| Reverse(*count));
-    let mut found = Vec::from_iter(counted.into_iter().map(|(_, text)| text));
+
+    let mut counted = Vec::from_iter(lines.filter_map(describe).filter(|interrupt| interrupt.count > 0));
+    counted.sort_by_key(|interrupt| Reverse(interrupt.count));
+    let mut found = Vec::from_iter(counted.into_iter().map(|interrupt| interrupt.text));
     let name = "interrupts on pinned cores";
     if found.is_empty() {
         return Some(Check::good(name, "none"));

@@ -1,7 +1,9 @@
 //! Tells a signal for the whole process group from a signal for one process.
 //!
-//! The command has the first kind already, and a second SIGTERM would end its cleanup. A signal doesn't say who else got it. But
-//! `tercet lock` and the command's parent are both in that group, and the guard is not. So the guard waits for a moment, and compares.
+//! A signal for the group has reached the command already. If the guard passed it on, the second SIGTERM would end the cleanup.
+//!
+//! A signal doesn't say who else got it. But `tercet lock` and the command's parent are both in that group, and the guard is not.
+//! So the guard queues each signal for a moment, and compares the recipients. This file has that queue, and sends no signals.
 
 use std::collections::VecDeque;
 use std::ffi::c_int;
@@ -31,43 +33,48 @@ struct Arrival {
 pub struct Sent {
     pub number: c_int,
     pub is_for_group: bool,
-    /// Otherwise, a signal for just the two processes looks like one for the group.
+    /// The signal comes from the keyboard. Otherwise `is_for_group` is a guess: the sender may have signalled just the two processes.
     pub is_typed: bool,
 }
 
+/// The signals that wait for reports of further recipients, the oldest first.
 #[derive(Default)]
-pub struct Arrivals(VecDeque<Arrival>);
+pub struct Arrivals {
+    waiting: VecDeque<Arrival>,
+}
 
 impl Arrivals {
     pub fn note(&mut self, number: c_int, recipient: Recipient, now_ns: u64) {
-        match self.0.iter_mut().find(|it| it.number == number && !it.recipients.contains(&recipient)) {
+        match self.waiting.iter_mut().find(|it| it.number == number && !it.recipients.contains(&recipient)) {
             Some(same) => same.recipients.push(recipient),
-            None => {
-                self.0.push_back(Arrival { number, due_ns: now_ns + WAIT_NS, recipients: vec![recipient] })
-            }
+            None => self.waiting.push_back(Arrival {
+                number,
+                due_ns: now_ns + WAIT_NS,
+                recipients: vec![recipient],
+            }),
         }
     }
 
     pub fn next_due_ns(&self) -> Option<u64> {
-        self.0.front().map(|first| first.due_ns)
+        self.waiting.front().map(|first| first.due_ns)
     }
 
     /// The oldest signal, if its wait is over. It waits again unless all recipients `have_reported` what they have got.
     pub fn take_due(&mut self, now_ns: u64, have_reported: impl FnOnce() -> bool) -> Option<Sent> {
-        let first = self.0.front_mut().filter(|first| first.due_ns <= now_ns)?;
+        let first = self.waiting.front_mut().filter(|first| first.due_ns <= now_ns)?;
         if first.recipients.len() == 1 && !have_reported() {
             first.due_ns = now_ns + WAIT_NS / 10;
             return None;
         }
-        let Arrival { number, recipients, .. } = self.0.pop_front()?;
+        let Arrival { number, recipients, .. } = self.waiting.pop_front()?;
         let is_typed = recipients.contains(&Recipient::Group);
         // `kill $(pidof tercet)` reaches all three, but not the command.
         let is_for_group = is_typed || (recipients.len() == 2 && !recipients.contains(&Recipient::Guard));
         if is_for_group && number < libc::SIGRTMIN() {
             // `timeout` signals both its child and its group. Only real-time signals are counted.
             let is_copy = |later: &Arrival| later.number == number && later.recipients == [Recipient::Holder];
-            if let Some(place) = self.0.iter().position(is_copy) {
-                self.0.remove(place);
+            if let Some(place) = self.waiting.iter().position(is_copy) {
+                self.waiting.remove(place);
             }
         }
         Some(Sent { number, is_for_group, is_typed })

@@ -1,4 +1,13 @@
-//! The process between `tercet lock` and its command. It ends the command when it learns of no renewal in time.
+//! The guard: the process between `tercet lock` and its command. It ends the command if the lock is not renewed in time.
+//!
+//! `tercet lock` can't do that itself, because it may be killed or frozen. So it sends a deadline after each renewal, and silence is
+//! enough to end the command. Deadlines use the boot time, which continues while the machine is suspended.
+//!
+//! Threads send the orders of `tercet lock` (the holder), signals and the command's exit status into one channel. The main thread reads
+//! that channel in `handle_notification`, which also watches the deadline. If the lock is lost, all processes of the command get
+//! SIGTERM, and SIGKILL after the grace time.
+//!
+//! The guard also passes signals on, and ends the processes that an interrupted command has left. It never contacts the cluster.
 
 use std::ffi::{OsString, c_int};
 use std::os::fd::{FromRawFd, RawFd};
@@ -43,23 +52,25 @@ pub struct GuardOptions {
     command: Vec<OsString>,
 }
 
-enum News {
+enum Notification {
     Order(Order),
-    Signal(c_int, Recipient),
+    Signal { number: c_int, recipient: Recipient },
     HolderEnded,
     CommandEnded(WaitStatus),
 }
 
 /// Why the command must end.
-struct Loss(&'static str);
+struct Loss {
+    reason: &'static str,
+}
 
 struct Guard {
     holder: UnixStream,
-    news: Receiver<News>,
+    notifications: Receiver<Notification>,
     /// The lock is held until this boot time.
     until_ns: u64,
     grace_ns: u64,
-    /// `None`: it has ended.
+    /// `None`: the command has ended.
     command: Option<Pid>,
     /// Whether `tercet lock` was asked to end. It says that after the end of the command.
     has_holder_stop: Option<bool>,
@@ -81,11 +92,13 @@ pub fn run(options: &GuardOptions) -> Outcome {
     let own_signals = signals::receive_each(signals::list_passed())?;
     rustix::thread::set_name(GUARD_NAME).map_err(io::Error::from)?;
     let holder = open_socket(options.descriptor)?;
-    let (sender, news) = channel();
+    let (sender, notifications) = channel();
     read_orders(holder.try_clone()?, sender.clone());
-    let until_ns = match news.recv() {
-        Ok(News::Order(Order::Signal { .. })) => return Err(crate::Error::Interrupted.into()),
-        Ok(News::Order(Order::HeldUntil(until_ns))) if until_ns > boot_ns() => until_ns,
+
+    // The command starts only after a deadline that is still in the future.
+    let until_ns = match notifications.recv() {
+        Ok(Notification::Order(Order::Signal { .. })) => return Err(crate::Error::Interrupted.into()),
+        Ok(Notification::Order(Order::HeldUntil(until_ns))) if until_ns > boot_ns() => until_ns,
         _ => {
             return Err(Failure::new(
                 UNAVAILABLE,
@@ -93,6 +106,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
             ));
         }
     };
+
     let group = find_group(process::getpid());
     let program = options.command[0].display();
     let started =
@@ -102,7 +116,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
     report_signals(own_signals, Recipient::Guard, sender);
     Guard {
         holder,
-        news,
+        notifications,
         until_ns,
         grace_ns: options.grace_ns,
         command: Some(started.command),
@@ -120,8 +134,11 @@ pub fn run(options: &GuardOptions) -> Outcome {
 }
 
 impl Guard {
+    /// Waits for the end of the command, or ends the command if the lock is lost.
     fn watch(mut self) -> Outcome {
-        let Err(Loss(reason)) = self.wait_for_end() else { return Ok(ExitCode::SUCCESS) };
+        let Err(Loss { reason }) = self.wait_for_end() else { return Ok(ExitCode::SUCCESS) };
+
+        // If the guard notices the deadline late, the grace time still counts from the deadline.
         let kill_ns = self.until_ns.min(boot_ns()).saturating_add(self.grace_ns);
         let line = match end_descendants(kill_ns) {
             Ok(()) => {
@@ -134,7 +151,7 @@ impl Guard {
 
     fn wait_for_end(&mut self) -> Result<(), Loss> {
         let status = loop {
-            if let Some(status) = self.take_news(WAIT_MAX)? {
+            if let Some(status) = self.handle_notification(WAIT_MAX)? {
                 break status;
             }
             // A stopped parent would not notice the end of the command.
@@ -142,6 +159,7 @@ impl Guard {
                 send_to_all([self.parent].iter(), libc::SIGCONT);
             }
         };
+
         self.command = None;
         self.fatal_signal = status.terminating_signal();
         send(&self.holder, CommandEnded { status: status.as_raw() });
@@ -149,7 +167,7 @@ impl Guard {
             if let Some(has_stop) = self.has_holder_stop {
                 break has_stop || self.last_stop.is_some();
             }
-            self.take_news(WAIT_MAX)?;
+            self.handle_notification(WAIT_MAX)?;
         };
         if (status.signaled() || has_stop) && has_children() {
             self.end_leftovers()?;
@@ -161,30 +179,32 @@ impl Guard {
     fn finish_arrivals(&mut self) -> Result<(), Loss> {
         let until_ns = boot_ns() + NS_PER_S;
         while self.arrivals.next_due_ns().is_some_and(|due_ns| due_ns < until_ns) {
-            self.take_news(CLEANUP_POLL)?;
+            self.handle_notification(CLEANUP_POLL)?;
         }
         Ok(())
     }
 
     /// Waits for one message. Returns the command's status if that is the message.
-    fn take_news(&mut self, timeout: Duration) -> Result<Option<WaitStatus>, Loss> {
+    fn handle_notification(&mut self, timeout: Duration) -> Result<Option<WaitStatus>, Loss> {
         let until_due =
             self.arrivals.next_due_ns().map(|due_ns| Duration::from_nanos(due_ns.saturating_sub(boot_ns())));
         let timeout = timeout.min(until_due.unwrap_or(timeout));
         // A guard that was frozen first takes the renewals that have arrived.
-        match self.news.recv_timeout(self.time_left().min(timeout)) {
-            Ok(News::CommandEnded(status)) => return Ok(Some(status)),
-            Ok(News::Order(Order::HeldUntil(until_ns))) => self.until_ns = until_ns,
-            Ok(News::Order(Order::Signal { number, typed_ns })) => {
+        match self.notifications.recv_timeout(self.time_left().min(timeout)) {
+            Ok(Notification::CommandEnded(status)) => return Ok(Some(status)),
+            Ok(Notification::Order(Order::HeldUntil(until_ns))) => self.until_ns = until_ns,
+            Ok(Notification::Order(Order::Signal { number, typed_ns })) => {
                 let recipient =
                     if typed_ns > Some(self.started_ns) { Recipient::Group } else { Recipient::Holder };
                 self.note_signal(number, recipient);
             }
-            Ok(News::Signal(number, recipient)) => self.note_signal(number, recipient),
-            Ok(News::Order(Order::Finish { has_stop })) => self.has_holder_stop = Some(has_stop),
-            Ok(News::Order(Order::Lost)) => return Err(Loss("the lock is lost")),
-            Ok(News::HolderEnded) => return Err(Loss("`tercet lock` has ended")),
-            Err(_) if self.time_left().is_zero() => return Err(Loss("the lock was not renewed in time")),
+            Ok(Notification::Signal { number, recipient }) => self.note_signal(number, recipient),
+            Ok(Notification::Order(Order::Finish { has_stop })) => self.has_holder_stop = Some(has_stop),
+            Ok(Notification::Order(Order::Lost)) => return Err(Loss { reason: "the lock is lost" }),
+            Ok(Notification::HolderEnded) => return Err(Loss { reason: "`tercet lock` has ended" }),
+            Err(_) if self.time_left().is_zero() => {
+                return Err(Loss { reason: "the lock was not renewed in time" });
+            }
             Err(_) => self.pass_on_if_due(),
         }
         Ok(None)
@@ -193,7 +213,7 @@ impl Guard {
     fn wait_while(&mut self, limit: Duration, is_waiting: impl Fn() -> bool) -> Result<(), Loss> {
         let started = Instant::now();
         while is_waiting() && started.elapsed() < limit {
-            self.take_news(CLEANUP_POLL)?;
+            self.handle_notification(CLEANUP_POLL)?;
         }
         Ok(())
     }
@@ -227,6 +247,7 @@ impl Guard {
         self.arrivals.note(number, recipient, boot_ns());
     }
 
+    /// Sends a signal to the command, unless the command has ended or has got the signal through its process group.
     fn pass_on(&mut self, sent: Sent) {
         let Sent { number, is_typed, .. } = sent;
         if STOP_SIGNALS.contains(&number) {
@@ -251,6 +272,7 @@ impl Guard {
             }
             return;
         }
+
         // Shells and `make` expect that their children get the signals of the keyboard too.
         let is_of_keyboard = KEYBOARD_SIGNALS.contains(&number);
         let receivers = if is_of_keyboard { stop_job(command) } else { vec![command] };
@@ -270,7 +292,8 @@ impl Guard {
         self.wake_after(number);
     }
 
-    /// A suspended command would never act on this signal, and keep the lock for ever. A running one may have paused its workers.
+    /// A suspended command would never act on this signal, and keep the lock for ever. A running command gets no SIGCONT,
+    /// because it may have paused its workers.
     fn wake_after(&self, number: c_int) {
         if STOP_SIGNALS.contains(&number) && self.command.is_some_and(is_stopped) {
             let job =
@@ -281,12 +304,18 @@ impl Guard {
 
     /// A shell that a signal ends leaves its current step running. The lock stays while that step cleans up.
     fn end_leftovers(&mut self) -> Result<(), Loss> {
+        assert!(
+            self.command.is_none(),
+            "the guard must not end the processes of a running command that has the lock"
+        );
+
         // The signal that has ended the command can still be on its way here.
         let is_just_passed_on = self.last_stop.is_some_and(|last| !last.is_for_group);
         if !is_just_passed_on {
             self.wait_while(Duration::from_nanos(2 * WAIT_NS), has_children)?;
         }
         self.finish_arrivals()?;
+
         let limit = CLEANUP_MIN.max(Duration::from_nanos(self.grace_ns));
         let group = self.group;
         let interrupted = std::mem::take(&mut self.interrupted);
@@ -302,6 +331,7 @@ impl Guard {
         self.wait_while(limit, || {
             has_children() && find_descendants().iter().any(|it| is_cleaning_up(it.pid))
         })?;
+
         let terminated = terminate_descendants();
         if !terminated.is_empty() {
             let processes = describe(&terminated);
@@ -310,6 +340,7 @@ impl Guard {
                  `timeout`, it can arrive twice"
             ));
         }
+
         self.wait_while(limit, has_children)?;
         if has_children() {
             let processes = describe(&find_descendants());
@@ -324,7 +355,7 @@ impl Guard {
     }
 }
 
-/// Nothing shows whether the command is a shell, which needs this, or a wrapper such as `timeout`.
+/// Nothing shows whether the command is a shell, whose children need the signal, or a wrapper such as `timeout`.
 fn warn_of_children(command: Pid, number: c_int) {
     if !list_children(command).is_empty() {
         print_stderr(format_args!(
@@ -344,27 +375,31 @@ fn open_socket(descriptor: RawFd) -> Result<UnixStream, Failure> {
     Ok(socket)
 }
 
-fn read_orders(holder: UnixStream, news: Sender<News>) {
+fn read_orders(holder: UnixStream, notifications: Sender<Notification>) {
     std::thread::spawn(move || {
-        receive(&holder).try_for_each(|order| news.send(News::Order(order)))?;
-        news.send(News::HolderEnded)
+        receive(&holder).try_for_each(|order| notifications.send(Notification::Order(order)))?;
+        notifications.send(Notification::HolderEnded)
     });
 }
 
 fn report_signals(
     mut numbers: impl Iterator<Item = c_int> + Send + 'static,
     recipient: Recipient,
-    news: Sender<News>,
+    notifications: Sender<Notification>,
 ) {
-    std::thread::spawn(move || numbers.try_for_each(|number| news.send(News::Signal(number, recipient))));
+    std::thread::spawn(move || {
+        numbers.try_for_each(|number| notifications.send(Notification::Signal { number, recipient }))
+    });
 }
 
 /// Orphans of the command become children of the guard, so it waits for all of them.
-fn reap_children(command: Pid, news: Sender<News>) {
+fn reap_children(command: Pid, notifications: Sender<Notification>) {
     std::thread::spawn(move || {
         loop {
             match process::wait(WaitOptions::empty()) {
-                Ok(Some((pid, status))) if pid == command => return news.send(News::CommandEnded(status)),
+                Ok(Some((pid, status))) if pid == command => {
+                    return notifications.send(Notification::CommandEnded(status));
+                }
                 Ok(_) | Err(Errno::INTR) => {}
                 // The main thread has ended the command, and reaped it.
                 Err(_) => return Ok(()),

@@ -1,10 +1,14 @@
-//! `tercet lock`.
+//! `tercet lock` runs a command while it holds a lock in the cluster.
+//!
+//! A lock that is not renewed expires, and another program can take it. The command must have ended by then.
 //!
 //! ```text
 //! tercet lock ══ deadlines, signals ══▶ guard ─▶ a waiting parent ─▶ the command ─▶ its processes
 //! ```
 //!
-//! This process holds the lock. The guard is another process, so it ends the command also if this one is killed or frozen.
+//! This process holds the lock. The guard is another process, so it ends the command also if this process is killed or frozen.
+//! After each renewal, this process sends the new deadline to the guard. It releases the lock when the guard has ended.
+//! `spawn.rs` explains the waiting parent.
 
 mod arrivals;
 pub mod guard;
@@ -82,6 +86,7 @@ pub fn run(options: &LockOptions) -> Outcome {
     let (socket, socket_of_guard) = UnixStream::pair()?;
     let received = Received::pass_on(socket.try_clone()?)?;
     let lock = Arc::new(acquire(options, &received.interrupt).inspect_err(|_| received.end_if_fatal())?);
+
     let socket_for_renewals = socket.try_clone()?;
     let mut had_sigint_while_running = false;
     let ending = start_guard(options, lock.token(), socket_of_guard)
@@ -94,6 +99,8 @@ pub fn run(options: &LockOptions) -> Outcome {
             send(&socket, Order::Finish { has_stop });
             wait_for_guard(guard, ended)
         });
+
+    // The lock is released before an error of the guard is returned.
     let released = lock.release();
     let status = match ending? {
         Ending::Command(status) => status,
@@ -107,6 +114,7 @@ pub fn run(options: &LockOptions) -> Outcome {
     if let Err(error) = &released {
         print_stderr(format_args!("tercet: {error}"));
     }
+
     let has_killed_command = had_sigint_while_running && status.signal() == Some(libc::SIGINT);
     if has_killed_command || received.take_sigint() {
         signals::end_by(libc::SIGINT);
@@ -135,6 +143,7 @@ fn acquire(options: &LockOptions, interrupt: &Interrupt) -> Result<Lock, Failure
     })
 }
 
+/// Starts a thread that sends each new deadline of the lock to the guard, and at the end the loss of the lock.
 fn report_renewals(lock: Arc<Lock>, guard: UnixStream, guard_id: Pid) {
     std::thread::spawn(move || {
         let mut known_ns = None;
@@ -169,7 +178,7 @@ fn wait_for_guard(mut guard: Child, ended: Option<CommandEnded>) -> Result<Endin
     match (ended, status.signal()) {
         (Some(ended), _) if status.success() => Ok(Ending::Command(ExitStatus::from_raw(ended.status))),
         (_, None) => Ok(Ending::Guard(to_exit_code(status))),
-        // The guard handles these before it starts the command. So a signal for the whole group came even earlier.
+        // The guard handles these signals before it starts the command. So a signal for the whole group came even earlier.
         (_, Some(number)) if signals::list_passed().contains(&number) => Ok(Ending::Command(status)),
         (_, Some(_)) => {
             let line = match kill_descendants() {

@@ -1,4 +1,7 @@
 //! Finds and ends the processes of a command. A process group would miss those that have left it, so this follows their parents.
+//!
+//! The caller adopts orphans, so each process of the command stays its descendant in `/proc`. Processes can fork during the search. So
+//! they first get SIGSTOP, then the real signal, and then SIGCONT.
 
 use std::ffi::{CStr, c_int};
 use std::time::{Duration, Instant};
@@ -46,13 +49,15 @@ pub fn describe(processes: &[Process]) -> String {
 }
 
 /// The processes that run after SIGKILL. The list is empty if `/proc` hides them.
-pub struct Survivors(Vec<Process>);
+pub struct Survivors {
+    processes: Vec<Process>,
+}
 
 impl fmt::Display for Survivors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.len() {
-            ..=1 => write!(f, "{} of the command still runs; end it", describe(&self.0))?,
-            _ => write!(f, "{} of the command still run; end them", describe(&self.0))?,
+        match self.processes.len() {
+            ..=1 => write!(f, "{} of the command still runs; end it", describe(&self.processes))?,
+            _ => write!(f, "{} of the command still run; end them", describe(&self.processes))?,
         }
         write!(f, ". If the command changes its user, run `tercet lock` as that user")
     }
@@ -63,7 +68,7 @@ pub fn adopt_orphans() -> io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
-/// Returns the processes that belong to another user.
+/// Sends a signal to each process. Returns the processes that did not get it, because they belong to another user.
 pub fn send_to_all<'a>(pids: impl Iterator<Item = &'a Pid>, number: c_int) -> Vec<Pid> {
     pids.copied().filter(|pid| !send_signal(*pid, number)).collect()
 }
@@ -75,7 +80,7 @@ fn send_signal(pid: Pid, number: c_int) -> bool {
     result == 0 || io::Error::last_os_error().kind() != io::ErrorKind::PermissionDenied
 }
 
-/// Threads that end meanwhile are left out.
+/// Reads this file in `/proc` for each thread of a process. Threads that end meanwhile are left out.
 fn read_of_threads(pid: Pid, file: &str) -> impl Iterator<Item = Vec<u8>> {
     let threads =
         fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
@@ -119,7 +124,8 @@ pub fn has_child(pid: Pid) -> bool {
 
 /// Stops the wanted descendants of `root`, and returns them with parents first.
 ///
-/// All must have a signal before one runs again. Otherwise the reader of a pipe can succeed, because its writer has died.
+/// All processes must have their signal before any process runs again.
+/// Otherwise the reader of a pipe can succeed, because its writer has died.
 fn stop_below(root: Pid, is_wanted: impl Fn(Pid) -> bool) -> Vec<Pid> {
     let mut tree = vec![root];
     // A process can finish a `fork` after its SIGSTOP was sent. The second pass finds that child.
@@ -148,9 +154,8 @@ pub fn terminate_descendants() -> Vec<Process> {
     // A nested `tercet lock` passes the signal on to its own command.
     let mut nested = Vec::new();
     for Process { pid, parent, name } in &descendants {
-        if nested.contains(parent)
-            || (name.as_bytes() == GUARD_NAME.to_bytes() && *parent != process::getpid())
-        {
+        let is_nested_guard = || name.as_bytes() == GUARD_NAME.to_bytes() && *parent != process::getpid();
+        if nested.contains(parent) || is_nested_guard() {
             nested.push(*pid);
         }
     }
@@ -173,16 +178,16 @@ pub fn end_descendants(kill_ns: u64) -> Result<(), Survivors> {
 
 pub fn kill_descendants() -> Result<(), Survivors> {
     let started = Instant::now();
-    let mut vain_searches = 0;
+    let mut searches_without_kill = 0;
     // A process can start another one between the search and the signal.
     while has_children() {
         let descendants = stop_descendants();
         let killed = descendants.iter().filter(|it| send_signal(it.pid, libc::SIGKILL)).count();
-        vain_searches += usize::from(killed == 0);
+        searches_without_kill += usize::from(killed == 0);
         std::thread::sleep(POLL_INTERVAL);
-        let is_hopeless = vain_searches >= VAIN_SEARCHES_MAX || started.elapsed() > KILL_TIMEOUT;
+        let is_hopeless = searches_without_kill >= VAIN_SEARCHES_MAX || started.elapsed() > KILL_TIMEOUT;
         if is_hopeless && has_children() {
-            return Err(Survivors(descendants));
+            return Err(Survivors { processes: descendants });
         }
     }
     Ok(())

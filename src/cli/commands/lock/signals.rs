@@ -1,4 +1,7 @@
 //! The signals that `tercet lock` gets, and passes on to its command.
+//!
+//! If such a signal simply ended `tercet lock`, the command would lose the lock during its cleanup. So this file installs handlers, and
+//! sends each signal to the guard as an order. The guard decides whether the command still needs the signal.
 
 use std::ffi::c_int;
 use std::io::{self, BufReader, Read, Write};
@@ -16,7 +19,7 @@ use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
 use crate::cli::terminal::output::{flush_stderr, print_stderr};
 use crate::client::system::boot_ns;
 
-/// These ask the command to end.
+/// These signals ask the command to end.
 pub const STOP_SIGNALS: [c_int; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 pub const KEYBOARD_SIGNALS: [c_int; 2] = [SIGINT, SIGQUIT];
 
@@ -45,7 +48,7 @@ pub fn read_numbers(source: impl Read) -> impl Iterator<Item = c_int> {
     BufReader::new(source).bytes().map_while(Result::ok).map(c_int::from)
 }
 
-/// The kernel also sends these two for the writes of this process, so they are not passed on.
+/// The kernel also sends SIGPIPE and SIGXFSZ for the writes of this process, so they are not passed on.
 fn warn_of_write_signals() -> io::Result<()> {
     let mut signals = SignalsInfo::<WithOrigin>::new([libc::SIGPIPE, libc::SIGXFSZ])?;
     std::thread::spawn(move || {
@@ -61,13 +64,14 @@ fn warn_of_write_signals() -> io::Result<()> {
     Ok(())
 }
 
-/// What this process has received so far.
+/// The signals that this process has received so far. Clones share them.
 #[derive(Clone, Default)]
 pub struct Received {
     /// Any signal ends the wait for the lock.
     pub interrupt: Interrupt,
     has_stop: Arc<AtomicBool>,
     has_sigint: Arc<AtomicBool>,
+    /// The first signal that must end this process if the command has not begun.
     fatal: Arc<OnceLock<c_int>>,
 }
 
@@ -81,11 +85,13 @@ impl Received {
             passed.iter().partition(|it| KEYBOARD_SIGNALS.contains(it));
         let mut of_keyboard = SignalsInfo::<WithOrigin>::new(of_keyboard)?;
         let others = receive_each(others)?;
+
         // The handler sets these flags, because the command can end before the thread runs.
         for number in passed.into_iter().filter(|number| STOP_SIGNALS.contains(number)) {
             let flag = if number == SIGINT { &received.has_sigint } else { &received.has_stop };
             signal_hook::flag::register(number, Arc::clone(flag))?;
         }
+
         let shared = received.clone();
         let socket = guard.try_clone()?;
         std::thread::spawn(move || others.for_each(|number| shared.report(number, false, &socket)));

@@ -28,7 +28,7 @@ const DESCRIPTORS_MAX: c_int = 1 << 14;
 
 pub struct Started {
     pub parent: Pid,
-    /// It becomes a child of the guard when it has ended.
+    /// The command becomes a child of the guard when it has ended.
     pub command: Pid,
     /// From this boot time on, the signals of a terminal reach the command.
     pub since_ns: u64,
@@ -40,7 +40,7 @@ pub fn start(words: &[OsString]) -> io::Result<Started> {
     adopt_orphans()?;
     let (to_command, to_guard) = UnixStream::pair()?;
     let (parent_signals, signals_out) = UnixStream::pair()?;
-    // `spawn` returns only when the command runs, and the guard must have left before.
+    // `spawn` returns only when the command runs, and the guard must have left the session before. So another thread does that.
     let leaving = std::thread::spawn(move || leave_session(&to_command));
     let mut command = Command::new(&words[0]);
     let handled = signals::list_passed();
@@ -49,12 +49,19 @@ pub fn start(words: &[OsString]) -> io::Result<Started> {
     let parent = Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?);
     // This closes the other end, in case the parent was killed.
     drop(command);
-    let (command, since_ns) = leaving.join().expect("the thread doesn't panic")?;
+    let Forked { command, since_ns } = leaving.join().expect("the thread doesn't panic")?;
     Ok(Started { parent, command, since_ns, parent_signals })
 }
 
-/// Returns the id of the command, and the boot time at which it may begin.
-fn leave_session(mut command: &UnixStream) -> io::Result<(Pid, u64)> {
+/// The command's process, before it runs its program.
+struct Forked {
+    command: Pid,
+    /// The boot time at which the guard has let the command begin.
+    since_ns: u64,
+}
+
+/// Waits until the command's process exists, moves the guard into a new session, and then lets the command begin.
+fn leave_session(mut command: &UnixStream) -> io::Result<Forked> {
     let mut bytes = [0; size_of::<libc::pid_t>()];
     command.read_exact(&mut bytes)?;
     let pid = Pid::from_raw(libc::pid_t::from_ne_bytes(bytes)).expect("the command has sent its id");
@@ -62,7 +69,7 @@ fn leave_session(mut command: &UnixStream) -> io::Result<(Pid, u64)> {
     let since_ns = boot_ns();
     // If this fails, a signal has ended the command, and the guard gets its status.
     let _ = command.write_all(&[1]);
-    Ok((pid, since_ns))
+    Ok(Forked { command: pid, since_ns })
 }
 
 /// Runs in the new parent, and returns only in the command's process.
@@ -81,6 +88,7 @@ fn fork_command(mut guard: &UnixStream, signals_out: RawFd, handled: &[c_int]) -
         libc::sigprocmask(libc::SIG_BLOCK, &raw const all, &raw mut before);
         (all, before)
     };
+
     // SAFETY: this process has one thread.
     let forked = unsafe { libc::fork() };
     if forked < 0 {
@@ -89,6 +97,8 @@ fn fork_command(mut guard: &UnixStream, signals_out: RawFd, handled: &[c_int]) -
     if let Some(command) = Pid::from_raw(forked) {
         wait_as_parent(command, &all, signals_out, handled);
     }
+
+    // Only the command's process gets here. It sends its id, and waits until the guard has left the session.
     process::set_parent_process_death_signal(Some(Signal::KILL))?;
     guard.write_all(&process::getpid().as_raw_nonzero().get().to_ne_bytes())?;
     handled.iter().copied().for_each(signals::restore_default);

@@ -1,4 +1,6 @@
-//! The archive of a data directory, for `tercet log verify` and `export`.
+//! Reads the archive of a data directory, which has the events of kept topics from before the log's start.
+//!
+//! `tercet log verify` reports its damage and gaps. `tercet log export` prints its events before the events of the log.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -20,7 +22,7 @@ pub(super) struct Checked {
     files: u64,
     bytes: u64,
     damage: Vec<String>,
-    /// The kept events before the log's start that it lacks.
+    /// The kept events before the log's start that the archive lacks.
     gaps: Vec<Span>,
 }
 
@@ -97,12 +99,13 @@ pub(super) fn export(
     offsets: &RangeInclusive<u64>,
     take: impl FnMut(Archived<'_>),
 ) -> Result<(), Failure> {
-    // The export of the log reports what is wrong with it.
+    // Errors of the log are ignored here, because the export of the log reports them.
     let has_rules = read_configuration(&RealDisk, data_dir, &read_options())
         .is_some_and(|configuration| !configuration.archive.rules.is_empty());
     if !has_rules && !group_dir(data_dir, GroupId(0)).join(ARCHIVE_NAME).exists() {
         return Ok(());
     }
+
     let mut needs =
         ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
     let _ = check(data_dir, &mut |entry, _| needs.note(entry));
@@ -111,6 +114,7 @@ pub(super) fn export(
         // No entry shows where the log begins, so all archived events are wanted.
         needs.first_stored = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);
     }
+
     let span =
         Span::new(Offset(*offsets.start()), Offset(offsets.end().saturating_add(1)).min(needs.first_stored));
     warn_of_losses(&archive.rules().lost, span);

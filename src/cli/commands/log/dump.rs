@@ -93,7 +93,7 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex) -> Value {
             let json = |log_start: LogStart| json!({ "first_index": log_start.index.0, "first_offset": log_start.offset.0 });
             ("trim", entry.trim().map(json))
         }
-        EntryKind::ServiceState => ("state", entry.state_part().map(state_json)),
+        EntryKind::ServiceState => ("state", entry.state_part().map(|(part, bytes)| state_json(part, bytes))),
         EntryKind::Advance => ("positions", entry.positions().map(|positions| positions_json(&positions))),
     };
     match contents {
@@ -103,7 +103,7 @@ fn to_json(entry: &EntryView<'_>, commit_hint: LogIndex) -> Value {
     line
 }
 
-fn state_json((part, bytes): (StatePart, &[u8])) -> Value {
+fn state_json(part: StatePart, bytes: &[u8]) -> Value {
     json!({
         "producer_id": part.id.0,
         "next_offset": part.next_offset.0,
@@ -218,18 +218,20 @@ fn write_text(out: &mut impl Write, entry: &EntryView<'_>) -> io::Result<()> {
     let contents = contents.unwrap_or_else(|error| format!("damaged contents: {error}"));
     let chain = checksum_text(entry.chain());
     writeln!(out, "{index} term {term} {kind} {} bytes, chain {chain} {contents}", header.total_bytes)?;
+
     let Ok(events) = entry.events() else { return Ok(()) };
     for (offset, event) in &events {
         let producer = events.producers().get(event.producer_slot).map_or("?", |producer| producer.name);
         let topic = event.topic;
         let sequence = event.sequence;
         let bytes = event.body.len();
-        writeln!(out, "  {offset} {topic} '{producer}' #{sequence} {bytes} B: {}", shown(event.body))?;
+        writeln!(out, "  {offset} {topic} '{producer}' #{sequence} {bytes} B: {}", preview_body(event.body))?;
     }
     Ok(())
 }
 
-fn shown(body: &[u8]) -> String {
+/// The beginning of a body, escaped for one line.
+fn preview_body(body: &[u8]) -> String {
     let Ok(text) = std::str::from_utf8(body) else { return "(not UTF-8)".to_owned() };
     let mut shown: String = text.chars().take(SHOWN_CHARS).flat_map(char::escape_debug).collect();
     if text.chars().nth(SHOWN_CHARS).is_some() {

@@ -23,7 +23,7 @@ impl<W: Write> Export<W> {
         Self { out, offsets, uncommitted: 0, failure: None }
     }
 
-    /// Only counts the events of an entry that is not wanted.
+    /// Prints the entry's events that are in the range. Without `is_wanted`, it only counts them as uncommitted.
     pub fn entry(&mut self, entry: &EntryView<'_>, is_wanted: bool) {
         let Ok(events) = entry.events() else { return };
         let index = entry.header().index;
@@ -54,7 +54,9 @@ impl<W: Write> Export<W> {
             attributes: event.attributes,
             body: event.body,
         };
-        self.failure = self.failure.take().or_else(|| Printer::Json.print(&mut self.out, &event).err());
+        if self.failure.is_none() {
+            self.failure = Printer::Json.print(&mut self.out, &event).err();
+        }
     }
 
     /// Flushes the output. Returns how many events were left out because they may not be committed, or the first error.

@@ -2,6 +2,9 @@
 //!
 //! A file doesn't name its cluster or its history, so a node would serve the events of any file in its directory. The logs beside the
 //! two archives show whether they belong together.
+//!
+//! So the command compares the cluster ids and the histories of both logs first. Then it fills the gaps in the node's archive, while it
+//! holds the lock of the data directory.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -45,6 +48,7 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
     if of_input.identity.cluster_id != of_node.identity.cluster_id {
         return Err(refuse(input, "it is from another cluster, or from before a restore"));
     }
+
     let _lock = RealDisk.lock(&data_dir.join(LOCK_NAME), true).map_err(Failure::usage)?;
     let input_lineage = Lineage::read(input, of_input.commit_hint).map_err(NodeFailure::from)?;
     let node_lineage = Lineage::read(data_dir, of_node.commit_hint).map_err(NodeFailure::from)?;
@@ -61,6 +65,7 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
             next.prev()
         ));
     }
+
     let count = node::import_archive(&mut archive, needs.first_stored, input, of_input.commit_hint)?;
     output::print_stdout(format_args!(
         "imported the kept events of {}\n",

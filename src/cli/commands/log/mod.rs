@@ -74,6 +74,7 @@ pub fn verify(options: &LogOptions) -> Outcome {
         search.note(entry);
         needs.note(entry);
     });
+
     match checked.and_then(|report| check_hard_state(data_dir, report)) {
         Ok(report) => {
             for file in &report.recovery.damaged_checkpoints {
@@ -153,6 +154,7 @@ pub fn export(options: &ExportOptions) -> Outcome {
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone());
     let archived = archive::export(data_dir, &offsets, |archived| export.print(archived));
+
     let mut log_start = None;
     let checked = check(data_dir, &mut |entry, hint| {
         log_start.get_or_insert(entry.header().base_offset);
@@ -166,6 +168,7 @@ pub fn export(options: &ExportOptions) -> Outcome {
             ));
         }
     });
+
     if let (Some(from), Some(log_start)) = (options.from, log_start)
         && from.max(1) < log_start.0
     {

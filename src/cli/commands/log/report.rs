@@ -68,7 +68,7 @@ pub fn to_json(report: &VerifyReport) -> Value {
 
 /// The output of `log verify --json` for a damaged directory. `lost`: all ranges of unreadable entries.
 pub fn error_to_json(error: &CheckError, lost: &[LostRun]) -> Value {
-    let mut object = first_to_json(error);
+    let mut object = first_error_to_json(error);
     if !lost.is_empty() {
         object["lost"] = lost.iter().map(lost_to_json).collect();
     }
@@ -90,7 +90,7 @@ pub fn lost_to_text(lost: &[LostRun]) -> String {
     lost.iter().map(|run| format!("lost: {run}\n")).collect()
 }
 
-fn first_to_json(error: &CheckError) -> Value {
+fn first_error_to_json(error: &CheckError) -> Value {
     match error {
         CheckError::Contents { index, what } => {
             json!({ "ok": false, "error": what, "first_index": index.0, "last_index": index.0 })

@@ -1,4 +1,6 @@
-//! `tercet node`.
+//! `tercet node` runs one node until a signal arrives or the node fails.
+//!
+//! The node has its own threads. The main thread only watches it, reports its state to systemd, and stops it.
 
 mod notify;
 
@@ -51,11 +53,13 @@ pub fn run<D: Disk + Clone + 'static>(
     if let Some(mistake) = find_mistake(&settings.data_dir) {
         tracing::warn!("{mistake}");
     }
+
     let mut signals = node_signals()?;
     let mut service_manager = ServiceManager::from_environment();
     let node = extend(Node::builder(settings)).accept_loss(options.accept_loss).start_on(disk.clone())?;
     let monitor = node.monitor().clone();
     log_lines::set_leadership(move || monitor.leadership());
+
     let mut was_ready = false;
     let mut has_started = false;
     while signals.pending().next().is_none() && !node.has_stopped() {
@@ -74,6 +78,7 @@ pub fn run<D: Disk + Clone + 'static>(
         was_ready = is_ready;
         std::thread::sleep(if is_ready { POLL_INTERVAL } else { START_POLL_INTERVAL });
     }
+
     tracing::info!("stopping");
     service_manager.stopping();
     exit_at_second(signals);

@@ -4,9 +4,15 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::{Duration, Instant};
 
+/// An unbound socket, and the address in `NOTIFY_SOCKET` to which it sends.
+struct NotifySocket {
+    socket: UnixDatagram,
+    address: SocketAddr,
+}
+
 /// The service manager that has started this process. Without one, all calls do nothing.
 pub struct ServiceManager {
-    socket: Option<(UnixDatagram, SocketAddr)>,
+    socket: Option<NotifySocket>,
     /// Time between two signs of life.
     watchdog_interval: Option<Duration>,
     last_ping: Instant,
@@ -28,19 +34,19 @@ impl ServiceManager {
             let socket = UnixDatagram::unbound()?;
             // A service manager that reads nothing must not block the node.
             socket.set_nonblocking(true)?;
-            Ok::<_, std::io::Error>((socket, address))
+            Ok::<_, std::io::Error>(NotifySocket { socket, address })
         };
         Self {
             socket: path.and_then(|path| open(path).ok()),
-            // Two chances before the timeout.
+            // Two pings fit before the timeout, so one lost ping does no harm.
             watchdog_interval: watchdog_timeout.map(|timeout| timeout / 3),
             last_ping: Instant::now(),
         }
     }
 
     fn send(&self, state: &str) {
-        if let Some((socket, address)) = &self.socket {
-            // Without an answer, the service manager acts by itself.
+        if let Some(NotifySocket { socket, address }) = &self.socket {
+            // If the message is lost, the service manager's own timeout applies.
             let _ = socket.send_to_addr(state.as_bytes(), address);
         }
     }
@@ -53,7 +59,7 @@ impl ServiceManager {
         self.send("STOPPING=1");
     }
 
-    /// Call it often while the node works.
+    /// Sends a sign of life if one is due. Call this often while the node works.
     pub fn ping(&mut self) {
         if self.watchdog_interval.is_some_and(|interval| self.last_ping.elapsed() >= interval) {
             self.last_ping = Instant::now();

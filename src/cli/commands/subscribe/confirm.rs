@@ -1,4 +1,9 @@
 //! `subscribe --confirm`: a program confirms each event with a line on stdin.
+//!
+//! A program can read an event from the pipe and then fail. So the command prints one event, and waits for the line before it counts
+//! the event as done. A line that arrives before the event was read is an error, because it would confirm the wrong event.
+//!
+//! Storing the consumer's position after each event would slow a fast program. So stores take at most about a tenth of the time.
 
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
@@ -17,19 +22,25 @@ const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 /// Between two stored positions, events are done for this many times as long as it takes to store one.
 const STORE_INTERVAL: u32 = 9;
 
+/// The last time that the position was stored in the cluster.
+#[derive(Clone, Copy)]
+struct LastStore {
+    ended: Instant,
+    took: Duration,
+}
+
 /// The lines on stdin.
 #[derive(Default)]
 pub struct Confirmations {
     /// The offset of the printed event that has no line yet.
     unconfirmed: Option<u64>,
-    /// When the position was stored last, and how long that took.
-    stored: Option<(Instant, Duration)>,
+    last_store: Option<LastStore>,
 }
 
 impl Confirmations {
     /// The event at this offset is printed next. A line that is there before would confirm it too early, and each later one too.
     pub fn expect(&mut self, offset: u64) -> Result<(), Failure> {
-        // Not every kind of file knows this.
+        // Not every kind of file can report its unread bytes.
         if ioctl_fionread(io::stdin()).unwrap_or(0) > 0 {
             return Err(explain_early_line(offset));
         }
@@ -50,12 +61,13 @@ impl Confirmations {
             true => end("the reader of stdout has ended"),
             false => explain_write_error(&error),
         })?;
+
         let stdin = io::stdin();
         let stdout = io::stdout();
         let mut byte = [0];
         while byte != *b"\n" {
             interrupt.check()?;
-            // Errors are always reported.
+            // `poll` reports a closed stdout even without flags.
             let mut polled = [PollFd::new(&stdin, PollFlags::IN), PollFd::new(&stdout, PollFlags::empty())];
             retry_on_intr(|| poll(&mut polled, Some(&WAIT))).map_err(io::Error::from)?;
             let [has_input, is_closed] = polled.map(|polled| !polled.revents().is_empty());
@@ -70,16 +82,18 @@ impl Confirmations {
                 return Err(end("the reader of stdout has ended"));
             }
         }
+
+        // If the event is still in the pipe, the line can't be its confirmation.
         if unread_bytes()?.unwrap_or(0) > 0 { Err(explain_early_line(offset)) } else { Ok(true) }
     }
 
     /// The events before this offset are done. If another program has opened the consumer during a pause, this notices it.
     pub fn store(&mut self, offset: u64, source: &mut Source) -> Result<(), Failure> {
         source.finish_before(offset);
-        if self.stored.is_none_or(|(at, took)| at.elapsed() >= STORE_INTERVAL * took) {
+        if self.last_store.is_none_or(|last| last.ended.elapsed() >= STORE_INTERVAL * last.took) {
             let started = Instant::now();
             source.store()?;
-            self.stored = Some((Instant::now(), started.elapsed()));
+            self.last_store = Some(LastStore { ended: Instant::now(), took: started.elapsed() });
         }
         Ok(())
     }

@@ -1,4 +1,10 @@
-//! `tercet subscribe`.
+//! `tercet subscribe` prints committed events in order. With `--consumer`, it also stores its position in the cluster.
+//!
+//! A successful write to a pipe doesn't show that the reader has the event. If the position followed the writes, a reader that ends
+//! early would lose all events in the pipe. So events count as done only when the pipe is empty and still open. With `--confirm`, they
+//! count when the reader has confirmed them (`confirm.rs`).
+//!
+//! After a failed write, the position doesn't pass the unread events, so the next run repeats them.
 
 mod confirm;
 mod source;
@@ -100,11 +106,11 @@ impl SubscribeOptions {
 
 /// The longest time without a connection, or without progress towards `--until-end`.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same until a note says why `--until-end` waits.
+/// After this time without progress, a note says why the command waits.
 const NOTE_AFTER: Duration = Duration::from_secs(2);
 /// The longest poll. Signals end it early.
 const WAIT: Duration = Duration::from_millis(500);
-/// The same with `--until-end`: the position can reach the end without another event.
+/// The longest poll with `--until-end`: the position can reach the end without another event.
 const END_WAIT: Duration = Duration::from_millis(20);
 /// Events to print before the next look at signals.
 const BURST: usize = 256;
@@ -115,12 +121,13 @@ const SETTLE_TIME: Duration = Duration::from_millis(100);
 pub fn run(options: &SubscribeOptions) -> Outcome {
     let from = ReadFrom::parse("--from", options.from.as_deref().unwrap_or("earliest"))?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet subscribe", NO_PROGRESS_TIMEOUT)?;
-    // The library would print it as a line of a log.
+    // Otherwise the library would print these warnings as lines of a log.
     options
         .topic
         .iter()
         .filter_map(|filter| crate::client::take_filter_warning(filter))
         .for_each(crate::cli::terminal::output::print_stderr);
+
     let interrupt = Interrupt::install(GRACE)?;
     if options.count == Some(0) {
         if options.consumer.is_some() {
@@ -138,6 +145,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     {
         return Ok(ExitCode::SUCCESS);
     }
+
     let from = from.check(&cluster)?;
     interrupt.check()?;
     let (mut source, end) = Source::open(options, &cluster, from)?;
@@ -157,7 +165,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         end,
         failure: None,
         last_progress: Instant::now(),
-        is_noted: false,
+        has_explained_wait: false,
         next_offset: 0,
     };
     let outcome = match output.run(&cluster, &mut source, &interrupt) {
@@ -169,6 +177,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         }
         outcome => outcome,
     };
+
     if options.confirm {
         // Exactly the confirmed events are done, whatever has ended.
         source.finish_before(output.next_offset);
@@ -184,7 +193,8 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     if is_broken_pipe(&error) { Ok(ExitCode::SUCCESS) } else { Err(explain_write_error(&error)) }
 }
 
-/// Stores a consumer's position. After missing events, the leader is there to take it, so that doesn't depend on the short wait of a drop.
+/// Stores a consumer's position. It does so also after an error about missing events: the leader is reachable then, and
+/// dropping the consumer would wait only briefly for the store.
 fn close(
     source: &mut Source,
     outcome: Result<(), Failure>,
@@ -238,8 +248,8 @@ struct Output {
     /// When the position last changed.
     last_progress: Instant,
     /// A note has said why there is no progress.
-    is_noted: bool,
-    /// Every event before it was printed, and confirmed if necessary, or doesn't match.
+    has_explained_wait: bool,
+    /// Every event before this offset was printed, and confirmed if necessary, or doesn't match.
     next_offset: u64,
 }
 
@@ -264,6 +274,7 @@ impl Output {
                     continue;
                 }
             }
+
             let position = source.position();
             // Flushes the output before it waits for more events.
             if !self.print_next(source, Duration::ZERO)? && source.position() == position {
@@ -278,16 +289,19 @@ impl Output {
                 self.print_next(source, self.end.until_question().map_or(wait, |pause| pause.min(wait)))?;
             }
             self.confirm(source, interrupt)?;
+
+            // Position 0 means that the consumer stands by, which is no lack of progress.
             if source.position() != position || position == 0 {
                 self.last_progress = Instant::now();
-                self.is_noted = false;
+                self.has_explained_wait = false;
             } else if let Some(end) = self.end.committed_last() {
                 self.check_progress(end, source.last_offset().unwrap_or(0))?;
             } else if let Some(end) = source.last_offset()
                 && position > end + 1
                 && self.last_progress.elapsed() > NOTE_AFTER
-                && !std::mem::replace(&mut self.is_noted, true)
+                && !self.has_explained_wait
             {
+                self.has_explained_wait = true;
                 print_stderr(format_args!("tercet: {}", explain_start_beyond_end(position, end)));
             }
         }
@@ -306,8 +320,8 @@ impl Output {
                 format!("no progress within {NO_PROGRESS_TIMEOUT:?}: {reason}"),
             ));
         }
-        if waited > NOTE_AFTER && !self.is_noted {
-            self.is_noted = true;
+        if waited > NOTE_AFTER && !self.has_explained_wait {
+            self.has_explained_wait = true;
             print_stderr(format_args!("tercet: waiting: {reason}"));
         }
         Ok(())
@@ -399,12 +413,12 @@ mod tests {
             end: super::End::NEVER,
             failure: None,
             last_progress: Instant::now(),
-            is_noted: false,
+            has_explained_wait: false,
             next_offset: 0,
         };
         output.last_progress -= 2 * NOTE_AFTER;
         output.check_progress(9, 5).unwrap();
-        assert!(output.is_noted);
+        assert!(output.has_explained_wait);
         output.last_progress -= NO_PROGRESS_TIMEOUT;
         let failure = output.check_progress(9, 5).unwrap_err();
         assert!(failure.code == 3 && failure.line.contains("offset 5 of 9"), "{}", failure.line);

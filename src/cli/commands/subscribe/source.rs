@@ -1,4 +1,6 @@
-//! Where the events come from.
+//! The source of the events of `tercet subscribe`: a subscriber, or with `--consumer` a consumer.
+//!
+//! Only a consumer has a position in the cluster. For a subscriber, the calls that store a position do nothing.
 
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ impl Source {
             let end = subscriber.take_end();
             return Ok((Self::Subscriber(Box::new(subscriber)), end));
         };
+
         let mut warnings = Vec::new();
         let end = cluster.find_read_end(&until, &mut warnings)?;
         print_warnings(&warnings);
@@ -101,7 +104,7 @@ impl Source {
     }
 }
 
-/// The events may be meant as a copy.
+/// The user may want to copy a table, but the log lacks the rows whose events retention has deleted.
 fn warn_of_deleted_rows(cluster: &Cluster, filters: &[&str]) {
     let is_kept =
         |name: &String| cluster.archive_state().is_ok_and(|it| it.rules.keeps_topic_from(name).0 == 1);

@@ -1,4 +1,7 @@
-//! `subscribe --from` with a time.
+//! Lets `subscribe --from TIME` wait if that time is in the future.
+//!
+//! Events carry the leader's time, and this machine's clock can differ. So the command asks the leader how long to wait, and asks again
+//! after the wait.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -22,7 +25,7 @@ pub fn wait_for_start(
     cluster: &Cluster,
     interrupt: &Interrupt,
 ) -> Result<bool, Failure> {
-    // It ignores --from.
+    // A known consumer ignores --from.
     let is_known_consumer =
         || options.consumer.as_ref().is_some_and(|name| cluster.consumer_status(name).is_ok());
     let mut is_explained = false;
@@ -36,12 +39,14 @@ pub fn wait_for_start(
             print_stderr("tercet: the time in --from is in the future, so there is no event to print");
             return Ok(false);
         }
-        if wait > SILENT_WAIT && !std::mem::replace(&mut is_explained, true) {
+        if wait > SILENT_WAIT && !is_explained {
+            is_explained = true;
             let left = age_text(wait);
             print_stderr(format_args!(
                 "tercet: waiting {left} for the time in --from; for all new events, use --from latest"
             ));
         }
+
         let due = Instant::now() + wait;
         while let Some(left) = due.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
             interrupt.check()?;

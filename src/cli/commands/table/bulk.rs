@@ -1,4 +1,7 @@
 //! The commands for many rows: `export`, `import`, `drop` and `delete --prefix`.
+//!
+//! An export is the table at one offset. An import or a deletion writes one event for each row, so it is not atomic. After a failure,
+//! the command says how far it has come, and whether it is safe to repeat.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -67,6 +70,7 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
         sort_timers(&mut rows);
         output::print_stderr(MOVING_TIMERS);
     }
+
     for row in &rows {
         write_row(&mut piece, row);
         if piece.len() >= PIECE_BYTES {
@@ -111,14 +115,16 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         ..Fields::default()
     };
     duplicates.fields = fields.into();
+
     let job = Job { topic: table, producer: None, first_sequence: 1, pace: None, interrupt };
     let bar = output::progress_bar("lines");
     let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job)
         .run_for_program(&mut |done| bar.set_position(done));
     bar.finish_and_clear();
     publisher.abandon();
+
     let lines = tally.acknowledged;
-    // In a pipe, that is the only sign of an export that has failed.
+    // In a pipe, an empty input is the only sign of an export that has failed.
     if outcome.is_ok() && lines + tally.skipped == 0 {
         return Err(Failure::usage("the input is empty, so nothing is imported; check the export"));
     }
@@ -157,6 +163,7 @@ fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> R
         }
         output::print_stdout(result + "\n")?;
     }
+
     let mut warnings = tally.imported_times.warnings();
     if is_complete && tally.duplicates > 0 {
         warnings.push(format!(

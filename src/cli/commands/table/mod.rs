@@ -1,4 +1,7 @@
-//! `tercet table`.
+//! `tercet table` reads, writes and watches the rows of the cluster's key-value store. `bulk.rs` has the commands for many rows.
+//!
+//! For `get` and for a write with a condition, the exit code 1 is an answer: no row, or the condition doesn't hold. So `reserve_code_1`
+//! gives their other failures another code.
 
 mod bulk;
 
@@ -181,6 +184,7 @@ pub fn run(command: &TableCommand) -> Outcome {
         Watch(_) | Import(_) => Interrupt::install_with(GRACE, "interrupted")?,
         Get { .. } | List { .. } | Export { .. } => Interrupt::install_with(Duration::ZERO, "interrupted")?,
     };
+
     match command {
         Put {
             row: RowOptions { table, key, cluster },
@@ -335,8 +339,9 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
         // If this fails, the next change ends the wait.
         let _ = waker.wake();
     });
+
     let mut out = Vec::new();
-    let mut warned = None::<Instant>;
+    let mut last_error = None::<Instant>;
     loop {
         let change = watcher.next(if out.is_empty() { Duration::MAX } else { Duration::ZERO });
         match &change {
@@ -352,10 +357,14 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
                 return Ok(());
             }
         }
+
         match change {
             Err(error) if error.is_temporary() && options.timeout.is_none() => {
                 // In one outage, the errors follow each other without a pause.
-                if warned.replace(Instant::now()).is_none_or(|last| last.elapsed() > timeout * 3 / 2) {
+                let previous_error = last_error.replace(Instant::now());
+                let is_new_outage =
+                    previous_error.is_none_or(|previous| previous.elapsed() > timeout * 3 / 2);
+                if is_new_outage {
                     output::print_stderr(format_args!(
                         "warning: {error}; the watch continues when a node answers"
                     ));
@@ -367,13 +376,15 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
 }
 
 fn write_line(out: &mut Vec<u8>, change: &Change) -> io::Result<()> {
-    let (name, key, value, offset): (_, &[u8], &[u8], _) = match change {
-        Change::Put(row) => ("put", &row.key, &row.value, row.offset),
-        Change::Delete { key, offset } => ("delete", key, &[], *offset),
-        Change::CaughtUp { offset } => ("caught_up", &[], &[], *offset),
+    let mut write_named = |name: &str, key: &[u8], value: &[u8], offset: u64| -> io::Result<()> {
+        write!(out, "{name}\t")?;
+        write_columns(out, key, value, offset)
     };
-    write!(out, "{name}\t")?;
-    write_columns(out, key, value, offset)
+    match change {
+        Change::Put(row) => write_named("put", &row.key, &row.value, row.offset),
+        Change::Delete { key, offset } => write_named("delete", key, &[], *offset),
+        Change::CaughtUp { offset } => write_named("caught_up", &[], &[], *offset),
+    }
 }
 
 fn write_columns(out: &mut Vec<u8>, key: &[u8], value: &[u8], offset: u64) -> io::Result<()> {

@@ -1,4 +1,5 @@
-//! Draws one frame.
+//! Draws one frame of `tercet top` from the collected samples: the summary, the rates, the nodes, their problems, and the latency. This
+//! file sends no requests.
 
 use std::time::SystemTime;
 
@@ -30,6 +31,7 @@ pub fn draw(frame: &mut Frame<'_>, history: &History) {
     let slowest = slowest_events(history);
     let details = stages.height().max(slowest.height()) as u16;
     let rows = sample.rows.len() as u16 + 1;
+
     let [summary, _, bars, _, nodes, notes, _, below] = Layout::vertical([
         Constraint::Length(2),
         Constraint::Length(1),
@@ -42,6 +44,7 @@ pub fn draw(frame: &mut Frame<'_>, history: &History) {
     ])
     .flex(Flex::Start)
     .areas(frame.area());
+
     frame.render_widget(summarize(history, sample), summary);
     draw_bars(frame, bars, history);
     frame.render_widget(list_nodes(history, sample), nodes);
@@ -90,7 +93,7 @@ fn summarize(history: &History, sample: &Sample) -> Text<'static> {
     let answers = sample.rows.iter().filter(|(_, row)| row.is_ok()).count();
     let nodes = format!("{answers} of {} nodes answer, {leader}", sample.rows.len());
     let change = &history.change;
-    let latency = measured(history).map_or_else(String::new, |stages| {
+    let latency = measured_stages(history).map_or_else(String::new, |stages| {
         let latency = stages.total();
         let [p50, p99, max] =
             [latency.p50_ns, latency.p99_ns, latency.max_ns].map(|ns| show::time(ns as f64));
@@ -183,7 +186,7 @@ fn to_text(rows: &[Vec<String>]) -> Text<'static> {
 }
 
 /// The times at the leader, if there were events.
-fn measured(history: &History) -> Option<&Stages> {
+fn measured_stages(history: &History) -> Option<&Stages> {
     history.change.stages.as_ref().filter(|stages| stages.total().count > 0)
 }
 
@@ -192,7 +195,7 @@ fn time_or_dash(ns: f64) -> String {
 }
 
 fn stages(history: &History) -> Text<'static> {
-    let Some(stages) = measured(history) else { return Text::default() };
+    let Some(stages) = measured_stages(history) else { return Text::default() };
     let mut table = stages.to_table();
     // The shortest time that is recorded is 1 ns.
     let nothing = [show::time(0.0), show::time(1.0)];

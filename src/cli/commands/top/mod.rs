@@ -1,4 +1,7 @@
 //! `tercet top`: the state of a cluster, live.
+//!
+//! One thread takes samples of the nodes. The main thread draws them and reads the keyboard. The command changes nothing in the
+//! cluster.
 
 mod draw;
 
@@ -39,7 +42,8 @@ pub struct TopOptions {
 /// How long a key press waits at most.
 const KEY_INTERVAL: Duration = Duration::from_millis(50);
 /// The size of a frame that is not printed to a terminal.
-const PRINTED_SIZE: (u16, u16) = (150, 200);
+const PRINTED_WIDTH: u16 = 150;
+const PRINTED_HEIGHT: u16 = 200;
 
 pub fn run(options: &TopOptions) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet top", ANSWER_TIMEOUT)?;
@@ -107,7 +111,7 @@ fn print_once(cluster: &Cluster, interval: Duration) -> Outcome {
     history.add(Sample::take(cluster)?);
     std::thread::sleep(interval);
     history.add(Sample::take(cluster)?);
-    output::print_stdout(format_args!("{}\n", draw_text(&history, PRINTED_SIZE)?))?;
+    output::print_stdout(format_args!("{}\n", draw_text(&history, PRINTED_WIDTH, PRINTED_HEIGHT)?))?;
     match history.last.filter(|sample| sample.answers().next().is_none()) {
         Some(sample) => Err(no_answer(&sample.rows)),
         None => Ok(ExitCode::SUCCESS),
@@ -115,7 +119,7 @@ fn print_once(cluster: &Cluster, interval: Duration) -> Outcome {
 }
 
 /// A frame of this width and height, as text.
-fn draw_text(history: &History, (width, height): (u16, u16)) -> Result<String, Failure> {
+fn draw_text(history: &History, width: u16, height: u16) -> Result<String, Failure> {
     let mut terminal = Terminal::new(TestBackend::new(width, height))
         .map_err(|error| Failure::new(crate::cli::terminal::exit::FAILED, error))?;
     let drawn = terminal.draw(|frame| draw::draw(frame, history));
@@ -140,7 +144,7 @@ mod tests {
         drop(listener);
         let mut history = History::default();
         history.add(Sample::take(&Cluster::at(&[address]).unwrap()).unwrap());
-        let text = draw_text(&history, (80, 24)).unwrap();
+        let text = draw_text(&history, 80, 24).unwrap();
         let words: Vec<&str> = text.split_whitespace().collect();
         let problem = history.problems[0].to_string();
         assert!(problem.len() > 80 && words.join(" ").contains(&problem), "'{problem}' is not in:\n{text}");

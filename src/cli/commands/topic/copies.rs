@@ -1,6 +1,15 @@
-//! What an erasure deletes, who has not read it, and which copies it leaves.
+//! Finds the events that an erasure deletes, the consumers that have not read them, and the copies that stay.
 //!
-//! The nodes know an erasure only by a hash, so they can't say any of this. The command reads the events instead.
+//! The nodes know an erasure only by a hash, so they can't say any of this. The command reads the events instead, and follows the links
+//! to their copies:
+//!
+//! * A delayed event has waited as a row in the table `tercet.later.TOPIC`. The delete of that row directly precedes the event, and
+//!   names the row's offset.
+//! * A dead letter names the topic and the offset of its event.
+//! * An event from `tercet consumer retry` names its dead letter.
+//!
+//! Retention can have deleted a link. Then equal keys or bodies are the only hint. This file only reads from the cluster. It also has
+//! the helpers that `topic keep` shares with `topic erase`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,7 +39,7 @@ pub fn list_names(names: impl ExactSizeIterator<Item = String>) -> String {
     if others == 0 { listed } else { format!("{listed} and {others} more") }
 }
 
-/// For offsets that no later command can find, because the erasure hides the link to them.
+/// Lists offsets without a limit. No later command can find them, because the erasure hides the link to them.
 pub fn list_all(offsets: &[u64]) -> String {
     Vec::from_iter(offsets.iter().map(u64::to_string)).join(", ")
 }
@@ -62,7 +71,7 @@ pub fn to_time(unix_ns: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_nanos(unix_ns)
 }
 
-/// Passes each stored event of a filter in this span to `take`. Like a read from `earliest`, it passes the missing ones.
+/// Passes each stored event of a filter in this span to `take`. Like a read from `earliest`, it skips missing events.
 fn visit_stored(
     cluster: &Cluster,
     filter: &str,
@@ -117,21 +126,41 @@ fn find_letter(event: &StoredEvent<'_>) -> Option<u64> {
     event.attributes.get(DEAD_LETTER_ATTRIBUTE).and_then(parse_offset)
 }
 
-/// The key and the body.
-fn to_content(event: &StoredEvent<'_>) -> (Option<Vec<u8>>, Vec<u8>) {
-    (event.attributes.get(KEY_ATTRIBUTE).map(<[u8]>::to_vec), event.body.to_vec())
+/// The parts of an event that its copies have too.
+#[derive(PartialEq, Eq)]
+struct Content {
+    key: Option<Vec<u8>>,
+    body: Vec<u8>,
+}
+
+fn to_content(event: &StoredEvent<'_>) -> Content {
+    Content { key: event.attributes.get(KEY_ATTRIBUTE).map(<[u8]>::to_vec), body: event.body.to_vec() }
+}
+
+/// The event that the user has named by its offset.
+struct NamedEvent {
+    content: Content,
+    /// `consumer retry` has published the event.
+    is_copy: bool,
+}
+
+/// A dead letter that may contain an event of the target.
+struct CandidateLetter {
+    topic: String,
+    /// The letter from which its event was retried. If this is set, the candidate counts only if that letter counts.
+    earlier: Option<u64>,
 }
 
 /// The stored events that an erasure would delete.
 #[derive(Default)]
 pub struct Doomed {
     pub count: u64,
-    /// The earliest and the latest time at which one was written.
+    /// The earliest and the latest time at which such an event was written.
     pub first_unix_ns: u64,
     pub last_unix_ns: u64,
-    /// The last one in each partition of a shared consumer.
+    /// The offset of the last such event in each partition of a shared consumer.
     last_offsets: BTreeMap<usize, u64>,
-    /// The offsets of the rows in which they have waited as timers.
+    /// The offsets of the rows in which the events have waited as timers.
     pub timer_rows: Vec<u64>,
     /// If the user has named the offset of a timer: the offset of the event that this timer has published.
     pub fired_at: Option<u64>,
@@ -140,16 +169,17 @@ pub struct Doomed {
     /// The body of a delayed event whose row is not known any more, and the rows of timers with the same body.
     unlinked_body: Option<Vec<u8>>,
     pub similar_rows: Vec<u64>,
-    /// Why there can be more.
+    /// The error that has ended the count early, so that there can be more events.
     pub unreadable: Option<Error>,
 }
 
-/// Finds the row of a delayed event. Its offset is that at which it has fired, or that of its row, which its publisher has got.
+/// Finds the row of a delayed event. The user can name the offset of the fired event, or the offset of the row, which the
+/// publisher has got.
 fn find_timer_of_offset(
     cluster: &Cluster,
     table: &str,
     offset: u64,
-    doomed: &mut Doomed,
+    to_erase: &mut Doomed,
 ) -> Result<(), Error> {
     let mut rows = BTreeSet::new();
     let mut wanted_row = offset;
@@ -163,17 +193,17 @@ fn find_timer_of_offset(
         if row.offset + 1 == offset {
             wanted_row = fired_row.unwrap_or(offset);
         } else if fired_row == Some(offset) {
-            doomed.fired_at = Some(row.offset + 1);
+            to_erase.fired_at = Some(row.offset + 1);
         }
     })?;
-    doomed.timer_rows.extend(rows.get(&wanted_row));
+    to_erase.timer_rows.extend(rows.get(&wanted_row));
     Ok(())
 }
 
 /// A timer gets a further row each time that it is moved. Adds those with the name and the body of this row.
-fn find_moved_rows(cluster: &Cluster, table: &str, own_row: u64, doomed: &mut Doomed) -> Result<(), Error> {
+fn find_moved_rows(cluster: &Cluster, table: &str, own_row: u64, to_erase: &mut Doomed) -> Result<(), Error> {
     let row = Target { topic: table, erased: Erased::Offset(Offset(own_row)) };
-    let Some((name, body)) = row.find_event(cluster, to_content)? else { return Ok(()) };
+    let Some(Content { key: name, body }) = row.find_event(cluster, to_content)? else { return Ok(()) };
     let mut moved = Vec::new();
     let mut has_ended = false;
     visit_stored(cluster, table, WHOLE_LOG, |row| {
@@ -190,13 +220,13 @@ fn find_moved_rows(cluster: &Cluster, table: &str, own_row: u64, doomed: &mut Do
                 has_ended = true;
                 let fired_row = row.attributes.get(EXPIRED_ATTRIBUTE).and_then(parse_offset);
                 if fired_row.is_some_and(|fired| moved.contains(&fired)) {
-                    doomed.fired_at = Some(row.offset + 1);
+                    to_erase.fired_at = Some(row.offset + 1);
                 }
             }
         }
     })?;
-    // Only the own row leads to them, so it is erased last.
-    doomed.timer_rows.splice(..0, moved);
+    // A repeated command finds the moved rows only through `own_row`, so that row is erased last.
+    to_erase.timer_rows.splice(..0, moved);
     Ok(())
 }
 
@@ -241,7 +271,7 @@ impl Target<'_> {
         }
     }
 
-    /// The offsets at which its events can be.
+    /// The offsets at which the target's events can be.
     fn span(&self) -> Span {
         match self.erased {
             Erased::Offset(offset) => Span::new(offset, Offset(offset.0.saturating_add(1))),
@@ -262,44 +292,45 @@ impl Target<'_> {
         Ok(found)
     }
 
-    /// The table in which its delayed events wait. `None`: the topic is too long for timers.
+    /// The table in which the topic's delayed events wait. `None`: the topic is too long for timers.
     pub fn timer_table(&self) -> Option<String> {
         Some(format!("{LATER_PREFIX}{}", self.topic)).filter(|table| validate_topic(table).is_ok())
     }
 
-    /// Its stored events from the offset `first` on.
+    /// Counts the target's stored events from the offset `first` on.
     pub fn find_events(&self, cluster: &Cluster, first: Offset) -> Result<Doomed, Error> {
-        let mut doomed = Doomed::default();
-        match self.count_events(cluster, first, &mut doomed) {
+        let mut to_erase = Doomed::default();
+        match self.count_events(cluster, first, &mut to_erase) {
             Err(error @ (Error::Trimmed { .. } | Error::ReadFailed { .. } | Error::NoProgress { .. })) => {
-                doomed.unreadable = Some(error);
+                to_erase.unreadable = Some(error);
             }
             counted => counted?,
         }
-        Ok(doomed)
+        Ok(to_erase)
     }
 
-    fn count_events(&self, cluster: &Cluster, first: Offset, doomed: &mut Doomed) -> Result<(), Error> {
+    fn count_events(&self, cluster: &Cluster, first: Offset, to_erase: &mut Doomed) -> Result<(), Error> {
         let Span { first: own_first, next } = self.span();
         visit_stored(cluster, self.topic, Span::new(first.max(own_first), next), |event| {
             if self.is_event(event) {
-                doomed.add(event);
+                to_erase.add(event);
             }
         })?;
+
         let Some(table) = self.timer_table() else { return Ok(()) };
         match self.erased_offset() {
             Some(offset) => {
-                find_timer_of_offset(cluster, &table, offset, doomed)?;
-                match doomed.timer_rows.first().copied() {
-                    Some(row) => find_moved_rows(cluster, &table, row, doomed)?,
-                    None => self.find_similar_rows(cluster, &table, doomed)?,
+                find_timer_of_offset(cluster, &table, offset, to_erase)?;
+                match to_erase.timer_rows.first().copied() {
+                    Some(row) => find_moved_rows(cluster, &table, row, to_erase)?,
+                    None => self.find_similar_rows(cluster, &table, to_erase)?,
                 }
             }
             None => visit_stored(cluster, &table, WHOLE_LOG, |row| {
                 // Without a key, the delete of a timer that has fired contains nothing of the event.
                 let is_empty = row.producer == TIMERS_PRODUCER && matches!(self.erased, Erased::All);
                 if !is_empty && self.matches(find_key_of_timer(row.attributes), None) {
-                    doomed.timer_rows.push(row.offset);
+                    to_erase.timer_rows.push(row.offset);
                 }
             })?,
         }
@@ -307,14 +338,14 @@ impl Target<'_> {
     }
 
     /// Only the delete of a timer links its event to its row. If that is deleted or erased, the body is the only hint.
-    fn find_similar_rows(&self, cluster: &Cluster, table: &str, doomed: &mut Doomed) -> Result<(), Error> {
+    fn find_similar_rows(&self, cluster: &Cluster, table: &str, to_erase: &mut Doomed) -> Result<(), Error> {
         let delayed_body =
             |event: &StoredEvent<'_>| (event.producer == TIMERS_PRODUCER).then(|| event.body.to_vec());
-        doomed.unlinked_body = self.find_event(cluster, delayed_body)?.flatten();
-        let Some(body) = &doomed.unlinked_body else { return Ok(()) };
+        to_erase.unlinked_body = self.find_event(cluster, delayed_body)?.flatten();
+        let Some(body) = &to_erase.unlinked_body else { return Ok(()) };
         visit_stored(cluster, table, Span::new(Offset(1), self.span().first), |row| {
             if row.producer != TIMERS_PRODUCER && row.body == body {
-                doomed.similar_rows.push(row.offset);
+                to_erase.similar_rows.push(row.offset);
             }
         })
     }
@@ -324,28 +355,28 @@ impl Target<'_> {
         &self,
         cluster: &Cluster,
         late: Span,
-        doomed: &mut Doomed,
+        to_erase: &mut Doomed,
     ) -> Result<u64, Error> {
-        let first = doomed.last_offsets.values().map(|last| last + 1).fold(late.first.0, u64::max);
-        let counted = doomed.count;
+        let first = to_erase.last_offsets.values().map(|last| last + 1).fold(late.first.0, u64::max);
+        let counted = to_erase.count;
         if first < late.next.0 {
             visit_events(cluster, self.topic, ReadFrom::At(StartAt::Offset(first)), late.next, |event| {
                 if self.is_event(event) {
-                    doomed.add(event);
+                    to_erase.add(event);
                 }
             })?;
         }
-        Ok(doomed.count - counted)
+        Ok(to_erase.count - counted)
     }
 
     /// The names of the timers that will publish such an event.
-    pub fn find_timers(&self, cluster: &Cluster, doomed: &Doomed) -> Result<Vec<String>, Error> {
+    pub fn find_timers(&self, cluster: &Cluster, to_erase: &Doomed) -> Result<Vec<String>, Error> {
         let can_have_timers = self.timer_table().is_some() && !self.topic.starts_with(LATER_PREFIX);
         if !can_have_timers {
             return Ok(Vec::new());
         }
         let timers = cluster.timers().list(self.topic, usize::MAX)?.into_iter();
-        let is_moved = |row| self.erased_offset().is_some() && doomed.timer_rows.contains(&row);
+        let is_moved = |row| self.erased_offset().is_some() && to_erase.timer_rows.contains(&row);
         let matching = timers
             .filter(|timer| self.matches(timer.key.as_deref(), Some(timer.offset)) || is_moved(timer.offset));
         Ok(matching.map(|timer| String::from_utf8_lossy(&timer.name).into_owned()).collect())
@@ -355,7 +386,7 @@ impl Target<'_> {
     pub fn find_dead_letters(
         &self,
         cluster: &Cluster,
-        doomed: &Doomed,
+        to_erase: &Doomed,
     ) -> Result<BTreeMap<String, Vec<u64>>, Error> {
         let retried_from = self.find_event(cluster, find_letter)?.flatten();
         // Other consumers can have letters of the same original, and retention may have deleted all that links them.
@@ -364,25 +395,29 @@ impl Target<'_> {
             retried.as_ref().is_some_and(|content| *content == to_content(letter))
                 && letter.attributes().any(|attribute| attribute == ("tercet.topic", self.topic.as_bytes()))
         };
-        // Each candidate has its topic. If it counts only as the letter of a retried copy, it also has the letter of that retry.
+
         let mut candidates = BTreeMap::new();
         let topics = cluster.topics("")?.into_iter().map(|topic| topic.name);
         for topic in topics.filter(|topic| topic.ends_with(DEAD_LETTER_SUFFIX)) {
             visit_stored(cluster, &topic, WHOLE_LOG, |letter| {
                 if retried_from == Some(letter.offset)
                     || has_same_original(letter)
-                    || self.is_in_letter(letter, doomed)
+                    || self.is_in_letter(letter, to_erase)
                 {
-                    candidates.insert(letter.offset, (topic.clone(), None));
+                    candidates.insert(letter.offset, CandidateLetter { topic: topic.clone(), earlier: None });
                 } else if let Some(earlier) = find_letter(letter).filter(|_| topic != self.topic) {
-                    candidates.insert(letter.offset, (topic.clone(), Some(earlier)));
+                    candidates.insert(
+                        letter.offset,
+                        CandidateLetter { topic: topic.clone(), earlier: Some(earlier) },
+                    );
                 }
             })?;
         }
+
         // Retention may have deleted the copy between two letters. The target can be the earlier letter itself.
         let mut linked = BTreeSet::from_iter(self.erased_offset());
         let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-        for (offset, (topic, earlier)) in candidates {
+        for (offset, CandidateLetter { topic, earlier }) in candidates {
             if earlier.is_none_or(|earlier| linked.contains(&earlier)) {
                 linked.insert(offset);
                 found.entry(topic).or_default().push(offset);
@@ -393,7 +428,7 @@ impl Target<'_> {
 
     /// The dead letter of a dead letter names several events, each by its topic and then its offset. A consumer of a table of
     /// timers can also give up the row in which the event waits.
-    fn is_in_letter(&self, letter: &StoredEvent<'_>, doomed: &Doomed) -> bool {
+    fn is_in_letter(&self, letter: &StoredEvent<'_>, to_erase: &Doomed) -> bool {
         let error = letter.attributes.get("tercet.error").unwrap_or_default();
         let dropped_key = self.long_key().filter(|_| error.starts_with(b"[attributes that did not fit"));
         let key = letter.attributes.get(KEY_ATTRIBUTE).or(dropped_key);
@@ -404,8 +439,8 @@ impl Target<'_> {
             if topic.strip_prefix(LATER_PREFIX.as_bytes()) == Some(self.topic.as_bytes()) {
                 let key = find_key_of_timer(letter.attributes).or(dropped_key);
                 return self.matches(key, offset)
-                    || offset.is_some_and(|row| doomed.timer_rows.contains(&row))
-                    || doomed.unlinked_body.as_deref() == Some(letter.body);
+                    || offset.is_some_and(|row| to_erase.timer_rows.contains(&row))
+                    || to_erase.unlinked_body.as_deref() == Some(letter.body);
             }
             topic == self.topic.as_bytes() && self.matches(key, offset)
         })
@@ -423,15 +458,18 @@ impl Target<'_> {
             return Ok(retried);
         }
         // The event or its dead letter may be gone. So either one shows the copies.
-        let erased = self.find_event(cluster, |event| (to_content(event), find_letter(event).is_some()))?;
+        let erased = self.find_event(cluster, |event| NamedEvent {
+            content: to_content(event),
+            is_copy: find_letter(event).is_some(),
+        })?;
         // Copies follow their original.
-        let is_original = matches!(erased, Some((_, false)));
+        let is_original = matches!(erased, Some(NamedEvent { is_copy: false, .. }));
         let span = if is_original { Span::new(self.span().first, NEVER) } else { WHOLE_LOG };
         let untraced_after = self.erased_offset().filter(|_| erased.is_none());
         visit_stored(cluster, self.topic, span, |event| {
             let letter = find_letter(event);
             let is_linked = letter.is_some_and(|letter| letters.values().flatten().any(|it| *it == letter));
-            let is_equal = erased.as_ref().is_some_and(|(content, is_copy)| {
+            let is_equal = erased.as_ref().is_some_and(|NamedEvent { content, is_copy }| {
                 (*is_copy || letter.is_some()) && *content == to_content(event)
             });
             if !self.is_event(event) && (is_linked || is_equal) {
@@ -515,7 +553,7 @@ impl Doomed {
         text
     }
 
-    /// The consumers and services that have not read all of them.
+    /// The consumers and services that have not read all of these events.
     pub fn find_unread_by(&self, cluster: &Cluster, topic: &str) -> Result<BTreeSet<String>, Error> {
         let mut names = BTreeSet::new();
         if let Some(last_row) = self.timer_rows.iter().max() {
@@ -526,7 +564,7 @@ impl Doomed {
         }
         for consumer in cluster.find_consumers_of(topic)? {
             let last = match split_partition(&consumer.name) {
-                // Any event that the command could not read may be one.
+                // Any event that the command could not read may be erased.
                 _ if self.unreadable.is_some() => cluster.last_offset()?,
                 Some(parts) => self.last_offsets.get(&parts.partition).copied(),
                 None => self.last_offsets.values().copied().max(),

@@ -1,4 +1,15 @@
-//! `tercet topic erase`.
+//! `tercet topic erase` deletes events before their time, and reports whether their last copy is gone.
+//!
+//! Entries of the log never change. So the command adds an erasure to the cluster's rules: the archives drop the events, and the log
+//! has them until it is trimmed. An erasure doesn't reach dead letters, rows of tables or waiting timers. A plain report of success
+//! would therefore mislead, and the command has these steps:
+//!
+//! 1. It counts the events, and warns of their copies and of consumers that have not read them (`copies.rs`).
+//! 2. With `--yes`, it stores the erasure. If a snapshot of the tables may have such an event, it also stores a note that the erasure
+//!    is incomplete.
+//! 3. It reports which members may still have a copy.
+//!
+//! Only `Target::erase` changes the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -60,7 +71,7 @@ fn parse_base64(text: &str) -> Result<OsString, String> {
     data_encoding::BASE64.decode(text.as_bytes()).map(OsString::from_vec).map_err(|error| error.to_string())
 }
 
-/// What else the user must know of an erasure.
+/// The consumers that an erasure affects, and the copies that it leaves. Each gives a warning.
 #[derive(Default)]
 struct Affected {
     unread_by: BTreeSet<String>,
@@ -81,8 +92,8 @@ struct Rows {
     has_search_failed: bool,
 }
 
-/// Warns if a search has failed.
-fn unless_failed<T: Default>(what: &str, found: Result<T, Error>) -> T {
+/// Returns the result of a search. If the search has failed, it warns and returns an empty result.
+fn default_with_warning<T: Default>(what: &str, found: Result<T, Error>) -> T {
     found.unwrap_or_else(|error| {
         output::print_stderr(format_args!("warning: cannot find {what}: {error}"));
         T::default()
@@ -94,14 +105,14 @@ fn quote(name: impl AsRef<str>) -> String {
 }
 
 impl Rows {
-    fn find(cluster: &Cluster, target: Target<'_>, doomed: &Doomed) -> Self {
+    fn find(cluster: &Cluster, target: Target<'_>, to_erase: &Doomed) -> Self {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
-        let timers = target.find_timers(cluster, doomed);
+        let timers = target.find_timers(cluster, to_erase);
         let has_table_row = target.has_table_row(cluster);
         Self {
             has_search_failed: timers.is_err() || has_table_row.is_err(),
-            timers: unless_failed("waiting timers with such an event", timers),
-            has_table_row: unless_failed("a table's row with such an event", has_table_row),
+            timers: default_with_warning("waiting timers with such an event", timers),
+            has_table_row: default_with_warning("a table's row with such an event", has_table_row),
         }
     }
 
@@ -125,25 +136,27 @@ impl Rows {
 }
 
 impl Affected {
-    fn find(cluster: &Cluster, target: Target<'_>, doomed: &Doomed) -> Self {
+    fn find(cluster: &Cluster, target: Target<'_>, to_erase: &Doomed) -> Self {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
-        let dead_letters =
-            unless_failed("dead letters with such an event", target.find_dead_letters(cluster, doomed));
+        let dead_letters = default_with_warning(
+            "dead letters with such an event",
+            target.find_dead_letters(cluster, to_erase),
+        );
         Self {
-            rows: Rows::find(cluster, target, doomed),
-            unread_by: unless_failed(
+            rows: Rows::find(cluster, target, to_erase),
+            unread_by: default_with_warning(
                 "the consumers of these events",
-                doomed.find_unread_by(cluster, target.topic),
+                to_erase.find_unread_by(cluster, target.topic),
             ),
-            retried: unless_failed(
+            retried: default_with_warning(
                 "retried copies of the event",
                 target.find_retried(cluster, &dead_letters),
             ),
             dead_letters,
-            fired_at: doomed.fired_at,
-            similar_rows: doomed.similar_rows.clone(),
-            other_topics: doomed.explain_other_topics(target.topic),
-            has_service: unless_failed(
+            fired_at: to_erase.fired_at,
+            similar_rows: to_erase.similar_rows.clone(),
+            other_topics: to_erase.explain_other_topics(target.topic),
+            has_service: default_with_warning(
                 "the cluster's service",
                 cluster.leader_status().map(|status| counter(&status, names::SERVICE_SAVED_AT) > 0),
             ),
@@ -151,15 +164,16 @@ impl Affected {
     }
 
     /// An erasure takes all events up to its own place in the log, also those that were written after they were counted.
-    fn add_late_events(&mut self, cluster: &Cluster, target: Target<'_>, late: Span, doomed: &mut Doomed) {
+    fn add_late_events(&mut self, cluster: &Cluster, target: Target<'_>, late: Span, to_erase: &mut Doomed) {
         let what = "the events that were written while this command ran, which are erased too";
-        let count = unless_failed(what, target.count_late_events(cluster, late, doomed));
+        let count = default_with_warning(what, target.count_late_events(cluster, late, to_erase));
         if count > 0 {
             output::print_stderr(format_args!(
                 "warning: this also erases {} written while the command ran",
                 counted(count, "event that was", "events that were")
             ));
-            let unread_by = unless_failed("their consumers", doomed.find_unread_by(cluster, target.topic));
+            let unread_by =
+                default_with_warning("their consumers", to_erase.find_unread_by(cluster, target.topic));
             let later = Self { unread_by: &unread_by - &self.unread_by, ..Self::default() };
             later.warn();
             self.unread_by.extend(unread_by);
@@ -235,15 +249,16 @@ impl Target<'_> {
         }
     }
 
+    /// Stores the erasure in the cluster, and returns the state afterwards.
     fn erase(
         &self,
         cluster: &Cluster,
-        doomed: &Doomed,
+        to_erase: &Doomed,
         affected: &mut Affected,
     ) -> Result<ArchiveState, Error> {
         // The nodes find a timer's row by its key, but not by the offset of its event. This erasure comes first, so it ends first.
         if let Some(table) = self.timer_table().filter(|_| matches!(self.erased, Erased::Offset(_))) {
-            for row in &doomed.timer_rows {
+            for row in &to_erase.timer_rows {
                 cluster.change_archive(ArchiveChange::erase(Erased::Offset(Offset(*row)).hash(&table)))?;
             }
         }
@@ -252,10 +267,13 @@ impl Target<'_> {
         cluster.change_archive(ArchiveChange::erase(hash))?;
         if !affected.rows.may_exist() {
             // The erasure also takes a row or a timer that was written after the first search.
-            affected.rows = Rows::find(cluster, *self, doomed);
+            affected.rows = Rows::find(cluster, *self, to_erase);
             affected.rows.warn();
         }
-        if may_be_saved || !doomed.similar_rows.is_empty() || affected.rows.may_exist() {
+
+        // The note keeps later runs from reporting that the last copy is gone.
+        let may_leave_copies = may_be_saved || !to_erase.similar_rows.is_empty() || affected.rows.may_exist();
+        if may_leave_copies {
             cluster.change_archive(ArchiveChange::erase(incomplete::hash_note(hash.selector)))?;
         }
         cluster.archive_state()
@@ -297,6 +315,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     let key = key.as_ref().or(key_base64.as_ref()).map(|key| Erased::Key(key.as_bytes()));
     let erased = key.or(offset.map(|offset| Erased::Offset(Offset(offset)))).unwrap_or(Erased::All);
     let target = Target { topic, erased };
+
     let mut state = cluster.archive_state()?;
     if !state.is_log_trimmed() {
         let text = "the log is never trimmed, so it would keep these events; first set log.retention_age or log.retention_bytes";
@@ -305,16 +324,18 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     if !yes {
         warn_if_limited(cluster);
     }
+
+    // Events before the end of an earlier erasure are not counted again.
     let earlier = target.find_erasure(&state);
     let counted_end = Offset(cluster.last_offset()?.unwrap_or(0) + 1);
-    let mut doomed = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
-    let mut affected = Affected::find(cluster, target, &doomed);
-    doomed.timer_rows.retain(|row| !target.is_timer_row_erased(Offset(*row), &state));
+    let mut to_erase = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
+    let mut affected = Affected::find(cluster, target, &to_erase);
+    to_erase.timer_rows.retain(|row| !target.is_timer_row_erased(Offset(*row), &state));
     target.refuse_waiting_timer(&affected.rows)?;
     if let Some(earlier) = earlier {
         // The erased events may be hidden by now, so each consumer that is before the erasure counts.
         let end = offset.map_or(earlier.before, |offset| Offset(offset).next());
-        affected.unread_by.extend(unless_failed(
+        affected.unread_by.extend(default_with_warning(
             "the consumers of these events",
             find_consumers_before(cluster, topic, end),
         ));
@@ -326,39 +347,45 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
              doesn't report that; upgrade all nodes to cluster version 9",
         );
     }
+
     // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
     let may_have_copies = earlier.is_some() || !find_holders(&state, None).is_empty();
-    if *yes && (doomed.may_exist() || may_have_copies) {
-        let erased = target.erase(cluster, &doomed, &mut affected);
-        state = erased.inspect_err(|error| warn_if_undecided(error, &doomed.describe(topic)))?;
+    if *yes && (to_erase.may_exist() || may_have_copies) {
+        let erased = target.erase(cluster, &to_erase, &mut affected);
+        state = erased.inspect_err(|error| warn_if_undecided(error, &to_erase.describe(topic)))?;
         let late =
             Span::new(counted_end, target.find_erasure(&state).map_or(counted_end, |erasure| erasure.before));
-        affected.add_late_events(cluster, target, late, &mut doomed);
+        affected.add_late_events(cluster, target, late, &mut to_erase);
     }
-    match (earlier, doomed.may_exist(), yes) {
-        (_, true, true) => output::print_stderr(format_args!("erasing {}", doomed.describe(topic))),
+
+    match (earlier, to_erase.may_exist(), yes) {
+        (_, true, true) => output::print_stderr(format_args!("erasing {}", to_erase.describe(topic))),
         (Some(_), false, true) => {
             output::print_stderr(format_args!(
                 "'{topic}' has no further such event. If the first erasure found none either, check the topic, and its key or offset"
             ));
         }
         (None, true, false) => {
-            let events = doomed.describe(topic);
+            let events = to_erase.describe(topic);
             return Err(Failure::usage(format!("this deletes {events}, for ever; to do that, add --yes")));
         }
         (None, false, true) => {
-            let mut line = format!("'{topic}' has no such event; check the topic, and its key or offset");
-            if offset.is_some() {
-                line += ". A delayed event has a later offset than its publisher has got";
-            }
-            if may_have_copies {
-                line += ". If retention has deleted one, its last copies are being erased";
-            }
-            return Err(Failure::new(FAILED, line));
+            return Err(explain_no_event(topic, offset.is_some(), may_have_copies));
         }
         _ => {}
     }
-    report(cluster, options, &state, target, &doomed, &affected)
+    report(cluster, options, &state, target, &to_erase, &affected)
+}
+
+fn explain_no_event(topic: &str, has_offset: bool, may_have_copies: bool) -> Failure {
+    let mut line = format!("'{topic}' has no such event; check the topic, and its key or offset");
+    if has_offset {
+        line += ". A delayed event has a later offset than its publisher has got";
+    }
+    if may_have_copies {
+        line += ". If retention has deleted one, its last copies are being erased";
+    }
+    Failure::new(FAILED, line)
 }
 
 /// Whether a snapshot that follows this erasure can have one of its events.
@@ -379,13 +406,13 @@ fn report(
     options: &EraseOptions,
     state: &ArchiveState,
     target: Target<'_>,
-    doomed: &Doomed,
+    to_erase: &Doomed,
     affected: &Affected,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
-    let has_later_events = doomed.may_exist() && !options.yes;
+    let has_later_events = to_erase.may_exist() && !options.yes;
     let erasure = target.find_erasure(state);
-    let has_earlier_row = has_later_events && options.offset.is_some() && !doomed.timer_rows.is_empty();
+    let has_earlier_row = has_later_events && options.offset.is_some() && !to_erase.timer_rows.is_empty();
     let is_incomplete =
         has_earlier_row || erasure.map_or(Ok(false), |erasure| is_incomplete(cluster, state, &erasure))?;
     let holders = match is_incomplete || affected.rows.may_exist() {
@@ -395,8 +422,9 @@ fn report(
     if let Some(erasure) = erasure.filter(|_| holders.is_empty() && options.offset.is_none()) {
         note_later_deletions(&erasure, state);
     }
+
     if options.cluster.json {
-        let to_ms = |unix_ns: u64| (doomed.count > 0).then_some(unix_ns / 1_000_000);
+        let to_ms = |unix_ns: u64| (to_erase.count > 0).then_some(unix_ns / 1_000_000);
         let letters = affected
             .dead_letters
             .iter()
@@ -406,10 +434,10 @@ fn report(
             "is_gone": holders.is_empty(),
             "nodes_with_copies": holders,
             "has_later_events": has_later_events,
-            "events": doomed.count,
-            "first_written_unix_ms": to_ms(doomed.first_unix_ns),
-            "last_written_unix_ms": to_ms(doomed.last_unix_ns),
-            "timer_rows": doomed.timer_rows.len(),
+            "events": to_erase.count,
+            "first_written_unix_ms": to_ms(to_erase.first_unix_ns),
+            "last_written_unix_ms": to_ms(to_erase.last_unix_ns),
+            "timer_rows": to_erase.timer_rows.len(),
             "unread_by": affected.unread_by,
             "waiting_timers": affected.rows.timers,
             "fired_offset": affected.fired_at,
@@ -418,6 +446,7 @@ fn report(
             "has_table_row": affected.rows.has_table_row,
         }))?);
     }
+
     let mut line = match erasure {
         None if holders.is_empty() => format!("the cluster has no such event of '{topic}'"),
         None => format!(
@@ -440,7 +469,7 @@ fn report(
         }
     };
     if has_later_events {
-        line += &format!(". Later events stay; --yes would also erase {}", doomed.describe(topic));
+        line += &format!(". Later events stay; --yes would also erase {}", to_erase.describe(topic));
     }
     Ok(output::print_stdout(format_args!("{line}\n"))?)
 }
@@ -456,7 +485,7 @@ fn note_later_deletions(erasure: &Erasure, state: &ArchiveState) {
     }
 }
 
-/// The members that may have a copy. One that has not reported counts.
+/// The members that may have a copy. A member that has not reported counts.
 fn find_holders(state: &ArchiveState, erasure: Option<Erasure>) -> Vec<u16> {
     let is_clean = |report: &ArchiveReport, erasure: &Erasure| {
         report.first_stored >= erasure.before && report.clean_index >= erasure.since

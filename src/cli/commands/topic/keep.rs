@@ -1,4 +1,9 @@
-//! `tercet topic keep`.
+//! `tercet topic keep` shows and changes the cluster's rules for kept topics. The archive keeps their events longer than the log does.
+//!
+//! A shorter rule, or `--stop`, deletes events for ever. So the command first counts these events (`shortening.rs`), and refuses the
+//! change without `--yes`. A failed count doesn't prevent the change, because a shorter rule can be the way out of a full disk.
+//!
+//! `--accept-loss` gives up the archived events that no member has.
 
 use std::time::Duration;
 
@@ -20,7 +25,8 @@ use crate::kafka::gateway::disown_rule;
 use crate::kafka::wire::is_valid_topic;
 use crate::{Cluster, Error};
 
-/// The longest wait for each answer about the events of a rule. A change doesn't depend on them, because it can be the way out of a fault.
+/// The longest wait for each answer about the events of a rule. A change doesn't depend on these answers, because the change
+/// can be the way out of a fault.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
@@ -52,6 +58,17 @@ pub struct KeepOptions {
     pub cluster: ClusterOptions,
 }
 
+impl KeepOptions {
+    /// The age of the new rule. Zero stops the rule.
+    fn age_ns(&self) -> u64 {
+        match self.duration {
+            Some(age) => age.as_nanos() as u64,
+            None if self.forever => FOREVER_NS,
+            None => 0,
+        }
+    }
+}
+
 fn parse_age(text: &str) -> Result<Duration, String> {
     let age = parse_delay(text).map_err(|advice| advice.replace("check its unit", "use --forever"))?;
     if age < Duration::from_secs(1) { Err("use at least 1s, or --stop".to_owned()) } else { Ok(age) }
@@ -67,8 +84,8 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     }
     let Some(pattern) = &options.pattern else { return list(cluster, options.cluster.json) };
     check_pattern(pattern)?;
-    let age_ns =
-        options.duration.map_or(if options.forever { FOREVER_NS } else { 0 }, |age| age.as_nanos() as u64);
+
+    let age_ns = options.age_ns();
     let state = cluster.archive_state()?;
     let old = find_rule(&state, pattern);
     if options.stop && old.is_none() {
@@ -79,6 +96,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     if let Some(warning) = crate::client::take_filter_warning(pattern).filter(|_| !options.stop) {
         output::print_stderr(format_args!("{warning}{}", guess_patterns(pattern)));
     }
+
     let counting = &cluster.clone().with_timeout(COUNT_TIMEOUT.min(cluster.timeout));
     let shortened = old.filter(|old| age_ns < old.keeping.age_ns);
     let deleted = shortened.map(|old| Deleted::find(counting, &state, old, age_ns));
@@ -96,9 +114,11 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         );
         return Err(Error::BadName(line).into());
     }
+
+    assert!(options.yes || shortened.is_none(), "a rule is shortened only with --yes");
     let changed = cluster.change_archive(ArchiveChange::Keep { pattern, age_ns, may_delete: options.yes });
-    if let Some(events) = description.filter(|_| !matches!(&deleted, Some(Ok(deleted)) if deleted.is_empty()))
-    {
+    let deletes_nothing = matches!(&deleted, Some(Ok(deleted)) if deleted.is_empty());
+    if let Some(events) = description.filter(|_| !deletes_nothing) {
         match &changed {
             Ok(()) => output::print_stderr(format_args!("deleting {events}")),
             Err(error) => warn_if_undecided(error, &events),
@@ -114,10 +134,11 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
              long as ones that are written now. To delete them earlier, use `tercet topic erase`"
         ));
     }
+
     let state = cluster.archive_state()?;
     let old_version = explain_old_version(&state, pattern, old).filter(|_| is_cluster_old(counting, &state));
-    if let Some(warning) = old_version.or_else(|| find_warning(&state, pattern, age_ns, shortened.is_some()))
-    {
+    let explain_longer = || explain_longer_retention(&state, pattern, age_ns, shortened.is_some());
+    if let Some(warning) = old_version.or_else(explain_longer) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
     let topics = (!options.stop).then(|| count_topics(counting, pattern)).flatten();
@@ -141,6 +162,7 @@ fn check_pattern(pattern: &str) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The rule is the operator's now, so a Kafka client that deletes the topic must no longer stop the rule.
 fn take_from_gateways(cluster: &Cluster, pattern: &str) {
     if is_valid_topic(pattern)
         && let Err(error) = disown_rule(cluster, pattern)
@@ -218,6 +240,7 @@ fn accept_loss(cluster: &Cluster) -> Result<(), Failure> {
             ended => break ended,
         }
     };
+
     let lost = state.rules.lost.iter().flat_map(|span| span.without(before.rules.lost.iter().copied()));
     let lost: Vec<Span> = lost.collect();
     if let Some((first, last)) = lost.first().zip(lost.last()) {
@@ -238,7 +261,12 @@ fn accept_loss(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// Why events stay longer than this rule says.
-fn find_warning(state: &ArchiveState, pattern: &str, age_ns: u64, is_shortened: bool) -> Option<String> {
+fn explain_longer_retention(
+    state: &ArchiveState,
+    pattern: &str,
+    age_ns: u64,
+    is_shortened: bool,
+) -> Option<String> {
     let longest = state
         .rules
         .rules
@@ -287,6 +315,7 @@ fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {
             cells.into_iter().chain(size.unwrap_or_else(|| ["unknown"; 2].map(str::to_owned))).collect(),
         );
     }
+
     let mut text = output::table(&rows);
     for member in members.iter().filter(|_| !rules.rules.is_empty()) {
         let node = member.node;

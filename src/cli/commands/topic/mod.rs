@@ -1,4 +1,4 @@
-//! `tercet topic`.
+//! `tercet topic`. This file has `list`, which only reads. `keep.rs` changes the rules for kept topics, and `erase.rs` deletes events.
 
 mod copies;
 mod erase;

@@ -1,4 +1,8 @@
 //! The stored events that a change of the rules deletes or gives up.
+//!
+//! `tercet topic keep` shows these events before the user confirms a shorter rule, and after `--accept-loss`. A count of all events
+//! that match the rule would be too high, because other rules can still keep some topics. So this file computes the new age of each
+//! topic, and counts the older events. It only reads from the cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -16,17 +20,17 @@ use crate::{Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
 #[derive(Default)]
 pub struct Deleted {
     topics: BTreeMap<String, TopicRow>,
-    /// When the oldest one was written, if that is known.
+    /// When the oldest event was written, if that is known.
     first_unix_ns: Option<u64>,
-    /// Other rules may take some over.
+    /// Other rules may take over some of the events.
     may_be_fewer: bool,
-    /// The topics' counts can include events outside of these offsets.
+    /// The number of given-up offsets. The topics' counts can include events outside of these offsets.
     offset_count: Option<u64>,
     /// The number of stored events that have not reached their shorter age yet.
     younger_count: u64,
 }
 
-/// The filter with the topics of a pattern. It can have more.
+/// The filter with the topics of a pattern. The filter can match further topics.
 pub fn to_filter(pattern: &str) -> &str {
     if pattern.starts_with('*') { "" } else { pattern }
 }
@@ -108,12 +112,15 @@ impl Deleted {
                 .map(|other| other.keeping.age_ns)
                 .fold(age_ns, u64::max)
         };
+
         let filter = to_filter(&rule.pattern);
         let mut by_age: BTreeMap<u64, BTreeMap<String, TopicRow>> = BTreeMap::new();
         for topic in cluster.topics(filter)?.into_iter().filter(|topic| rule.matches(&topic.name)) {
             let row = to_row(&topic);
             by_age.entry(find_new_age_ns(&topic.name)).or_default().insert(topic.name, row);
         }
+
+        // Topics with the age 0 have no rule left, and lose all events. Topics with a shorter age lose their older events.
         let mut deleted = Self {
             topics: by_age.remove(&0).unwrap_or_default(),
             first_unix_ns: None,
@@ -133,6 +140,8 @@ impl Deleted {
                 deleted.younger_count += stored.events.saturating_sub(older_count);
             }
         }
+
+        // The counts have only the time of the last event, so the first event is read.
         if let Some((oldest, _)) = deleted.topics.iter().min_by_key(|(_, row)| row.first_offset) {
             let mut reading = cluster.open_read(&Read::new(&[oldest], ReadFrom::At(StartAt::Earliest)))?;
             deleted.first_unix_ns =
@@ -141,7 +150,7 @@ impl Deleted {
         Ok(deleted)
     }
 
-    /// The kept events that these spans can have had, as far as the topic lists say. `None`: a node has no list for one.
+    /// The kept events that these spans can have had, as far as the topic lists say. `None`: a node has no list for a span.
     pub fn find_lost(cluster: &Cluster, state: &ArchiveState, spans: &[Span]) -> Option<Self> {
         let offset_count = Some(spans.iter().map(|span| span.count()).sum());
         let mut deleted = Self { offset_count, ..Self::default() };

@@ -59,7 +59,7 @@ impl Certificate {
     }
 
     fn from_der(der: CertificateDer<'static>) -> Option<Self> {
-        // Far in the future it has expired, and the error contains the date.
+        // A check far in the future finds the certificate expired, and that error contains the end of its validity.
         match verify(&der, &[], Duration::from_secs(u64::MAX)) {
             Err(webpki::Error::CertExpired { not_after, .. }) => {
                 Some(Self { der, end: Duration::from_secs(not_after.as_secs()) })
@@ -104,7 +104,7 @@ fn verify(
 fn params(name: &str, now: Duration, end: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
-    // Clocks differ.
+    // The certificate is valid from yesterday on, because the clocks of other machines can be behind.
     params.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(DAY);
     params.not_after = date_time_ymd(1970, 1, 1) + end;
     params.use_authority_key_identifier_extension = true;

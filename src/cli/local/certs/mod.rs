@@ -1,4 +1,7 @@
 //! A CA for one cluster, and certificates for its nodes and clients.
+//!
+//! This file reads and writes the PEM files of one directory; `issue.rs` makes their contents. A run can be interrupted and repeated:
+//! each file gets its name only when it is complete, and the CA is never replaced.
 
 mod issue;
 
@@ -44,6 +47,7 @@ pub fn create(
     fs::create_dir_all(dir)
         .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
     let _lock = lock(dir);
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut files = vec![open_ca(dir, now)?];
     for holder in holders {
@@ -56,6 +60,7 @@ pub fn create(
                 "{path} is not a certificate of '{name}'; move it away, and try again"
             )));
         }
+
         let ca = &files[0];
         let file = match found {
             Some(found) if !renew => found,
