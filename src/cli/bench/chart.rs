@@ -1,4 +1,4 @@
-//! Line charts in SVG.
+//! Line charts in SVG, for `report.html`. The colours are in `report.css`.
 
 use std::fmt::Write;
 
@@ -14,13 +14,26 @@ const BOTTOM: f64 = 46.0;
 const MARK_HEIGHT: f64 = 17.0;
 const TICKS_MAX: usize = 9;
 
+#[derive(Clone, Copy)]
+pub struct Point {
+    pub x: f64,
+    pub y: f64,
+}
+
+/// A text at a value of an axis.
+#[derive(Clone)]
+pub struct Label {
+    pub value: f64,
+    pub text: String,
+}
+
 /// An axis. Values are placed on it from 0 to 1.
 pub struct Axis {
     title: &'static str,
     from: f64,
     to: f64,
     is_log: bool,
-    ticks: Vec<(f64, String)>,
+    ticks: Vec<Label>,
 }
 
 impl Axis {
@@ -29,13 +42,17 @@ impl Axis {
         let is_shown = |value: &f64| value.is_finite() && *value > 0.0;
         let from = values.clone().filter(is_shown).fold(f64::MAX, f64::min).min(1e9);
         let to = values.filter(is_shown).fold(from * 1.01, f64::max);
+
+        // The axis begins and ends at round values: 1, 2 or 5 times a power of ten.
         let steps = (0..13).flat_map(|power| [1.0, 2.0, 5.0].map(|step| step * 10_f64.powi(power)));
         let below = steps.clone().filter(|step| *step <= from).fold(1.0, f64::max);
         let above = steps.clone().find(|step| *step >= to).unwrap_or(to);
+
         let inside = steps.filter(|step| (below..=above).contains(step));
         let is_crowded = inside.clone().count() > TICKS_MAX;
         let is_power = |value: f64| value.log10().fract() == 0.0;
-        let ticks = inside.filter(|step| !is_crowded || is_power(*step)).map(|step| (step, tick_time(step)));
+        let ticks = inside.filter(|step| !is_crowded || is_power(*step));
+        let ticks = ticks.map(|value| Label { value, text: tick_time(value) });
         Self { title: "latency", from: below, to: above, is_log: true, ticks: ticks.collect() }
     }
 
@@ -43,6 +60,7 @@ impl Axis {
         // A run without any acknowledgement has the rate zero.
         let to = if to > 0.0 { to } else { 1.0 };
         let mut step = 10_f64.powf((to / TICKS_MAX as f64).log10().floor());
+        // The step grows to 2, 5 or 10 times its power of ten, until the ticks fit.
         for factor in [2.0, 2.5, 2.0] {
             if to / step > TICKS_MAX as f64 {
                 step *= factor;
@@ -51,14 +69,15 @@ impl Axis {
         let ticks = (0..=(to / step + 1e-9) as u32).map(|n| f64::from(n) * step);
         let decimals = -step.log10().floor().min(0.0) as usize;
         let text = |value: f64| if step < 1.0 { format!("{value:.decimals$}") } else { show::count(value) };
-        Self { title, from: 0.0, to, is_log: false, ticks: ticks.map(|tick| (tick, text(tick))).collect() }
+        let ticks = ticks.map(|value| Label { value, text: text(value) }).collect();
+        Self { title, from: 0.0, to, is_log: false, ticks }
     }
 
     /// Quantiles up to 99.999 %. Each nine has the same length.
     pub fn quantiles() -> Self {
         let ticks = [0.0, 0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999];
         let text = |quantile: f64| format!("{} %", (quantile * 1e7).round() / 1e5);
-        let ticks = ticks.map(|quantile| (nines(quantile), text(quantile)));
+        let ticks = ticks.map(|quantile| Label { value: nines(quantile), text: text(quantile) });
         Self {
             title: "share of events that were at least this fast",
             from: 0.0,
@@ -98,11 +117,11 @@ pub struct Line {
     pub class: &'static str,
     pub opacity: f64,
     /// The line is interrupted where y is not a number.
-    pub points: Vec<(f64, f64)>,
+    pub points: Vec<Point>,
 }
 
 impl Line {
-    pub fn new(name: impl Into<String>, class: &'static str, points: Vec<(f64, f64)>) -> Self {
+    pub fn new(name: impl Into<String>, class: &'static str, points: Vec<Point>) -> Self {
         Self { name: name.into(), class, opacity: 1.0, points }
     }
 }
@@ -113,7 +132,7 @@ pub struct Chart {
     pub y: Axis,
     pub lines: Vec<Line>,
     /// Events on the x axis.
-    pub marks: Vec<(f64, String)>,
+    pub marks: Vec<Label>,
 }
 
 impl Chart {
@@ -142,12 +161,13 @@ impl Chart {
         let height = bottom + BOTTOM;
         let title = &self.title;
         write!(out, "<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\" aria-label=\"{title}\">")?;
-        for (value, text) in &self.y.ticks {
+
+        for Label { value, text } in &self.y.ticks {
             let y = y_px(*value);
             write!(out, "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{right}\"/>")?;
             write!(out, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>", LEFT - 8.0, y + 4.0)?;
         }
-        for (value, text) in &self.x.ticks {
+        for Label { value, text } in &self.x.ticks {
             let x = x_px(*value);
             let y = bottom + 18.0;
             write!(out, "<path class=\"grid\" d=\"M{x:.1} {bottom}v5\"/>")?;
@@ -156,14 +176,15 @@ impl Chart {
         let middle = (LEFT + right) / 2.0;
         let below = bottom + 38.0;
         write!(out, "<text x=\"{middle}\" y=\"{below}\" text-anchor=\"middle\">{}</text>", self.x.title)?;
-        for ((value, text), row) in self.marks.iter().zip(1_u8..) {
+
+        for (Label { value, text }, row) in self.marks.iter().zip(1_u8..) {
             let x = x_px(*value);
             let y = MARK_HEIGHT * f64::from(row);
             write!(out, "<path class=\"mark\" d=\"M{x:.1} {}V{bottom}\"/>", y - 10.0)?;
             write!(out, "<text class=\"mark\" x=\"{:.1}\" y=\"{y}\">{text}</text>", x + 6.0)?;
         }
         for line in &self.lines {
-            let path = path(line.points.iter().map(|(x, y)| (x_px(*x), y_px(*y))));
+            let path = path(line.points.iter().map(|point| Point { x: x_px(point.x), y: y_px(point.y) }));
             write!(
                 out,
                 "<path class=\"line {}\" style=\"opacity:{}\" d=\"{path}\"/>",
@@ -175,10 +196,10 @@ impl Chart {
 }
 
 /// An SVG path. Points whose y is not a number interrupt it.
-fn path(points: impl Iterator<Item = (f64, f64)>) -> String {
+fn path(points: impl Iterator<Item = Point>) -> String {
     let mut path = String::new();
     let mut command = 'M';
-    for (x, y) in points {
+    for Point { x, y } in points {
         if y.is_nan() {
             command = 'M';
             continue;
@@ -191,10 +212,10 @@ fn path(points: impl Iterator<Item = (f64, f64)>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Axis, nines, path};
+    use super::{Axis, Point, nines, path};
 
     fn texts(axis: &Axis) -> Vec<&str> {
-        axis.ticks.iter().map(|(_, text)| text.as_str()).collect()
+        axis.ticks.iter().map(|tick| tick.text.as_str()).collect()
     }
 
     #[test]
@@ -233,7 +254,7 @@ mod tests {
 
     #[test]
     fn path_is_interrupted_where_there_is_no_value() {
-        let points = [(0.0, 1.0), (1.0, 2.0), (2.0, f64::NAN), (3.0, 4.0)];
+        let points = [(0.0, 1.0), (1.0, 2.0), (2.0, f64::NAN), (3.0, 4.0)].map(|(x, y)| Point { x, y });
         assert_eq!(path(points.into_iter()), "M0.0 1.0L1.0 2.0M3.0 4.0");
     }
 }

@@ -1,4 +1,7 @@
 //! `tercet bench compare`: the differences between two results.
+//!
+//! Two measurements never give the same numbers, so a plain difference can't show whether anything has changed. The command compares
+//! each difference with the spread of that figure from second to second, and calls a smaller difference noise. It only reads files.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,6 +31,7 @@ pub fn run(options: &CompareOptions) -> Outcome {
     for warning in warnings(&before, &after) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
+
     if options.json {
         let rows: Vec<Value> = differences.iter().map(Difference::to_json).collect();
         let options = json!({ "before": read_options(&before), "after": read_options(&after) });
@@ -36,7 +40,8 @@ pub fn run(options: &CompareOptions) -> Outcome {
     }
     let mut rows = vec![["STEP", "FIGURE", "BEFORE", "AFTER", "DIFFERENCE", ""].map(str::to_owned).to_vec()];
     rows.extend(differences.iter().map(Difference::to_row));
-    let [before, after] = [&before, &after].map(describe_options);
+    let before = describe_options(&before);
+    let after = describe_options(&after);
     output::print_stdout(format_args!("{}\nbefore: {before}\nafter:  {after}\n", output::table(&rows)))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -50,6 +55,7 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
     for setting in rate.into_iter().chain(settings) {
         describe_changes(setting, &before[setting], &after[setting], &mut warnings);
     }
+
     let old = read_options(before);
     let new = read_options(after);
     // Results with --servers and those of older releases don't know the threads of the nodes.
@@ -57,6 +63,7 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
     for option in ["spin", "window", "node_cores"].into_iter().chain(threads) {
         describe_changes(option, &old[option], &new[option], &mut warnings);
     }
+
     if before["leader_kill"].is_null() != after["leader_kill"].is_null() {
         warnings.push("the leader was killed in only one of the measurements".to_owned());
     }
@@ -70,7 +77,7 @@ fn warnings(before: &Value, after: &Value) -> Vec<String> {
     warnings
 }
 
-/// One warning for each value that differs. Of an object, only those fields are named.
+/// One warning for each value that differs. For an object, the warnings name the fields that differ.
 fn describe_changes(name: &str, old: &Value, new: &Value, warnings: &mut Vec<String>) {
     let text = |value: &Value| match value {
         Value::Null => "not set".to_owned(),
@@ -80,7 +87,7 @@ fn describe_changes(name: &str, old: &Value, new: &Value, warnings: &mut Vec<Str
     };
     if old.is_object() || new.is_object() {
         let fields: BTreeSet<&String> =
-            [old, new].iter().flat_map(|it| it.as_object()).flatten().map(|it| it.0).collect();
+            [old, new].iter().flat_map(|it| it.as_object()).flatten().map(|(field, _)| field).collect();
         for field in fields {
             describe_changes(&field.escape_debug().to_string(), &old[field], &new[field], warnings);
         }
@@ -100,6 +107,16 @@ fn read(path: &Path) -> Result<Value, Failure> {
     } else {
         Err(cannot(&"not a result of `tercet bench`"))
     }
+}
+
+/// A number that the command compares.
+struct Figure {
+    name: &'static str,
+    /// The JSON field with the value for the whole measurement.
+    field: &'static str,
+    /// The JSON field with the value for one second.
+    field_of_second: &'static str,
+    is_latency: bool,
 }
 
 /// One figure in both results.
@@ -124,15 +141,25 @@ fn compare(before: &Value, after: &Value) -> Vec<Difference> {
     let after = steps(after);
     for old in steps(before) {
         let Some(new) = after.iter().find(|new| new["step"] == old["step"]) else { continue };
-        let rate = ("achieved_per_s", "events/s", "events", false);
-        let quantiles = QUANTILES.iter().map(|(field, name, _)| (*field, *name, *field, true));
-        for (field, figure, of_second, is_latency) in std::iter::once(rate).chain(quantiles) {
+        let rate = Figure {
+            name: "events/s",
+            field: "achieved_per_s",
+            field_of_second: "events",
+            is_latency: false,
+        };
+        let quantiles = QUANTILES.iter().map(|quantile| Figure {
+            name: quantile.name,
+            field: quantile.field,
+            field_of_second: quantile.field,
+            is_latency: true,
+        });
+        for Figure { name, field, field_of_second, is_latency } in std::iter::once(rate).chain(quantiles) {
             let Some(before) = old[field].as_f64() else { continue };
             let Some(after) = new[field].as_f64() else { continue };
-            let spreads = spread(old, of_second).zip(spread(new, of_second));
+            let spreads = spread(old, field_of_second).zip(spread(new, field_of_second));
             differences.push(Difference {
                 step: old["step"].as_str().unwrap_or_default().to_owned(),
-                figure,
+                figure: name,
                 is_latency,
                 before,
                 after,

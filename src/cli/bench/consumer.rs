@@ -9,9 +9,9 @@ use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
 use crate::{Cluster, Consumer, Error, StartAt};
 
-/// The longest wait for an event. Then it checks whether the load has ended.
+/// The longest wait for an event. Then the consumer checks whether the load has ended.
 const WAIT: Duration = Duration::from_millis(20);
-/// After the load, it gets this long for the last events.
+/// After the load, the consumer gets this long for the last events.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 pub struct LoadConsumer {
@@ -34,6 +34,8 @@ impl LoadConsumer {
         let Self { cluster, name, consumer, wants_shared_memory } = self;
         let uses_shared_memory = consumer.uses_shared_memory();
         drop(consumer);
+
+        // A forgotten consumer would delay retention, so it is deleted even after a failed read.
         let deleted = cluster.delete_consumer(&name).map_err(|error| {
             let advice = format!("it delays retention until you run `tercet consumer delete {name}`");
             Failure::new(FAILED, format!("cannot delete the consumer: {error}; {advice}"))

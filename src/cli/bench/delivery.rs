@@ -1,4 +1,6 @@
 //! End-to-end latency: the time until a subscriber has the event.
+//!
+//! The timestamp of each event is its scheduled send time. So the subscriber needs no list of the events that were sent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +13,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::{Error, StartAt, Subscriber};
 
-/// The longest wait for an event. Then the subscriber checks whether it has all.
+/// The longest wait for an event. Then the subscriber checks whether it has all events.
 const WAIT: Duration = Duration::from_millis(20);
 /// A spinning load sends again after it has read this many events.
 const POLL_EVENTS_MAX: usize = 1024;

@@ -1,8 +1,11 @@
-//! The load generator of one connection.
+//! The load generator of one connection. It publishes events, and records their latencies.
 //!
-//! It is an open loop: the schedule alone determines when event `n` is due, and its latency counts from that time. A
-//! stall therefore delays every event that was due during it. The due time is computed from the sequence number, so
-//! nothing is stored for each event. The wait for the next send is part of the latency too.
+//! A generator that waits for acknowledgements sends less during a stall, so its result hides the stall (coordinated omission).
+//! With a rate, this generator is an open loop: the schedule alone determines when event `n` is due, and its latency counts from that time.
+//! A stall therefore delays every event that was due during it. The due time is computed from the sequence number, so nothing is stored
+//! for each event. The wait for the next send is part of the latency too.
+//!
+//! `--rate max` has no schedule. It is a closed loop, and the latency counts from the start of the burst that has sent the event.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -82,6 +85,14 @@ pub struct Measured {
     pub failure: Option<Error>,
 }
 
+/// Events that a closed loop has sent together.
+struct Burst {
+    /// The number of the first event after the burst.
+    end: u64,
+    /// The time since the start of the load.
+    started: Duration,
+}
+
 pub struct Generator<'a> {
     publisher: Publisher,
     events: EventSource,
@@ -92,8 +103,8 @@ pub struct Generator<'a> {
     /// Events wait for a full window. Until they are sent, the generator did not cause the delay.
     is_window_full: bool,
     has_ended: bool,
-    /// Closed loop: the end (exclusive) and the start time of each burst of events.
-    bursts: VecDeque<(u64, Duration)>,
+    /// Closed loop: the bursts whose events can still be acknowledged.
+    bursts: VecDeque<Burst>,
     measured: Measured,
 }
 
@@ -160,12 +171,12 @@ impl<'a> Generator<'a> {
 
     fn try_turn(&mut self, wait_max: Duration) -> Result<bool, Error> {
         let elapsed = self.plan.start.elapsed();
-        let over = elapsed >= self.plan.end();
+        let is_over = elapsed >= self.plan.end();
         let deadline = self.plan.end() + self.plan.drain;
         if self.interrupt.is_set() || elapsed >= deadline {
             return Ok(false);
         }
-        let wait = if over && self.is_all_sent() {
+        let wait = if is_over && self.is_all_sent() {
             if self.publisher.in_flight() == 0 {
                 return Ok(false);
             }
@@ -194,6 +205,7 @@ impl<'a> Generator<'a> {
         if !pause.is_zero() {
             return Ok(pause.min(WAIT));
         }
+
         let sent_before = self.sent_count;
         let mut is_full = false;
         for _ in 0..BURST {
@@ -213,11 +225,13 @@ impl<'a> Generator<'a> {
             self.record_send(now);
         }
         if self.plan.pace.is_none() && self.sent_count > sent_before {
-            self.bursts.push_back((self.sent_count, elapsed));
+            self.bursts.push_back(Burst { end: self.sent_count, started: elapsed });
         }
+
         if is_full {
             return Ok(WAIT.min(until_end));
         }
+        // If more events are due, the poll must not wait. In a closed loop, more events are always due.
         let Some(pace) = self.plan.pace.filter(|_| self.sent_count >= due) else { return Ok(Duration::ZERO) };
         if self.sent_count > sent_before {
             self.send_times.note_send(elapsed);
@@ -264,21 +278,22 @@ impl<'a> Generator<'a> {
 }
 
 /// When event `n` was sent. Removes older bursts, because acknowledgements arrive in order.
-fn burst_time(bursts: &mut VecDeque<(u64, Duration)>, n: u64) -> Duration {
-    while bursts.front().is_some_and(|(end, _)| *end <= n) {
+fn burst_time(bursts: &mut VecDeque<Burst>, n: u64) -> Duration {
+    while bursts.front().is_some_and(|burst| burst.end <= n) {
         bursts.pop_front();
     }
-    bursts.front().map_or(Duration::ZERO, |(_, at)| *at)
+    bursts.front().map_or(Duration::ZERO, |burst| burst.started)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, VecDeque, burst_time};
+    use super::{Burst, Duration, VecDeque, burst_time};
 
     #[test]
     fn closed_loop_finds_send_times() {
         let at = Duration::from_millis;
-        let mut bursts = VecDeque::from([(3, at(10)), (5, at(20)), (9, at(30))]);
+        let burst = |end, ms| Burst { end, started: at(ms) };
+        let mut bursts = VecDeque::from([burst(3, 10), burst(5, 20), burst(9, 30)]);
         let found: Vec<Duration> = [0, 2, 3, 4, 5, 8].map(|n| burst_time(&mut bursts, n)).to_vec();
         assert_eq!(found, [at(10), at(10), at(20), at(20), at(30), at(30)]);
     }

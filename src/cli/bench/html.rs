@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::chart::{Axis, Chart, Line, nines};
+use super::chart::{Axis, Chart, Label, Line, Point, nines};
 use super::report::{Report, latencies};
 use super::run::Run;
 use super::setup::describe_options;
@@ -80,7 +80,11 @@ fn figures(run: &Run) -> String {
 fn load_chart(runs: &[Run]) -> String {
     let steps: Vec<_> = runs.iter().skip(1).map(|run| (run.offered(), run.latency.total.summary())).collect();
     let line = |name: &str, class, of: fn(&LatencySummary) -> u64| {
-        Line::new(name, class, steps.iter().map(|(rate, latency)| (*rate, shown(of(latency)))).collect())
+        Line::new(
+            name,
+            class,
+            steps.iter().map(|(rate, latency)| Point { x: *rate, y: to_y_value(of(latency)) }).collect(),
+        )
     };
     let lines = vec![
         line("p50", "first", |latency| latency.p50_ns),
@@ -109,11 +113,13 @@ fn quantile_chart(report: &Report) -> String {
 }
 
 /// Points up to the last quantile that the number of events can tell.
-fn quantiles(latency: &LatencyRecorder) -> Vec<(f64, f64)> {
+fn quantiles(latency: &LatencyRecorder) -> Vec<Point> {
     let end = nines(1.0 - 1.0 / latency.count().max(1) as f64).min(5.0);
     let places = (0..=5 * POINTS_PER_NINE).map(|point| f64::from(point) / f64::from(POINTS_PER_NINE));
     let points = places.filter(|place| *place <= end);
-    points.map(|place| (place, shown(latency.quantile_ns(1.0 - 10_f64.powf(-place))))).collect()
+    points
+        .map(|place| Point { x: place, y: to_y_value(latency.quantile_ns(1.0 - 10_f64.powf(-place))) })
+        .collect()
 }
 
 fn timeline_chart(run: &Run) -> String {
@@ -121,7 +127,8 @@ fn timeline_chart(run: &Run) -> String {
     let slots: Vec<LatencySummary> = latency.by_slot().map(|slot| slot.summary()).collect();
     let line = |name: &str, class, of: fn(&LatencySummary) -> u64| {
         let middle = |place: usize| (place as f64 + 0.5) * latency.slot.as_secs_f64();
-        let points = slots.iter().enumerate().map(|(place, slot)| (middle(place), shown(of(slot))));
+        let points =
+            slots.iter().enumerate().map(|(place, slot)| Point { x: middle(place), y: to_y_value(of(slot)) });
         Line::new(name, class, points.collect())
     };
     let lines = vec![
@@ -129,12 +136,15 @@ fn timeline_chart(run: &Run) -> String {
         line("p99", "second", |latency| latency.p99_ns),
         line("p50", "first", |latency| latency.p50_ns),
     ];
+
     let marks = run.kill.iter().flat_map(|kill| {
         let node = kill.node_id;
-        let killed = (kill.at, format!("leader (node {node}) killed"));
-        [killed, (kill.restarted, format!("node {node} restarted"))]
+        let killed = Label { value: kill.at.as_secs_f64(), text: format!("leader (node {node}) killed") };
+        let restarted = Label { value: kill.restarted.as_secs_f64(), text: format!("node {node} restarted") };
+        [killed, restarted]
     });
-    let marks = marks.map(|(at, text): (Duration, String)| (at.as_secs_f64(), text)).collect();
+    let marks = marks.collect();
+
     let slot = if latency.slot < Duration::from_secs(1) { "100 ms" } else { "second" };
     let title = match run.label.as_str() {
         "" => format!("Latency in each {slot}"),
@@ -143,13 +153,13 @@ fn timeline_chart(run: &Run) -> String {
     chart(&title, Axis::linear("seconds", run.duration.as_secs_f64()), lines, marks)
 }
 
-/// Zero stands for no events.
-fn shown(latency_ns: u64) -> f64 {
+/// A latency of zero means that there were no events. The line of a chart is interrupted there.
+fn to_y_value(latency_ns: u64) -> f64 {
     if latency_ns == 0 { f64::NAN } else { latency_ns as f64 }
 }
 
-fn chart(title: &str, x: Axis, lines: Vec<Line>, marks: Vec<(f64, String)>) -> String {
-    let y = Axis::latency(lines.iter().flat_map(|line| &line.points).map(|(_, latency)| *latency));
+fn chart(title: &str, x: Axis, lines: Vec<Line>, marks: Vec<Label>) -> String {
+    let y = Axis::latency(lines.iter().flat_map(|line| &line.points).map(|point| point.y));
     Chart { title: title.to_owned(), x, y, lines, marks }.to_html()
 }
 
@@ -177,6 +187,7 @@ fn limits(report: &Report) -> String {
         row("TCP round trip on this machine", &limits.round_trip),
         row("Flush of 32 KiB to the disk", &limits.flush),
     ];
+
     let flush = if report.durability == "disk" { "one flush and " } else { "" };
     let parts = format!("{flush}{}", if report.nodes == 1 { "one round trip" } else { "two round trips" });
     let mut text = Vec::new();
@@ -221,6 +232,7 @@ fn environment(report: &Report) -> String {
         ("Processor".to_owned(), format!("{}, {} cores", machine.cpu, machine.cores)),
         ("System".to_owned(), machine.kernel.clone()),
     ];
+
     let interval = run.send_interval.map(|interval| show::time(interval.as_nanos() as f64));
     rows.extend(interval.map(|interval| ("Time between two sends".to_owned(), interval)));
     rows.extend(report.file_system.clone().map(|kind| ("File system".to_owned(), kind)));
@@ -236,6 +248,7 @@ fn environment(report: &Report) -> String {
     }
     let cores = run.costs.own_cpu_s / seconds;
     rows.push(("Load generator".to_owned(), format!("{cores:.2} cores{}", run.describe_lateness())));
+
     let rows = rows.iter().map(|(name, value)| format!("<dt>{name}</dt><dd>{}</dd>", escape(value)));
     format!("<h2>Test setup</h2><dl>{}</dl>", rows.collect::<String>())
 }

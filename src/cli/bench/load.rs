@@ -1,4 +1,8 @@
 //! One measurement: the load, the subscriber, and what happens to the nodes meanwhile.
+//!
+//! The load runs on other threads. Usually each connection has its own thread. A spinning thread needs a whole core, so with `--spin`
+//! one thread polls all connections and the subscriber. The main thread reads the resource usage of the nodes before and after the
+//! measurement. With `--kill-leader`, it also kills and restarts a node that the command has started.
 
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +15,7 @@ use super::delivery::{Delivery, Reader};
 use super::generator::{Generator, Measured, Plan};
 use super::mix::EventSource;
 use super::run::{Costs, LeaderKill, NodeCost, Run};
-use super::target::{NO_PROGRESS_TIMEOUT, Node, Target, check_transport};
+use super::target::{KilledLeader, NO_PROGRESS_TIMEOUT, Node, Target, check_transport};
 use crate::base::checksum::fold64;
 use crate::cli::health::ANSWER_TIMEOUT;
 use crate::cli::health::stages::Stages;
@@ -39,10 +43,11 @@ pub fn measure(
     let leader = status.and_then(|status| status.leader_id);
     let reader =
         options.end_to_end.then(|| Reader::open(target, &nodes, leader, options, interrupt)).transpose()?;
-    let publishers = open_all(&target.cluster, options, interrupt)?;
+    let publishers = open_publishers(&target.cluster, options, interrupt)?;
     let now_ns = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let consumer =
         options.mix.consumer.then(|| LoadConsumer::open(&target.cluster, options, now_ns())).transpose()?;
+
     let has_load_ended = AtomicBool::new(false);
     let plan = Plan {
         start: Instant::now() + START_DELAY,
@@ -57,6 +62,7 @@ pub fn measure(
     let generators = generators(publishers, options, plan, interrupt).collect();
     let sleeper =
         Sleeper { interrupt, thread: std::thread::current(), is_load_spinning: options.spin.into() };
+
     let (loaded, watched, consumed) = std::thread::scope(|scope| {
         let consumer = consumer.map(|consumer| scope.spawn(|| consumer.run(&has_load_ended)));
         let load = scope.spawn(|| {
@@ -71,15 +77,17 @@ pub fn measure(
         has_load_ended.store(true, Ordering::Relaxed);
         (loaded, watched, consumer.map(|consumer| consumer.join()))
     });
+
     consumed.transpose().map_err(panicked)?.transpose()?;
     if interrupt.is_set() {
         return Err(Failure::new(INTERRUPTED, "interrupted before the end of the measurement"));
     }
-    let (measured, end_to_end) = loaded.map_err(panicked)??;
-    let (costs, kill, stages) = watched?;
+    let Loaded { measured, delivery: end_to_end } = loaded.map_err(panicked)??;
+    let Observed { costs, kill, stages } = watched?;
     for error in measured.iter().filter_map(|measured| measured.failure.as_ref()) {
         output::print_stderr(format_args!("tercet: a connection failed: {error}"));
     }
+
     let kill = kill.map(|kill| {
         let from = plan.warmup + kill.at;
         let to = plan.warmup + kill.ended + LAST_ACKS;
@@ -90,8 +98,20 @@ pub fn measure(
     Ok(Run { started, end_to_end, kill, stages, ..Run::new(options, rate, &measured, costs) })
 }
 
-/// The results of the connections, and that of the subscriber.
-type Loaded = Result<(Vec<Measured>, Option<Delivery>), Failure>;
+/// What the clients have measured.
+struct Loaded {
+    /// The result of each connection.
+    measured: Vec<Measured>,
+    /// The result of the subscriber of `--end-to-end`.
+    delivery: Option<Delivery>,
+}
+
+/// What the main thread has observed of the nodes and the machine.
+struct Observed {
+    costs: Costs,
+    kill: Option<LeaderKill>,
+    stages: Option<Stages>,
+}
 
 /// Gives each connection and the subscriber a thread.
 fn run_sleeping(
@@ -99,7 +119,8 @@ fn run_sleeping(
     reader: Option<Reader>,
     plan: Plan,
     interrupt: &Interrupt,
-) -> Loaded {
+) -> Result<Loaded, Failure> {
+    // The subscriber learns where to stop only when all connections have finished.
     let last_offset = AtomicU64::new(u64::MAX);
     std::thread::scope(|scope| {
         let reader = reader.map(|reader| scope.spawn(|| reader.run(plan, false, &last_offset, interrupt)));
@@ -108,7 +129,7 @@ fn run_sleeping(
         let measured: Result<Vec<_>, _> = threads.into_iter().map(|thread| thread.join()).collect();
         last_offset.store(find_last_offset(measured.as_deref().unwrap_or_default()), Ordering::Relaxed);
         let delivery = reader.map(|reader| reader.join().map_err(panicked)).transpose()?.transpose()?;
-        Ok((measured.map_err(panicked)?, delivery))
+        Ok(Loaded { measured: measured.map_err(panicked)?, delivery })
     })
 }
 
@@ -118,10 +139,11 @@ fn run_spinning(
     mut reader: Option<Reader>,
     plan: Plan,
     interrupt: &Interrupt,
-) -> Loaded {
+) -> Result<Loaded, Failure> {
     while Instant::now() < plan.start {
         std::hint::spin_loop();
     }
+
     let mut is_running = true;
     let mut polled = Ok(());
     while is_running {
@@ -133,11 +155,12 @@ fn run_spinning(
             polled = reader.poll(&plan);
         }
     }
+
     let measured: Vec<Measured> = generators.into_iter().map(Generator::finish).collect();
     polled?;
     let last_offset = AtomicU64::new(find_last_offset(&measured));
     let delivery = reader.map(|reader| reader.run(plan, true, &last_offset, interrupt)).transpose()?;
-    Ok((measured, delivery))
+    Ok(Loaded { measured, delivery })
 }
 
 fn find_last_offset(measured: &[Measured]) -> u64 {
@@ -148,7 +171,7 @@ fn panicked<T>(_: T) -> Failure {
     Failure::new(FAILED, "a thread of the load panicked")
 }
 
-fn open_all(
+fn open_publishers(
     cluster: &Cluster,
     options: &BenchOptions,
     interrupt: &Interrupt,
@@ -194,7 +217,7 @@ fn watch(
     plan: &Plan,
     options: &BenchOptions,
     sleeper: &Sleeper<'_>,
-) -> Result<(Costs, Option<LeaderKill>, Option<Stages>), Failure> {
+) -> Result<Observed, Failure> {
     let cluster = target.cluster.clone().with_timeout(ANSWER_TIMEOUT);
     // These readings can take the core of a spinning load, so they start before the measurement.
     let lead = if options.spin { plan.warmup.min(plan.duration / 100) } else { Duration::ZERO };
@@ -205,17 +228,19 @@ fn watch(
     let machine_before = MachineTicks::now();
     let throttled_before = processes::throttled_time();
     let interrupts_before = Interrupts::now();
+
     let mut kill = None;
     let mut restart = None;
     if options.kill_leader && !sleeper.interrupt.is_set() {
         let half = plan.duration / 2;
         sleeper.sleep_until(plan.start + plan.warmup + half);
         let measured = |at: Instant| at.saturating_duration_since(plan.start + plan.warmup);
-        let (node_id, at, ended_usage) = target.kill_leader()?;
+        let KilledLeader { node_id, at, usage: ended_usage } = target.kill_leader()?;
         let ended = Instant::now();
         sleeper.sleep_until(plan.start + plan.warmup + half + plan.duration.mul_f64(RESTART_AFTER));
         let restarted = Instant::now();
-        restart = Some(Restart { node_id, ended_usage, pid: target.restart(node_id)? });
+        let pid = target.restart(node_id)?;
+        restart = Some(Restart { node_id, ended_usage, pid });
         kill = Some(LeaderKill {
             node_id,
             at: measured(at),
@@ -224,6 +249,7 @@ fn watch(
             outage: Duration::ZERO,
         });
     }
+
     sleeper.sleep_until(plan.start + plan.end());
     let costs = nodes.iter().zip(before).filter_map(|(node, before)| cost(node, before?, restart.as_ref()));
     let nodes = costs.collect();
@@ -235,10 +261,12 @@ fn watch(
     let interrupt_core = Interrupts::now().busiest_core_since(&interrupts_before);
     let own_cpu_s = own_after - own_before;
     let own_cores = processes::own_cores();
+
     // Without an answer, the result only lacks the stages.
     let latency = cluster.latency().ok();
     let stages = latency.map(|after| Stages::between(latency_before.as_ref(), after, plan.duration));
-    Ok((Costs { nodes, own_cpu_s, own_cores, interrupt_core, stolen_pct, throttled }, kill, stages))
+    let costs = Costs { nodes, own_cpu_s, own_cores, interrupt_core, stolen_pct, throttled };
+    Ok(Observed { costs, kill, stages })
 }
 
 /// A killed node has a new process.

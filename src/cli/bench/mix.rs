@@ -1,4 +1,6 @@
 //! Which features the events of the load use: ids, rows, kept topics and timers.
+//!
+//! [`Mix`] has the share of each feature, from the command line. [`EventSource`] chooses the features of each event at random.
 
 use std::io::Write;
 use std::time::Duration;

@@ -1,4 +1,11 @@
 //! `tercet bench`: measures latency under load.
+//!
+//! 1. `setup` divides the cores, and `target` starts nodes or connects to the given ones.
+//! 2. `load` does one measurement, with a `generator` for each connection. Its result is a [`Run`]. A *ladder* has ten runs: first the
+//!    maximum rate, then 10 % to 90 % of that rate.
+//! 3. `report` prints the results. With `--output`, this file also writes them to a new directory.
+//!
+//! The events are real: with `--servers`, they stay in the log of that cluster.
 
 pub mod args;
 mod chart;
@@ -43,6 +50,7 @@ pub fn run(options: &BenchOptions) -> Outcome {
         fs::create_dir_all(dir)
             .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
     }
+
     // The environment has the number of cores before the nodes take theirs.
     let environment = Environment::read();
     let setup = Setup::choose(options)?;
@@ -57,12 +65,14 @@ pub fn run(options: &BenchOptions) -> Outcome {
              repeated events are then stored again",
         );
     }
+
     let mut report = Report::begin(&target, environment, setup)?;
     measure(&mut target, options, &mut report, &interrupt)?;
     if let Some(dir) = &options.output {
         write_files(dir, &report)
             .map_err(|error| Failure::new(FAILED, format!("cannot write to {}: {error}", dir.display())))?;
     }
+
     if options.json {
         output::print_json(&report.to_json())?;
     } else {
@@ -87,6 +97,7 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
             "--end-to-end can't measure events that timers delay; omit it, or --timers",
         ));
     }
+
     if options.duration.is_zero() {
         return Err(Failure::usage("--duration must be above 0"));
     }
@@ -99,6 +110,7 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
             "--send-interval is over 1/200 of --duration; shorten it, or measure for longer",
         ));
     }
+
     if options.kill_leader && options.servers.is_some() {
         return Err(Failure::usage(
             "--kill-leader kills only nodes that this command has started; omit --servers",
@@ -112,6 +124,7 @@ fn check_options(options: &BenchOptions) -> Result<(), Failure> {
             "--kill-leader needs a majority without the leader; use --nodes 3 or more",
         ));
     }
+
     let for_own_nodes = [
         ("--nodes", options.nodes.is_some()),
         ("--durability", options.durability.is_some()),

@@ -1,4 +1,7 @@
 //! The results of all measurements, and the machine that they come from.
+//!
+//! A latency alone doesn't show whether the cluster or the machine is slow. So if a node runs here, the report first measures a flush and
+//! a round trip, and relates the result to them. This file formats the report as text and as JSON.
 
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -51,7 +54,7 @@ impl Report {
             environment,
             setup,
             file_system: data_dir.as_deref().and_then(machine::file_system),
-            // Without them, the result only lacks the comparison.
+            // Without the limits, the result only lacks the comparison.
             limits: data_dir.and_then(|dir| Limits::measure(&dir).ok()),
             started_unix_s: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()),
         })
@@ -102,6 +105,7 @@ impl Report {
                 "disk_pct": self.disk_pct(headline),
             })
         });
+
         let mut object = headline.to_json();
         object.insert("durability".to_owned(), self.durability.into());
         object.insert("version".to_owned(), self.version.clone().into());
@@ -163,11 +167,13 @@ impl Report {
             run.failures
         )?;
         out.push_str(&output::table(&latencies(run)));
+
         writeln!(out, "generator: {:.2} s of CPU{}", run.costs.own_cpu_s, run.describe_lateness())?;
         writeln!(out, "options: {}", describe_options(&self.to_json()))?;
         if let Some(stolen_pct) = run.costs.stolen_pct {
             writeln!(out, "machine: {stolen_pct:.1} % of CPU time taken by other virtual machines (steal)")?;
         }
+
         if let Some(limits) = &self.limits {
             writeln!(
                 out,
@@ -198,7 +204,7 @@ impl Report {
     /// The steps of a ladder as a table.
     pub fn steps(&self) -> Vec<Vec<String>> {
         let mut head = vec!["STEP".to_owned(), "OFFERED".to_owned(), "ACHIEVED".to_owned()];
-        head.extend(QUANTILES.iter().map(|(_, name, _)| (*name).to_owned()));
+        head.extend(QUANTILES.iter().map(|quantile| quantile.name.to_owned()));
         head.push("RESULT".to_owned());
         let mut rows = vec![head];
         for run in &self.runs {
@@ -255,13 +261,13 @@ impl Report {
 
 fn quantiles(latency: &super::timeline::Timeline) -> [String; 6] {
     let latency = latency.total.summary();
-    QUANTILES.map(|(_, _, of)| show::time(of(&latency) as f64))
+    QUANTILES.map(|quantile| show::time((quantile.value_ns)(&latency) as f64))
 }
 
 /// The quantiles of a run as a table.
 pub fn latencies(run: &Run) -> Vec<Vec<String>> {
     let mut head = vec!["LATENCY TO".to_owned()];
-    head.extend(QUANTILES.iter().map(|(_, name, _)| (*name).to_owned()));
+    head.extend(QUANTILES.iter().map(|quantile| quantile.name.to_owned()));
     let mut rows = vec![head];
     let delivered = run.end_to_end.as_ref().map(|delivery| ("subscriber", &delivery.latency));
     for (name, latency) in std::iter::once(("acknowledgement", &run.latency)).chain(delivered) {

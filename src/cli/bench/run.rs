@@ -1,4 +1,7 @@
-//! The result of one measurement.
+//! The result of one measurement, and whether it is valid.
+//!
+//! Latencies alone can mislead: they lack the events that were never acknowledged, and they include the delays of a busy generator.
+//! So [`Run::check_validity`] refuses a run that has missed its rate, lost a connection, or sent its events late.
 
 use std::time::Duration;
 
@@ -25,15 +28,22 @@ const LATE_PART: u64 = 2;
 /// A machine that pauses for a smaller part of the time does not explain the p99.
 const PAUSED_PCT_MIN: f64 = 1.0;
 
-type Quantile = fn(&LatencySummary) -> u64;
-/// The field in the JSON output, the name in tables, and the value.
-pub const QUANTILES: [(&str, &str, Quantile); 6] = [
-    ("p50_us", "p50", |latency| latency.p50_ns),
-    ("p90_us", "p90", |latency| latency.p90_ns),
-    ("p99_us", "p99", |latency| latency.p99_ns),
-    ("p999_us", "p99.9", |latency| latency.p999_ns),
-    ("p9999_us", "p99.99", |latency| latency.p9999_ns),
-    ("max_us", "max", |latency| latency.max_ns),
+/// A quantile that the results show.
+pub struct Quantile {
+    /// The field in the JSON output.
+    pub field: &'static str,
+    /// The name in tables.
+    pub name: &'static str,
+    pub value_ns: fn(&LatencySummary) -> u64,
+}
+
+pub const QUANTILES: [Quantile; 6] = [
+    Quantile { field: "p50_us", name: "p50", value_ns: |latency| latency.p50_ns },
+    Quantile { field: "p90_us", name: "p90", value_ns: |latency| latency.p90_ns },
+    Quantile { field: "p99_us", name: "p99", value_ns: |latency| latency.p99_ns },
+    Quantile { field: "p999_us", name: "p99.9", value_ns: |latency| latency.p999_ns },
+    Quantile { field: "p9999_us", name: "p99.99", value_ns: |latency| latency.p9999_ns },
+    Quantile { field: "max_us", name: "max", value_ns: |latency| latency.max_ns },
 ];
 
 pub struct NodeCost {
@@ -190,6 +200,7 @@ impl Run {
             let stolen_pct = stolen_pct.filter(|pct| *pct >= PAUSED_PCT_MIN)?;
             (format!("the host took {stolen_pct:.1} % of the CPU time (steal)"), interrupt_core.or(own_core))
         };
+
         let advice = match core.filter(|core| *own_cores != [*core] && !self.needs_own_core) {
             Some(core) if Some(core) == *interrupt_core => {
                 format!("on the core that handles the disk, with `taskset -c {core}`, or ")
@@ -213,6 +224,7 @@ impl Run {
         if latency.count == 0 {
             return Err("no event was acknowledged".to_owned());
         }
+
         let missed = self.missed() as f64 / self.scheduled.max(1) as f64;
         if missed > MISSED_MAX {
             return Err(format!(
@@ -220,6 +232,8 @@ impl Run {
                 missed * 100.0
             ));
         }
+
+        // A closed loop has no schedule, so it can't be too slow or late.
         let Some(rate) = self.rate else { return Ok(()) };
         let achieved = self.achieved();
         if achieved < rate * (1.0 - MISSED_MAX) {
@@ -253,6 +267,7 @@ impl Run {
                 "outage_ms": kill.outage.as_secs_f64() * 1e3,
             })
         });
+
         let more = json!({
             "rate": self.rate,
             "offered_per_s": self.offered(),
@@ -293,7 +308,8 @@ fn us(ns: u64) -> f64 {
 }
 
 fn latency_json(latency: &LatencySummary) -> Map<String, Value> {
-    let quantiles = QUANTILES.map(|(field, _, of)| (field.to_owned(), us(of(latency)).into()));
+    let quantiles =
+        QUANTILES.map(|Quantile { field, value_ns, .. }| (field.to_owned(), us(value_ns(latency)).into()));
     let mut object = Map::from_iter(quantiles);
     object.insert("events".to_owned(), latency.count.into());
     object

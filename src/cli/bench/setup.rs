@@ -1,4 +1,7 @@
 //! How the load and the started nodes use threads and cores.
+//!
+//! Spinning threads that share a core would measure the scheduler. So with `--spin` or `--node-cores`, this file divides the cores between
+//! the nodes and the load, and changes the affinity of the calling thread. It also records the options in a result, and reads them back.
 
 use serde_json::{Map, Value, json};
 
@@ -78,6 +81,7 @@ impl OwnCluster {
         if options.shared_memory {
             sources.environment.insert(0, ("TERCET_LISTEN_SHARED_MEMORY".to_owned(), "256KiB".to_owned()));
         }
+
         let mut threads = read_thread_settings(&sources)?;
         let count = usize::from(options.nodes.unwrap_or(NODES_DEFAULT));
         let peers = count - 1;

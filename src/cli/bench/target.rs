@@ -1,4 +1,6 @@
 //! The cluster that is measured: a given one, or one that the benchmark starts itself.
+//!
+//! The benchmark kills nodes and adds archive rules only in its own cluster. Dropping [`Target`] stops and deletes that cluster.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -28,8 +30,16 @@ const CLIENT_NAME: &str = "tercet bench";
 pub struct Node {
     pub id: u16,
     pub server: SocketAddr,
-    /// If it runs on this machine.
+    /// Known only if the node runs on this machine.
     pub pid: Option<u32>,
+}
+
+/// The result of [`Target::kill_leader`].
+pub struct KilledLeader {
+    pub node_id: u16,
+    pub at: Instant,
+    /// The resources that the process had used until the kill.
+    pub usage: Usage,
 }
 
 /// A result with `--shared-memory` must not show the figures of TCP.
@@ -69,7 +79,7 @@ impl Target {
         };
         let servers = own.as_ref().map(NodeProcesses::servers).or_else(|| options.servers.clone());
         let servers = servers.unwrap_or_default();
-        // Its own nodes have no certificates.
+        // The started nodes have no certificates.
         let tls = if own.is_some() { TlsOptions::default() } else { options.tls.clone() };
         let cluster = connect::cluster(&servers, &tls, CLIENT_NAME, NO_PROGRESS_TIMEOUT)?;
         // Any spin time asks for shared memory. The load only polls, so the time itself doesn't matter.
@@ -116,15 +126,14 @@ impl Target {
         own.or_else(|| nodes.iter().filter_map(|node| node.pid).find_map(open_log_dir))
     }
 
-    /// Kills the leader and waits until its process has ended. Returns its id, the time of the kill, and
-    /// what the process had used until then.
-    pub fn kill_leader(&mut self) -> Result<(u16, Instant, Usage), Failure> {
+    /// Kills the leader and waits until its process has ended.
+    pub fn kill_leader(&mut self) -> Result<KilledLeader, Failure> {
         let own = self.own.as_mut().ok_or_else(|| Failure::new(FAILED, "not a cluster of this command"))?;
         let leader = own.leader()?;
         let usage = leader.process.pid().and_then(processes::usage).unwrap_or_default();
         let at = Instant::now();
         leader.process.kill();
-        Ok((leader.id.0, at, usage))
+        Ok(KilledLeader { node_id: leader.id.0, at, usage })
     }
 
     /// Starts a killed node, and waits until it is ready. Returns its new process.

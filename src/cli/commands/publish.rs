@@ -202,8 +202,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let topic = options.topic.as_deref().unwrap_or_default();
     let producer = options.producer.as_deref();
     let name = producer.unwrap_or_default();
-    let sequences = (first_sequence, expected);
-    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, sequences)
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, first_sequence, expected)
         .with_input(&options.input, options.is_json());
     duplicates.fields = fields.into();
     duplicates.keeps_first = options.keep_first;

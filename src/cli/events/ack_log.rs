@@ -13,10 +13,16 @@ const FLUSH_AFTER: Duration = Duration::from_millis(1);
 /// The buffer is also written when it reaches this size.
 const PENDING_BYTES_MAX: usize = 64 << 10;
 
+struct OpenFile {
+    file: File,
+    /// For error messages.
+    path: PathBuf,
+}
+
 /// The acknowledgement log. Does nothing if no file is given.
 #[derive(Default)]
 pub struct AckLog {
-    file: Option<(File, PathBuf)>,
+    file: Option<OpenFile>,
     /// Complete lines only, so that readers of the file never see a part of a line.
     pending: Vec<u8>,
     unwritten_since: Option<Instant>,
@@ -29,7 +35,7 @@ impl AckLog {
             let file = File::create(path).map_err(|error| {
                 Failure::usage(format!("cannot create the ack log {}: {error}", path.display()))
             })?;
-            Ok::<_, Failure>((file, path.to_owned()))
+            Ok::<_, Failure>(OpenFile { file, path: path.to_owned() })
         };
         let file = path.map(open).transpose()?;
         Ok(Self { file, ..Self::default() })
@@ -65,7 +71,7 @@ impl AckLog {
         self.unwritten_since = None;
         self.write();
         match (self.failure.take(), &self.file) {
-            (Some(error), Some((_, path))) => {
+            (Some(error), Some(OpenFile { path, .. })) => {
                 let line =
                     format!("cannot write the ack log {}: {error}. It lacks the last lines", path.display());
                 Err(Failure::new(FAILED, line))
@@ -75,7 +81,7 @@ impl AckLog {
     }
 
     fn write(&mut self) {
-        if let Some((file, _)) = &mut self.file
+        if let Some(OpenFile { file, .. }) = &mut self.file
             && self.failure.is_none()
             && let Err(error) = file.write_all(&self.pending)
         {

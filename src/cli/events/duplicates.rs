@@ -1,9 +1,15 @@
 //! Compares lines that count as duplicates with the events that the cluster has stored under their sequences or ids.
 //!
-//! The cluster recognizes duplicates by producer and sequence, or by id. So new input under a known name would be lost. To
-//! notice this, the first duplicates and the last one are compared, before the first new line is sent. Duplicates of ids
-//! show only in their acknowledgements, so later lines are sent by then. All lines with ids are compared if their offsets are known.
-//! So are all rows, because a changed file of rows is the usual way to update a table.
+//! The cluster recognizes duplicates by producer and sequence, or by id, and not by their content. So new input under a known name would
+//! be acknowledged, and lost. To notice this, the command reads the stored events. Reading all of them would make each repeated run slow,
+//! so it compares only these lines:
+//!
+//! - The first duplicates by sequence and the last one, before the first new line is sent.
+//! - All rows, because a changed file of rows is the usual way to update a table.
+//! - All duplicates with ids whose offsets are known. Only the acknowledgement shows such a duplicate, so later lines are sent by then.
+//!
+//! The acknowledgement usually has the offset of the stored event. Otherwise a [`Search`] reads the log from its start. A [`Difference`]
+//! ends the run, but an event that can't be read causes only a warning. This file changes nothing in the cluster.
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
@@ -39,12 +45,44 @@ const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is lon
 /// Longer lines are compared only by their hashes, which need less memory.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
-/// What an event is besides its body.
+/// The effect of `--key` and `--rows` on an event.
 #[derive(Clone, Copy)]
 struct Role {
     /// The hash of its key.
     key: Option<u64>,
     is_row: bool,
+}
+
+/// The id of a line.
+#[derive(Clone)]
+struct LineId {
+    bytes: Vec<u8>,
+    /// For a duplicate by its id, the body counts instead of the whole event.
+    body_hash: u64,
+}
+
+/// An event with an id that a [`Search`] has read.
+#[derive(Clone, Copy)]
+struct EventWithId {
+    offset: u64,
+    body_hash: u64,
+    role: Role,
+}
+
+/// Consecutive lines of the input that were skipped. They get no sequences.
+struct SkippedLines {
+    /// The sequence of the line after them.
+    next_sequence: u64,
+    /// The number of all skipped lines up to there.
+    total: u64,
+}
+
+/// A line whose stored event can't be read.
+struct UncomparedLine {
+    /// The number in the input, from 1.
+    line: u64,
+    is_duplicate_by_id: bool,
+    reason: String,
 }
 
 /// A line that was sent.
@@ -54,12 +92,11 @@ struct Line {
     topic: String,
     hash: u64,
     role: Role,
-    /// If it is not too long.
+    /// The body. Empty if the line is too long, or is compared only by its id.
     text: Vec<u8>,
     /// The line contains the event's timestamp.
     has_timestamp: bool,
-    /// Its id, and the hash of its body. For a duplicate by its id, only that is compared.
-    id: Option<(Vec<u8>, u64)>,
+    id: Option<LineId>,
     /// Its sequence is new, so it can only be a duplicate by its id.
     is_new: bool,
     /// From its acknowledgement. `None`: the cluster has forgotten it.
@@ -67,7 +104,7 @@ struct Line {
 }
 
 impl Line {
-    /// Whether the event was stored with other options. A line without a key asks for less than it has.
+    /// Whether the event was stored with other options. A line without a key matches an event with any key.
     fn lacks_role(&self, stored: Role, has_same_body: bool) -> bool {
         let has_other_key = self.role.key.is_some() && self.role.key != stored.key;
         self.role.is_row != stored.is_row || (has_same_body && has_other_key)
@@ -84,14 +121,14 @@ struct Search {
     subscriber: Subscriber,
     filter: String,
     ends: Instant,
-    /// Retention had deleted nothing when it began.
+    /// Retention had deleted nothing when the search began.
     is_whole_log: bool,
-    /// The sequence of the producer's last event that it has read, or zero.
+    /// The sequence of the producer's last event that the search has read, or zero.
     last_sequence: u64,
     /// The offset of that event. It can belong to a later line than the one that was wanted.
     last_offset: u64,
-    /// The events with ids that it has read, by the hashes of topic and id: their offsets, the hashes of their bodies, and their roles.
-    ids: HashMap<u64, (u64, u64, Role)>,
+    /// The events with ids that the search has read, by the hashes of topic and id.
+    ids: HashMap<u64, EventWithId>,
 }
 
 impl Search {
@@ -169,7 +206,7 @@ impl Readers {
 
 pub struct Duplicates {
     cluster: Cluster,
-    /// Empty: each line has its own.
+    /// Empty: each line has its own topic.
     topic: String,
     producer: String,
     /// The input, as a shell knows it.
@@ -180,8 +217,8 @@ pub struct Duplicates {
     /// A line whose id belongs to another event is only counted.
     pub keeps_first: bool,
     pub conflicts: u64,
-    /// The sequence after each run of skipped lines, and the number of all skipped lines up to there.
-    skipped: Vec<(u64, u64)>,
+    /// Needed to compute the number of a line from its sequence.
+    skipped: Vec<SkippedLines>,
     /// The first line that a node has reported as not stored.
     not_stored: Option<u64>,
     /// The first sequence of this run.
@@ -193,18 +230,26 @@ pub struct Duplicates {
     first: Vec<Line>,
     /// How many more of the first lines to compare.
     first_left: usize,
+    /// The newest duplicate by sequence, unless it is in `first`.
     last: Option<Line>,
     /// Lines with ids that are not acknowledged, except those in `first`.
     with_ids: VecDeque<Line>,
     readers: Readers,
+    /// The user has got the warning that a line can't be compared.
     is_reported: bool,
     /// Events with known ids, or rows, can't be read.
     is_unreadable: bool,
 }
 
 impl Duplicates {
-    /// `sequences`: the first one of this run, and the first one that the cluster lacks.
-    pub fn new(cluster: Cluster, topic: &str, producer: &str, sequences: (u64, u64)) -> Self {
+    /// This run begins at `first_sequence`. `next_sequence` is the first sequence that the cluster lacks.
+    pub fn new(
+        cluster: Cluster,
+        topic: &str,
+        producer: &str,
+        first_sequence: u64,
+        next_sequence: u64,
+    ) -> Self {
         Self {
             cluster: cluster.with_timeout(READ_TIMEOUT),
             topic: topic.to_owned(),
@@ -216,8 +261,8 @@ impl Duplicates {
             conflicts: 0,
             skipped: Vec::new(),
             not_stored: None,
-            start: sequences.0,
-            end: sequences.1,
+            start: first_sequence,
+            end: next_sequence,
             hasher: RandomState::new(),
             first: Vec::new(),
             first_left: FIRST,
@@ -310,15 +355,17 @@ impl Duplicates {
             role: self.find_role(event.topic, event.attributes.iter().copied()),
             text: Vec::new(),
             has_timestamp: event.timestamp_unix_ns.is_some(),
-            id: id.map(|(_, id)| (id.to_vec(), self.hash_body(event.body))),
+            id: id.map(|(_, id)| LineId { bytes: id.to_vec(), body_hash: self.hash_body(event.body) }),
             is_new,
             offset: None,
         };
         if is_new {
             return self.with_ids.push_back(line);
         }
+
         line.hash = self.hash(
-            (event.topic, line.trim(event.body)),
+            event.topic,
+            line.trim(event.body),
             event.attributes.iter().copied(),
             event.timestamp_unix_ns,
         );
@@ -336,9 +383,9 @@ impl Duplicates {
 
     /// A skipped line comes before the one that gets this sequence.
     pub fn record_skipped(&mut self, sequence: u64) {
-        let count = self.skipped.last().map_or(0, |(_, count)| *count);
-        self.skipped.pop_if(|(next, _)| *next == sequence);
-        self.skipped.push((sequence, count + 1));
+        let count = self.skipped.last().map_or(0, |skipped| skipped.total);
+        self.skipped.pop_if(|skipped| skipped.next_sequence == sequence);
+        self.skipped.push(SkippedLines { next_sequence: sequence, total: count + 1 });
     }
 
     /// Call this with [`Publisher::take_not_stored`](crate::Publisher::take_not_stored).
@@ -366,8 +413,9 @@ impl Duplicates {
         let mut lines = std::mem::take(&mut self.first);
         lines.extend(if is_last { self.last.take() } else { None });
         lines.retain(|line| self.not_stored.is_none_or(|first| line.sequence < first));
-        // The first events of ids can be anywhere.
+        // The original of a duplicate by id can be anywhere in the log. In the order of the offsets, one pass finds all originals.
         lines.sort_by_key(|line| line.offset.filter(|_| line.is_new));
+
         let mut readers = std::mem::take(&mut self.readers);
         let unreadable = self.compare_lines(&lines, &mut readers)?;
         self.readers = readers;
@@ -381,11 +429,14 @@ impl Duplicates {
         if self.last.is_none() && self.skipped.len() > 1 {
             self.skipped.drain(..self.skipped.len() - 2);
         }
-        if unreadable.is_none() || std::mem::replace(&mut self.is_reported, true) {
+
+        // The user gets only one such warning.
+        if unreadable.is_none() || self.is_reported {
             return Ok(None);
         }
-        Ok(unreadable.map(|(line, has_id, reason)| {
-            if has_id {
+        self.is_reported = true;
+        Ok(unreadable.map(|UncomparedLine { line, is_duplicate_by_id, reason }| {
+            if is_duplicate_by_id {
                 return format!("warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now");
             }
             format!(
@@ -398,12 +449,12 @@ impl Duplicates {
         }))
     }
 
-    /// Returns the first line that can't be compared: its number, whether it is a duplicate by its id, and the reason.
+    /// Returns the first line that can't be compared.
     fn compare_lines(
         &mut self,
         lines: &[Line],
         readers: &mut Readers,
-    ) -> Result<Option<(u64, bool, String)>, Box<Difference>> {
+    ) -> Result<Option<UncomparedLine>, Box<Difference>> {
         let mut at = 0;
         let mut unreadable = None;
         let mut conflicts = Vec::new();
@@ -420,7 +471,11 @@ impl Duplicates {
                     let is_always_compared = line.is_new || line.role.is_row;
                     self.is_unreadable |=
                         is_always_compared && !reason.starts_with(DELETED) && reason != NOT_ARCHIVED;
-                    unreadable.get_or_insert((self.number(line.sequence), line.is_new, reason));
+                    unreadable.get_or_insert(UncomparedLine {
+                        line: self.number(line.sequence),
+                        is_duplicate_by_id: line.is_new,
+                        reason,
+                    });
                     if line.offset.is_some() && (!is_always_compared || self.is_unreadable) {
                         // Don't wait for each of the others. The newest event is readable for the longest time.
                         self.first_left = 0;
@@ -429,6 +484,7 @@ impl Duplicates {
                 }
             }
         }
+
         conflicts.sort_by_key(|difference| difference.line);
         let mut conflicts = conflicts.into_iter();
         let Some(mut first) = conflicts.next() else { return Ok(unreadable) };
@@ -443,6 +499,7 @@ impl Duplicates {
             Some(offset) => self.read(filter, line, offset, readers),
             None => self.search(filter, line, &mut readers.search),
         };
+
         // A client with a certificate may not be allowed to read all topics, and the node would log a refusal.
         let is_limited = self.cluster.certificate_name.is_some();
         let is_archived = offset.is_some_and(|offset| readers.is_archived(&line.topic, offset));
@@ -458,6 +515,7 @@ impl Duplicates {
                 compared = other;
             }
         }
+
         match compared {
             Ok(compared) => compared,
             Err(Error::Trimmed { first_offset, .. }) => {
@@ -512,14 +570,10 @@ impl Duplicates {
             };
             let Some(event) = subscriber.next(left)? else { return Ok(Ok(Err(LONG_LOG.to_owned()))) };
             if let Some((_, id)) = event.attributes().find(|(name, _)| *name == ID_ATTRIBUTE) {
-                search.ids.insert(
-                    self.hasher.hash_one((event.topic, id)),
-                    (
-                        event.offset,
-                        self.hash_body(event.body),
-                        self.find_role(event.topic, event.attributes()),
-                    ),
-                );
+                let id_hash = self.hasher.hash_one((event.topic, id));
+                let body_hash = self.hash_body(event.body);
+                let role = self.find_role(event.topic, event.attributes());
+                search.ids.insert(id_hash, EventWithId { offset: event.offset, body_hash, role });
             }
             if event.producer == self.producer {
                 search.last_sequence = event.sequence;
@@ -534,10 +588,12 @@ impl Duplicates {
                 return Ok(Ok(Err(LONG_LOG.to_owned())));
             }
         }
+
+        // The search has found no event with this sequence. The line may have been a duplicate by its id.
         let number = self.number(line.sequence);
         let sequence = line.sequence;
-        if let Some((id, body_hash)) = &line.id
-            && let Some(&(offset, stored_hash, role)) =
+        if let Some(LineId { bytes: id, body_hash }) = &line.id
+            && let Some(&EventWithId { offset, body_hash: stored_hash, role }) =
                 search.ids.get(&self.hasher.hash_one((&*line.topic, &id[..])))
         {
             let id = Some(String::from_utf8_lossy(id).into_owned());
@@ -550,6 +606,7 @@ impl Duplicates {
                 Err(Box::new(difference))
             });
         }
+
         // The first event with the line's id may be anywhere. Without an id, it would follow the producer's earlier events.
         let would_be_found = search.is_whole_log || (line.id.is_none() && before > 0);
         let has_topic = search.filter.is_empty() || search.filter == line.topic;
@@ -567,10 +624,8 @@ impl Duplicates {
         let is_by_id = line.is_new || (event.producer, event.sequence) != (&self.producer, line.sequence);
         let id = event.attributes().find(|(name, _)| is_by_id && *name == ID_ATTRIBUTE);
         let is_same = match id {
-            Some(_) => line.id.as_ref().is_some_and(|(_, hash)| *hash == self.hash_body(event.body)),
-            None => {
-                self.hash((event.topic, line.trim(event.body)), event.attributes(), timestamp) == line.hash
-            }
+            Some(_) => line.id.as_ref().is_some_and(|id| id.body_hash == self.hash_body(event.body)),
+            None => self.hash(event.topic, line.trim(event.body), event.attributes(), timestamp) == line.hash,
         };
         let role = self.find_role(event.topic, event.attributes());
         let has_other_role = is_same_topic && line.lacks_role(role, is_same);
@@ -633,8 +688,9 @@ impl Duplicates {
 
     /// The number in the input of the line with this sequence, from 1.
     pub fn number(&self, sequence: u64) -> u64 {
-        let before = &self.skipped[..self.skipped.partition_point(|(next, _)| *next <= sequence)];
-        sequence + 1 - self.start + before.last().map_or(0, |(_, count)| *count)
+        let before =
+            &self.skipped[..self.skipped.partition_point(|skipped| skipped.next_sequence <= sequence)];
+        sequence + 1 - self.start + before.last().map_or(0, |skipped| skipped.total)
     }
 
     fn find_role<'e>(&self, topic: &'e str, attributes: impl Iterator<Item = (&'e str, &'e [u8])>) -> Role {
@@ -656,13 +712,14 @@ impl Duplicates {
     /// the attributes of their [`Role`], and the position of a consumer is not copied.
     fn hash<'e>(
         &self,
-        (topic, body): (&str, &[u8]),
+        topic: &str,
+        body: &[u8],
         attributes: impl Iterator<Item = (&'e str, &'e [u8])>,
         timestamp: Option<u64>,
     ) -> u64 {
-        let (from, to) = trim_line(body, 0, body.len());
+        let trimmed = trim_line(body, 0..body.len());
         let mut hasher = self.hasher.build_hasher();
-        (&body[from..to], timestamp).hash(&mut hasher);
+        (&body[trimmed], timestamp).hash(&mut hasher);
         for (name, value) in attributes {
             if is_time_attribute(name) {
                 // The rest of the value depends on the producer.
@@ -675,7 +732,7 @@ impl Duplicates {
     }
 }
 
-/// Whether this is the name of a timer that has got none. Each run makes another one.
+/// Whether the attribute is the generated name of an unnamed timer. Each run generates another name.
 fn is_generated(topic: &str, (name, value): (&str, &[u8])) -> bool {
     name == KEY_ATTRIBUTE && value.starts_with(UNNAMED_PREFIX.as_bytes()) && find_target(topic).is_some()
 }

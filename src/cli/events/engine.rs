@@ -1,4 +1,13 @@
-//! The main loop of `publish`: sends lines and receives acknowledgements.
+//! The main loop of `publish`: sends lines and receives acknowledgements. `table import`, `demo` and `web` use it too.
+//!
+//! Waiting for each acknowledgement would cost a round trip for each line. So the loop sends a burst of lines, and then polls. [`Pause`]
+//! says why a burst has ended, and decides how long the poll waits. Whenever nothing is in flight, [`Duplicates`] compares the lines that
+//! the cluster has not stored again.
+//!
+//! A user must be able to continue after an error, without losing or repeating a line. So a bad line ends the run only when all earlier
+//! lines are acknowledged, and the error says where to continue.
+//!
+//! The engine publishes events, prints warnings, and writes the acknowledgement log. It counts the results in a [`Tally`].
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -7,7 +16,7 @@ use indicatif::ProgressBar;
 
 use super::ack_log::AckLog;
 use super::duplicates::{Difference, Duplicates, quote};
-use super::event::{InputEvent, is_printed_event};
+use super::event::{FieldError, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
 use super::lost_times::{LostTimes, loses_time};
 use super::tally::Tally;
@@ -31,7 +40,7 @@ const STORED_AS_TEXT: &str = "tercet: the input looks like the output of `subscr
     publish the events in it, use --input-format json";
 
 pub struct Job<'a> {
-    /// Empty: each line has its own.
+    /// Empty: each line has its own topic.
     pub topic: &'a str,
     /// The name that the user has given.
     pub producer: Option<&'a str>,
@@ -82,7 +91,9 @@ impl From<Error> for Stop {
 enum Pause {
     /// It is time to poll; more lines may be available.
     Burst,
+    /// The publisher takes no more events until some are acknowledged.
     Full,
+    /// The input has no line at the moment.
     Empty,
     /// The next line must wait until the duplicates before it are compared.
     Uncompared,
@@ -201,7 +212,9 @@ impl<'a> Engine<'a> {
                 self.publisher.free_memory();
                 on_done(done);
             }
+            // The caller needs the number of finished lines also after an error.
             let pause = pause?;
+
             if self.publisher.in_flight() == 0 {
                 self.compare(matches!(pause, Pause::Uncompared | Pause::End(_)))?;
                 if let Pause::End(ending) = &pause {
@@ -211,6 +224,7 @@ impl<'a> Engine<'a> {
             if self.job.interrupt.is_set() {
                 return Err(Stop::Interrupted);
             }
+
             let wait = match pause {
                 Pause::Burst => Duration::ZERO,
                 Pause::Uncompared if self.publisher.in_flight() == 0 => Duration::ZERO,
@@ -226,7 +240,8 @@ impl<'a> Engine<'a> {
         self.duplicates.record_not_stored(self.publisher.take_not_stored());
         let compared = self.duplicates.compare(is_last);
         self.tally.id_conflicts = self.duplicates.conflicts;
-        self.warn(compared.map_err(Stop::Different)?);
+        let warning = compared.map_err(Stop::Different)?;
+        self.warn(warning);
         Ok(())
     }
 
@@ -286,7 +301,7 @@ impl<'a> Engine<'a> {
         )
     }
 
-    /// Each later run would stop at the same line.
+    /// Says how to leave out a line, because each later run would stop there too.
     fn how_to_skip(&self, line: u64) -> String {
         let sequence = self.job.first_sequence + self.tally.published;
         let command = self.duplicates.rest_command(line, sequence);
@@ -310,6 +325,7 @@ impl<'a> Engine<'a> {
                 Next::Pending => return Ok(Pause::Empty),
                 Next::End(ending) => return Ok(Pause::End(ending.clone())),
             };
+
             let sequence = self.publisher.next_sequence();
             if self.duplicates.fields.skips(line) {
                 self.duplicates.record_skipped(sequence);
@@ -319,11 +335,12 @@ impl<'a> Engine<'a> {
             if self.duplicates.must_wait(sequence) {
                 return Ok(Pause::Uncompared);
             }
+
             let number = self.duplicates.number(sequence);
             let bad = |reason| Ok(Pause::End(InputEnd::NoEvent { line: number, reason }));
             let parsed = match parse_line(self.job.topic, line, &self.duplicates) {
                 Ok(Ok(event)) => event,
-                Ok(Err((flag, reason))) => {
+                Ok(Err(FieldError { flag, reason })) => {
                     let ending = InputEnd::NoField { line: number, flag, reason };
                     if flag != "key" || !self.duplicates.fields.skips_bad_keys {
                         return Ok(Pause::End(ending));
@@ -338,6 +355,7 @@ impl<'a> Engine<'a> {
             if parsed.body.len() > EVENT_BODY_BYTES_MAX {
                 return Ok(Pause::End(InputEnd::TooLong { line: number }));
             }
+
             let attributes = parsed.attributes();
             let fields = Rc::clone(&self.duplicates.fields);
             let event = parsed.to_event(&attributes);
@@ -348,10 +366,12 @@ impl<'a> Engine<'a> {
                 return bad(error.to_string());
             }
             let Some(sequence) = sent? else { return Ok(Pause::Full) };
+
             self.duplicates.record_sent(sequence, &event, timing);
             let row = RowChange::find(event.topic, attributes.iter().copied(), event.body);
             row.inspect(|row| self.tally.record_row(row));
             self.tally.imported_times.note(&parsed);
+
             let is_time_lost =
                 fields.due.is_none() && row.is_some_and(|row| loses_time(&row, self.job.producer));
             let copies_rows = self.notes_rows && attributes.iter().any(|(name, _)| *name == ROW_ATTRIBUTE);
@@ -422,10 +442,10 @@ fn parse_line<'a>(
     topic: &'a str,
     line: &'a [u8],
     duplicates: &Duplicates,
-) -> Result<Result<InputEvent<'a>, (&'static str, String)>, String> {
+) -> Result<Result<InputEvent<'a>, FieldError>, String> {
     if duplicates.fields.are_exported {
         return Ok(InputEvent::parse_row(topic, line, duplicates.fields.id_prefix_of_timers())?
-            .map_err(|reason| ("key", reason)));
+            .map_err(|reason| FieldError { flag: "key", reason }));
     }
     let event =
         if duplicates.is_json() { InputEvent::parse(topic, line)? } else { InputEvent::plain(topic, line) };

@@ -1,4 +1,7 @@
-//! The events of input lines. With `--input-format json`, a line is what `subscribe --json` prints.
+//! Turns a line of the input into an event. It only parses, and sends nothing.
+//!
+//! A line is a plain body, an event as `subscribe --json` prints it (`--input-format json`), or a row as `table export` prints it.
+//! [`Fields`] has the options that add a key, an id or a due time.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -53,9 +56,16 @@ impl Fields {
     }
 }
 
-/// What precedes the ids of a client. With a certificate, it may only use those that begin with its name.
+/// The prefix of the ids of a client. A client with a certificate may only use ids that begin with its name.
 pub fn id_prefix(cluster: &Cluster) -> String {
     cluster.certificate_name.as_ref().map_or_else(String::new, |name| format!("{name}/"))
+}
+
+/// Why a line has no valid key or id.
+pub struct FieldError {
+    /// `key` or `id`.
+    pub flag: &'static str,
+    pub reason: String,
 }
 
 /// An event of the input.
@@ -83,7 +93,7 @@ struct Line {
     #[serde(default)]
     priority: u8,
     timestamp_unix_ns: Option<u64>,
-    // Where the event was. It gets another place.
+    // These fields say where the original was stored. The copy gets its own values.
     #[serde(default, rename = "offset")]
     _offset: IgnoredAny,
     #[serde(default, rename = "index")]
@@ -141,7 +151,7 @@ fn read_attributes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<(String, Va
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
             let mut attributes = Vec::new();
             while let Some(attribute) = list.next_element()? {
-                // A consumer's position is not copied.
+                // One more attribute is allowed, because a consumer's position is not copied.
                 if attributes.len() > ATTRIBUTES_COUNT_MAX {
                     return Err(A::Error::custom(format!("more than {ATTRIBUTES_COUNT_MAX} attributes")));
                 }
@@ -199,17 +209,13 @@ impl<'a> InputEvent<'a> {
     ) -> Result<Result<Self, String>, String> {
         let line: RowLine = serde_json::from_slice(line).map_err(|error| explain(&error))?;
         let body = Cow::Owned(choose_bytes("value", line.value, line.value_base64)?);
-        let time = match (
-            line.expires_in_ms.map(Duration::from_millis),
-            line.expires_at_unix_ms.map(Duration::from_millis),
-        ) {
-            (Some(_), Some(_)) => {
-                return Err("it has both `expires_in_ms` and `expires_at_unix_ms`".to_owned());
-            }
-            (delay, since) => {
-                delay.map(DueTime::After).or(since.map(|since| DueTime::At(UNIX_EPOCH + since)))
-            }
-        };
+        if line.expires_in_ms.is_some() && line.expires_at_unix_ms.is_some() {
+            return Err("it has both `expires_in_ms` and `expires_at_unix_ms`".to_owned());
+        }
+        let after = line.expires_in_ms.map(|ms| DueTime::After(Duration::from_millis(ms)));
+        let at = line.expires_at_unix_ms.map(|ms| DueTime::At(UNIX_EPOCH + Duration::from_millis(ms)));
+        let time = after.or(at);
+
         let key = match choose_bytes("key", line.key, line.key_base64) {
             Ok(key) if check_key(&key).is_ok() => key,
             Ok(key) => {
@@ -217,6 +223,7 @@ impl<'a> InputEvent<'a> {
             }
             Err(reason) => return Ok(Err(reason)),
         };
+
         let mut event = Self { body, due: time.map(Due::from), ..Self::plain(table, &[]) };
         match (line.event, find_target(table).zip(time)) {
             (None, _) => {
@@ -262,13 +269,16 @@ impl<'a> InputEvent<'a> {
     }
 
     /// Sets attributes to fields of the body. The error names the attribute, and says what is wrong.
-    pub fn with_fields(mut self, fields: &Fields) -> Result<Self, (&'static str, String)> {
+    pub fn with_fields(mut self, fields: &Fields) -> Result<Self, FieldError> {
         if let Some(field) = &fields.key {
             let bytes_max = if fields.are_rows { limits::KEY_BYTES_MAX } else { KEY_BYTES_MAX };
-            let key = self.read_field("key", field, bytes_max).map_err(|reason| ("key", reason))?;
+            let key = self
+                .read_field("key", field, bytes_max)
+                .map_err(|reason| FieldError { flag: "key", reason })?;
             if fields.are_rows {
                 if key.is_empty() {
-                    return Err(("key", format!("the field `{}` is empty", field.escape_debug())));
+                    let reason = format!("the field `{}` is empty", field.escape_debug());
+                    return Err(FieldError { flag: "key", reason });
                 }
                 self.mark_as_put();
             }
@@ -276,9 +286,12 @@ impl<'a> InputEvent<'a> {
         }
         if let Some(field) = &fields.id {
             let bytes_max = ID_BYTES_MAX.saturating_sub(fields.id_prefix.len());
-            let id = self.read_field("id", field, bytes_max).map_err(|reason| ("id", reason))?;
+            let id = self
+                .read_field("id", field, bytes_max)
+                .map_err(|reason| FieldError { flag: "id", reason })?;
             if id.is_empty() {
-                return Err(("id", format!("the field `{}` is empty", field.escape_debug())));
+                let reason = format!("the field `{}` is empty", field.escape_debug());
+                return Err(FieldError { flag: "id", reason });
             }
             self.set(ID_ATTRIBUTE, fields.id_prefix.clone() + &id);
         }
@@ -333,7 +346,7 @@ fn decode_attributes(given: Vec<(String, Value)>) -> Result<Vec<(String, Vec<u8>
             Value::Text(text) => text.into_bytes(),
             Value::Base64(text) => decode(&name, &text)?,
         };
-        // It belongs to the consumer that has published the original.
+        // The position belongs to the consumer that has published the original.
         if name != POSITION_ATTRIBUTE {
             attributes.push((name, value));
         }

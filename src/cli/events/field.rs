@@ -82,7 +82,11 @@ impl<'a> Scanner<'a> {
     }
 
     fn take(&mut self, wanted: u8) -> Option<()> {
-        (self.peek()? == wanted).then(|| self.at += 1)
+        if self.peek()? != wanted {
+            return None;
+        }
+        self.at += 1;
+        Some(())
     }
 
     fn take_value(&mut self) -> Option<&'a [u8]> {
@@ -102,6 +106,7 @@ impl<'a> Scanner<'a> {
                 _ => {}
             }
             self.at += 1;
+            // A string, an object or an array ends with its closing byte. Other values end before a separator.
             if depth == 0 && !is_quoted && b"\"{[".contains(&first) {
                 return Some(&self.bytes[start..self.at]);
             }

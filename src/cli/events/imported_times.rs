@@ -2,6 +2,8 @@
 //!
 //! Timers with the same time fire in the order in which they were set, and an imported duration counts from its own line. So an export
 //! has them in the order of their times. Release 0.4, `table list` and HTTP print them by name instead.
+//!
+//! This file sorts the timers of an export, and collects warnings during an import.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,8 +1,13 @@
 //! Reads input lines on a separate thread, so that a slow source does not delay acknowledgements.
+//!
+//! A read from a pipe can block for any time, but the publisher must continue to poll. So the thread sends chunks of complete lines over a
+//! bounded channel, and wakes the publisher if it waits for them. If the publisher is slower, the full channel stops the reading.
+//! The last message says why the input has ended.
 
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,7 +51,7 @@ impl Rules {
 struct Chunk {
     bytes: Vec<u8>,
     /// Start and end of each line, without the newline.
-    lines: Vec<(usize, usize)>,
+    lines: Vec<Range<usize>>,
 }
 
 enum Message {
@@ -164,7 +169,7 @@ impl Input {
             self.refill();
         }
         match (self.chunk.lines.get(self.next), &self.ending) {
-            (Some((from, to)), _) => Next::Line(&self.chunk.bytes[*from..*to]),
+            (Some(line), _) => Next::Line(&self.chunk.bytes[line.clone()]),
             (None, Some(ending)) => Next::End(ending),
             (None, None) => Next::Pending,
         }
@@ -231,14 +236,19 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
         };
         bytes.truncate(old + read);
         let is_end = read == 0;
+
         let (mut lines, rest) = split(&bytes, old, is_end && !rules.needs_newline);
         if !rules.is_raw {
-            lines.iter_mut().for_each(|(from, to)| (*from, *to) = trim_line(&bytes, *from, *to));
+            for line in &mut lines {
+                *line = trim_line(&bytes, line.clone());
+            }
             // A file that has only a byte order mark is empty.
-            lines.retain(|(from, to)| !is_end || from < to);
+            lines.retain(|line| !is_end || line.start < line.end);
         }
-        let fitting = lines.iter().take_while(|(from, to)| to - from <= line_bytes_max).count();
+        let fitting = lines.iter().take_while(|line| line.end - line.start <= line_bytes_max).count();
         let too_long = fitting < lines.len() || bytes.len() - rest > line_bytes_max + BYTE_ORDER_MARK.len();
+
+        // The format is checked once, before the first line is delivered.
         if !is_format_known && (!lines.is_empty() || too_long || is_end) {
             let no_objects = || find_format_without_objects(&bytes).filter(|_| rules.needs_objects);
             if let Some(ending) = find_foreign_format(&bytes)
@@ -250,6 +260,7 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
             }
             is_format_known = true;
         }
+
         let line = lines_before + fitting as u64 + 1;
         lines_before += lines.len() as u64;
         carried = if rest == 0 { std::mem::take(&mut bytes) } else { bytes.split_off(rest) };
@@ -281,24 +292,25 @@ fn read_some(source: &mut impl Read, into: &mut [u8]) -> io::Result<usize> {
 
 /// Returns the complete lines in `bytes` and the start of the incomplete one. The first `scanned` bytes contain no
 /// newline. With `takes_rest`, the rest counts as a line too, unless it is empty.
-fn split(bytes: &[u8], scanned: usize, takes_rest: bool) -> (Vec<(usize, usize)>, usize) {
+fn split(bytes: &[u8], scanned: usize, takes_rest: bool) -> (Vec<Range<usize>>, usize) {
     let mut lines = Vec::new();
     let mut from = 0;
     let newlines = bytes.iter().enumerate().skip(scanned).filter(|(_, byte)| **byte == b'\n');
     for (at, _) in newlines {
-        lines.push((from, at));
+        lines.push(from..at);
         from = at + 1;
     }
     if takes_rest && from < bytes.len() {
-        lines.push((from, bytes.len()));
+        lines.push(from..bytes.len());
         from = bytes.len();
     }
     (lines, from)
 }
 
 /// Leaves out a byte order mark. The CR of a Windows line end stays, so that `subscribe` prints the same file.
-pub fn trim_line(bytes: &[u8], from: usize, to: usize) -> (usize, usize) {
-    (if bytes[from..to].starts_with(BYTE_ORDER_MARK) { from + BYTE_ORDER_MARK.len() } else { from }, to)
+pub fn trim_line(bytes: &[u8], line: Range<usize>) -> Range<usize> {
+    let has_mark = bytes[line.clone()].starts_with(BYTE_ORDER_MARK);
+    if has_mark { line.start + BYTE_ORDER_MARK.len()..line.end } else { line }
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! Copies of rows that had a due time. The time counts only for the producer that has set it, so such a copy stays for ever.
+//!
+//! `publish` warns of such copies. It counts them in advance if the input is a file, and otherwise while it sends them.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -26,7 +28,7 @@ pub fn loses_time(row: &RowChange<'_>, producer: Option<&str>) -> bool {
 }
 
 impl LostTimes {
-    /// Counts them in a regular file with events in JSON. The real read reports all errors.
+    /// Counts such rows in a regular file with events in JSON. The real read reports all errors.
     pub fn count_in(path: &Path, rules: Rules, topic: &str, producer: Option<&str>) -> Self {
         let path = if path == Path::new("-") { Path::new("/dev/stdin") } else { path };
         let Some(Ok(file)) = path.is_file().then(|| File::open(path)) else { return Self::default() };

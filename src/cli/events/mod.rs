@@ -1,4 +1,6 @@
 //! Publishing lines, and reading and printing events: for `publish`, `subscribe`, `consumer`, `table` and `web`.
+//!
+//! To publish, `input` splits the lines, `event` parses them, `engine` sends them, and `duplicates` checks the lines that were not stored.
 
 pub mod ack_log;
 pub mod duplicates;

@@ -1,4 +1,7 @@
-//! Places in the log, as users write them.
+//! Parses places in the log as users write them: `earliest`, `latest`, an offset, a position or a time.
+//!
+//! Offsets and Unix times are both numbers, and a time that is taken for an offset would let a reader wait for ever. So a Unix time needs
+//! an `@`, and an offset far beyond the end of the log is refused. Only that check asks the cluster.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,7 +20,7 @@ const BEYOND_MAX: u64 = 1_000_000;
 const UNIX_SECONDS_END: u64 = 100_000_000_000;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where a reader continues who passes missing events.
+/// Where a reader continues, and which missing events it may pass without an error.
 #[derive(Clone, Copy)]
 pub struct Bookmark {
     pub position: Position,
@@ -113,12 +116,15 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
         return parse_unix_time(seconds)
             .ok_or_else(|| Some("use @ and the seconds since 1970, as in @1797487200".to_owned()));
     }
+
+    // A plain number is never a time. It can be a date such as 20270104, or a Unix time without its `@`.
     if text.parse().is_ok_and(|number: u32| (20_000_101..21_000_000).contains(&number)) {
         return Err(Some("write a date with hyphens, as in 2027-01-04T16:30:00Z".to_owned()));
     }
     if let Ok(number) = text.parse() {
         return Err((number > BEYOND_MAX).then(|| format!("for a time, use {}", unix_time_text(number))));
     }
+
     let (date_text, rest) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
     let Some(date) = parse_date(date_text) else {
         return Err(date_text
@@ -128,6 +134,7 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
     if rest.is_empty() {
         return Err(Some("add the time of day and the time zone, as in 2026-12-17T06:00:00Z".to_owned()));
     }
+
     let (time_text, zone) = rest.split_at(rest.find(['Z', 'z', 'U', '+', '-']).unwrap_or(rest.len()));
     let time_text = time_text.trim_end();
     // Without seconds, as in `date -Iminutes`.
@@ -137,6 +144,7 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
     else {
         return Err(Some(format!("'{time_text}' is no time of day; write it as 06:00:00")));
     };
+
     let zone_minutes = parse_zone(zone)?;
     let minutes = i64::from(time.hour) * 60 + i64::from(time.minute) - zone_minutes;
     let seconds =

@@ -1,4 +1,4 @@
-//! Formats events for stdout.
+//! Formats events for `subscribe` and `web`: only the body, or one line of JSON.
 
 use std::io::{self, Write};
 

@@ -37,16 +37,25 @@ pub struct RowJson<'a> {
     expired: bool,
 }
 
-/// It rounds up, so that a copy is never early.
+/// Rounds up, so that an imported row or timer is never due earlier than its original.
 pub fn to_ms(time: Duration) -> u64 {
     time.as_nanos().div_ceil(1_000_000) as u64
 }
 
-/// The milliseconds of a delay, or those since 1970.
-pub fn split_time(time: DueTime) -> (Option<u64>, Option<u64>) {
+/// A due time in milliseconds. At most one field is set.
+#[derive(Default)]
+struct DueMs {
+    delay_ms: Option<u64>,
+    at_unix_ms: Option<u64>,
+}
+
+fn to_due_ms(time: DueTime) -> DueMs {
     match time {
-        DueTime::After(delay) => (Some(to_ms(delay)), None),
-        DueTime::At(time) => (None, Some(to_ms(time.duration_since(UNIX_EPOCH).unwrap_or_default()))),
+        DueTime::After(delay) => DueMs { delay_ms: Some(to_ms(delay)), at_unix_ms: None },
+        DueTime::At(time) => {
+            let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+            DueMs { delay_ms: None, at_unix_ms: Some(to_ms(since_1970)) }
+        }
     }
 }
 
@@ -78,27 +87,36 @@ pub fn explain_overdue_event(due: DueTime) -> Option<String> {
     })
 }
 
-fn text_or_base64(bytes: &[u8]) -> (Option<&str>, Option<String>) {
-    str::from_utf8(bytes).map_or_else(|_| (None, Some(BASE64.encode(bytes))), |text| (Some(text), None))
+/// Bytes for JSON: as text if they are UTF-8, otherwise in Base64.
+struct JsonBytes<'a> {
+    text: Option<&'a str>,
+    base64: Option<String>,
+}
+
+fn text_or_base64(bytes: &[u8]) -> JsonBytes<'_> {
+    match str::from_utf8(bytes) {
+        Ok(text) => JsonBytes { text: Some(text), base64: None },
+        Err(_) => JsonBytes { text: None, base64: Some(BASE64.encode(bytes)) },
+    }
 }
 
 impl<'a> From<&'a Row> for RowJson<'a> {
     fn from(row: &'a Row) -> Self {
-        let (key, key_base64) = text_or_base64(&row.key);
-        let (value, value_base64) = text_or_base64(&row.value);
-        let (expires_in_ms, expires_at_unix_ms) = row.expiry.map(split_time).unwrap_or_default();
+        let key = text_or_base64(&row.key);
+        let value = text_or_base64(&row.value);
+        let expiry = row.expiry.map(to_due_ms).unwrap_or_default();
         let event = parse_event(&row.delayed).ok().map(|(event, _)| {
             let attributes = attributes_json(event.attributes.iter());
             json!({ "attributes": attributes, "priority": event.priority, "timestamp_unix_ns": event.timestamp_unix_ns })
         });
         Self {
-            key,
-            key_base64,
-            value,
-            value_base64,
+            key: key.text,
+            key_base64: key.base64,
+            value: value.text,
+            value_base64: value.base64,
             offset: row.offset,
-            expires_in_ms,
-            expires_at_unix_ms,
+            expires_in_ms: expiry.delay_ms,
+            expires_at_unix_ms: expiry.at_unix_ms,
             event,
             ..Self::default()
         }
@@ -114,11 +132,11 @@ pub fn write_change(out: &mut Vec<u8>, change: &Change, is_expiry: bool) {
     let line = match change {
         Change::Put(row) => RowJson { change: Some("put"), ..row.into() },
         Change::Delete { key, offset } => {
-            let (key, key_base64) = text_or_base64(key);
+            let key = text_or_base64(key);
             RowJson {
                 change: Some("delete"),
-                key,
-                key_base64,
+                key: key.text,
+                key_base64: key.base64,
                 offset: *offset,
                 expired: is_expiry,
                 ..RowJson::default()
@@ -135,14 +153,14 @@ pub fn write_change(out: &mut Vec<u8>, change: &Change, is_expiry: bool) {
 pub fn timers_json(timers: &[Timer], count: usize) -> Value {
     let each = |timer: &Timer| {
         let due_in_ms = to_ms(timer.due.remaining());
-        let at = split_time(timer.due).1;
+        let at = to_due_ms(timer.due).at_unix_ms;
         let mut object =
             json!({ "topic": timer.topic, "due_in_ms": due_in_ms, "at_unix_ms": at, "offset": timer.offset });
         let key = timer.key.as_ref().map(|key| ("key", key));
         for (field, bytes) in [("name", &timer.name), ("body", &timer.body)].into_iter().chain(key) {
             match text_or_base64(bytes) {
-                (Some(text), _) => object[field] = text.into(),
-                (None, base64) => object[format!("{field}_base64")] = base64.into(),
+                JsonBytes { text: Some(text), .. } => object[field] = text.into(),
+                JsonBytes { text: None, base64 } => object[format!("{field}_base64")] = base64.into(),
             }
         }
         object

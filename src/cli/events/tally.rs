@@ -1,4 +1,4 @@
-//! Counters of a publish run.
+//! Counts the lines that a run of `publish` has sent, skipped and got acknowledged, and formats the result as text or JSON.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;
@@ -21,7 +21,7 @@ pub struct Tally {
     pub acknowledged: u64,
     /// Lines that were in the log before this run.
     pub duplicates: u64,
-    /// Those of them whose ids belong to events with other bodies.
+    /// Duplicates whose ids belong to events with other bodies.
     pub id_conflicts: u64,
     /// Lines that were skipped because they have no valid key, and why the first one was.
     pub skipped: u64,
@@ -29,7 +29,7 @@ pub struct Tally {
     /// The hashes of the keys of rows.
     keys: HashSet<u64>,
     pub imported_times: ImportedTimes,
-    /// Why a duplicate could not be compared.
+    /// The last warning, for example why a duplicate could not be compared.
     pub warning: Option<String>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.
     pub first_offset: Option<u64>,

@@ -12,11 +12,19 @@ use crate::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
 use crate::metrics::names;
 use crate::{Cluster, Error, Members, NodeStatus};
 
+/// The events of a rule before the log's start.
+#[derive(Clone, Copy, Default)]
+pub struct RuleSize {
+    pub events: u64,
+    /// Before compression.
+    pub bytes: u64,
+}
+
 /// What `tercet topic keep` shows.
 pub struct ArchiveList {
     pub state: ArchiveState,
-    /// For each rule: its events before the log's start, and their bytes before compression. `None`: no node can count them now.
-    pub sizes: Option<Vec<(u64, u64)>>,
+    /// The size of each rule. `None`: no node can count the events now.
+    pub sizes: Option<Vec<RuleSize>>,
 }
 
 /// `None`: for ever.
@@ -34,21 +42,24 @@ impl ArchiveList {
         let sizes = topics.map(|topics| {
             let measure = |rule: &KeepRule| {
                 let rows = topics.rows.iter().filter(|(topic, _)| rule.matches(topic));
-                rows.fold((0, 0), |sum, (_, ArchivedTopic { row, bytes })| {
-                    (sum.0 + row.events, sum.1 + bytes)
-                })
+                let mut size = RuleSize::default();
+                for (_, ArchivedTopic { row, bytes }) in rows {
+                    size.events += row.events;
+                    size.bytes += bytes;
+                }
+                size
             };
             state.rules.rules.iter().map(measure).collect()
         });
         Ok(Self { state, sizes })
     }
 
-    pub fn size_of(&self, rule: usize) -> Option<(u64, u64)> {
+    pub fn size_of(&self, rule: usize) -> Option<RuleSize> {
         self.sizes.as_ref().map(|sizes| sizes[rule])
     }
 
     /// A rule's own age, or for a remnant that of the rules that have taken it over.
-    pub fn find_age_ns(&self, rule: &KeepRule) -> u64 {
+    pub fn effective_age_ns(&self, rule: &KeepRule) -> u64 {
         let of_others = || self.state.rules.find_age_ns(&rule.pattern);
         rule.is_remnant().then(of_others).flatten().unwrap_or(rule.keeping.age_ns)
     }
@@ -56,13 +67,13 @@ impl ArchiveList {
     pub fn to_json(&self) -> Value {
         let ArchiveState { rules, log_start, members, .. } = &self.state;
         let describe = |(at, rule): (usize, &KeepRule)| {
-            let (events, bytes) = self.size_of(at).unzip();
+            let size = self.size_of(at);
             json!({
                 "pattern": rule.pattern,
-                "age_ms": to_age_ms(self.find_age_ns(rule)),
+                "age_ms": to_age_ms(self.effective_age_ns(rule)),
                 "first_offset": rule.keeping.first_offset.0,
-                "events": events,
-                "bytes": bytes,
+                "events": size.map(|size| size.events),
+                "bytes": size.map(|size| size.bytes),
             })
         };
         let list = |is_remnant: bool| {
@@ -71,7 +82,8 @@ impl ArchiveList {
         };
         let nodes = members.iter().map(|member| {
             let missing = count_missing(&member.report);
-            let (files, bytes) = missing.map(|_| (member.report.files, member.report.bytes)).unzip();
+            let files = missing.map(|_| member.report.files);
+            let bytes = missing.map(|_| member.report.bytes);
             json!({ "node_id": member.node.0, "files": files, "bytes": bytes, "missing_offsets": missing })
         });
         let lost = rules
@@ -93,7 +105,7 @@ pub fn count_missing(report: &crate::client::ArchiveReport) -> Option<u64> {
     (report.rules_index > LogIndex::ZERO).then(|| report.count_missing())
 }
 
-/// A client for short questions to the connected members. The given addresses can be those of a removed one.
+/// A client for short questions to the connected members. The given addresses can be those of a removed member.
 fn connect_to_members(cluster: &Cluster, members: &Members) -> Result<Cluster, Error> {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let connected = members.members.iter().filter(|member| member.is_connected);

@@ -23,7 +23,8 @@ pub(super) fn check_archive_writes(
         _ => "The node's log says why",
     };
     let failing_count = answers.iter().filter(|other| is_failing(other) && !is_standby(other)).count();
-    let effect = if voter_count.saturating_sub(failing_count) <= voter_count / 2 {
+    let lacks_majority = voter_count.saturating_sub(failing_count) <= voter_count / 2;
+    let effect = if lacks_majority {
         "Without a majority of the archives, the log is not trimmed"
     } else if status.role == NodeRole::Leader {
         "The log is not trimmed while this node leads. It passes leadership on when a majority has archived more"

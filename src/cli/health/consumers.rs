@@ -10,10 +10,10 @@ use crate::base::document::Document;
 use crate::base::units::age_text;
 use crate::metrics::names;
 
-/// It is no problem. Any client may ask for it, so it names no consumer.
+/// Information that does not count as a problem. Any client may ask for the status, so the summary names no consumer.
 #[derive(Debug)]
 pub struct ConsumerSummary {
-    /// How far the last one is behind. `None` without a leader.
+    /// How far the slowest consumer is behind. `None` without a leader.
     behind_ms: Option<u64>,
     /// Counted by each node since its start.
     dead_letters: u64,

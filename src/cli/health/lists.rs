@@ -1,4 +1,4 @@
-//! Consumers, producers and topics as JSON.
+//! Consumers, producers and topics as JSON. The commands and `tercet web` share these functions, so their output is the same.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,4 +1,7 @@
 //! What the nodes report, and what is wrong: for `status`, `top`, `web` and the lists.
+//!
+//! A node answers with its status and a list of named counters. A missing counter counts as zero, so the same code reads the answers of
+//! older releases. This module only asks the nodes, and changes nothing in the cluster.
 
 pub mod archive;
 mod archive_writes;
@@ -22,11 +25,17 @@ use crate::{Error, NodeStatus};
 /// A server and its answer.
 pub type Row = (String, Result<NodeStatus, Error>);
 
-/// Note, advice and playbook.
-pub type Finding = (String, String, &'static str);
+/// The result of a failed check. With the name of its node, it becomes a [`problems::Problem`].
+pub struct Finding {
+    /// What is wrong, in a few words.
+    pub note: String,
+    pub advice: String,
+    /// A file in `docs/playbooks`.
+    pub playbook: &'static str,
+}
 
 pub fn finding(note: impl Into<String>, advice: impl Into<String>, playbook: &'static str) -> Finding {
-    (note.into(), advice.into(), playbook)
+    Finding { note: note.into(), advice: advice.into(), playbook }
 }
 
 /// The value of a counter, or 0.
@@ -35,7 +44,7 @@ pub fn counter(status: &NodeStatus, wanted: &str) -> u64 {
     found.map_or(0, |(_, value)| *value)
 }
 
-/// The values of a counter that exists for each peer.
+/// The values of a counter that exists for each peer, by node id. The counter of a peer is called `NAME.ID`.
 fn peer_counters<'a>(status: &'a NodeStatus, wanted: &str) -> impl Iterator<Item = (u16, u64)> + use<'a> {
     let prefix = format!("{wanted}.");
     let value =

@@ -1,4 +1,4 @@
-//! The output of `tercet status --json`.
+//! The output of `tercet status --json`. `tercet web` uses the same JSON for `GET /v1/status`.
 
 use std::ops::RangeInclusive;
 
@@ -48,7 +48,7 @@ pub fn node_to_json((server, row): &Row) -> Value {
             })
         })
         .collect();
-    // Some can be negative.
+    // Some counters can be negative.
     let counters: Map<String, Value> =
         status.counters.iter().map(|(name, value)| (name.clone(), json!(*value as i64))).collect();
     json!({

@@ -1,4 +1,6 @@
-//! What the nodes report, and how it changes.
+//! Samples of the cluster's status, for `top` and `web`.
+//!
+//! The nodes report only totals. So [`History`] keeps the last sample, and computes rates and latencies from the changes since then.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -17,7 +19,7 @@ const SAMPLES_MAX: usize = 300;
 pub struct Sample {
     at: Instant,
     pub rows: Vec<Row>,
-    /// Only a leader has it.
+    /// Only a leader measures the latency.
     latency: Option<Latency>,
 }
 
@@ -63,14 +65,20 @@ pub struct Change {
     pub stages: Option<Stages>,
 }
 
+/// The throughput and the latency between two samples.
+pub struct RatePoint {
+    pub events_per_s: u64,
+    pub p99_us: u64,
+}
+
 /// The latest sample, and the rates before.
 #[derive(Default)]
 pub struct History {
     pub last: Option<Sample>,
     pub change: Change,
     pub problems: Vec<Problem>,
-    /// Events per second, and the p99 in microseconds. The newest are last.
-    pub rates: VecDeque<(u64, u64)>,
+    /// The newest points are last.
+    pub rates: VecDeque<RatePoint>,
 }
 
 impl History {
@@ -81,7 +89,10 @@ impl History {
             let period = sample.at.duration_since(before.at);
             self.change = compare(before, &sample, latency.as_ref(), period);
             let p99_ns = self.change.stages.as_ref().map_or(0, |stages| stages.total().p99_ns);
-            self.rates.push_back((self.change.events_per_s as u64, p99_ns / 1_000));
+            self.rates.push_back(RatePoint {
+                events_per_s: self.change.events_per_s as u64,
+                p99_us: p99_ns / 1_000,
+            });
             if self.rates.len() > SAMPLES_MAX {
                 self.rates.pop_front();
             }

@@ -22,11 +22,12 @@ pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {
         found.push(finding("a file of [security] is invalid", advice, page));
     }
     if counter(status, names::ALLOWS_PLAINTEXT) > 0 {
+        // The counter `NAME.ADDRESS` has the Unix time of the last connection without TLS.
         let last = |name: &str| {
-            let is_user = |(key, at): &(String, u64)| {
+            let parse_counter = |(key, at): &(String, u64)| {
                 Some((key.strip_prefix(name)?.strip_prefix('.')?.to_owned(), *at))
             };
-            let (address, at) = status.counters.iter().find_map(is_user)?;
+            let (address, at) = status.counters.iter().find_map(parse_counter)?;
             let time = Duration::from_secs(at);
             let ago = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH + time).unwrap_or_default();
             Some(format!("{address}, {} ago", age_text(ago)))

@@ -1,4 +1,4 @@
-//! The service in the answers of the nodes, for `tercet status`.
+//! Reads the condition of the service from the counters of each node, for `tercet status`: as text, as JSON, and as problems.
 
 use serde_json::{Value, json};
 
@@ -46,17 +46,17 @@ pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
     let all: Vec<_> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
     let explain = |(server, row): &Row| {
         let Ok(status) = row else { return Some(format!("{server}: no answer")) };
-        let note =
-            match (check_work(status, &all).or_else(|| check_failed_save(status)), condition_of(status)) {
-                (Some((note, ..)), _) => note,
-                (None, ServiceCondition::None) => "it runs no service".to_owned(),
-                (None, ServiceCondition::Running | ServiceCondition::Paused)
-                    if counter(status, names::SERVICE_IS_STARTING) == 0 =>
-                {
-                    return None;
-                }
-                (None, _) => "the service is starting".to_owned(),
-            };
+        let problem = check_work(status, &all).or_else(|| check_failed_save(status));
+        let note = match (problem, condition_of(status)) {
+            (Some(problem), _) => problem.note,
+            (None, ServiceCondition::None) => "it runs no service".to_owned(),
+            (None, ServiceCondition::Running | ServiceCondition::Paused)
+                if counter(status, names::SERVICE_IS_STARTING) == 0 =>
+            {
+                return None;
+            }
+            (None, _) => "the service is starting".to_owned(),
+        };
         Some(format!("node {}: {note}", status.node_id))
     };
     let notes: Vec<String> = rows.iter().filter_map(explain).collect();
@@ -185,7 +185,7 @@ mod tests {
                 (names::DISK_FREE_BYTES, free_mib << 20),
                 (names::SERVICE_SAVED_BYTES, 100 << 30),
             ];
-            check_space(&status(1, NodeRole::Follower, &counters)).map(|(note, ..)| note)
+            check_space(&status(1, NodeRole::Follower, &counters)).map(|found| found.note)
         };
         assert_eq!(note(307_200), None);
         assert_eq!(

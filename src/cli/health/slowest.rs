@@ -7,12 +7,18 @@ use serde_json::{Value, json};
 use crate::cli::terminal::show;
 use crate::client::{STAGES, SlowEvent};
 
-/// The stage that took longest, for example `flush on node 2`.
-pub fn longest_stage(event: &SlowEvent) -> (String, Duration) {
+/// The stage in which an event has spent most of its time.
+pub struct LongestStage {
+    /// For example `flush on node 2`.
+    pub name: String,
+    pub time: Duration,
+}
+
+pub fn longest_stage(event: &SlowEvent) -> LongestStage {
     let stages = STAGES.into_iter().zip(event.stages);
     let (stage, time) = stages.max_by_key(|(_, time)| *time).unwrap_or_default();
     let node = event.node_id;
-    let text = match stage {
+    let name = match stage {
         "receive" => "queue of the leader".to_owned(),
         "network" => format!("network to node {node}"),
         "flush" => format!("flush on node {node}"),
@@ -20,7 +26,7 @@ pub fn longest_stage(event: &SlowEvent) -> (String, Duration) {
         "acknowledge" => "acknowledgement".to_owned(),
         stage => stage.to_owned(),
     };
-    (text, time)
+    LongestStage { name, time }
 }
 
 pub fn time(time: Duration) -> String {
@@ -36,7 +42,7 @@ pub fn to_table(events: &[SlowEvent]) -> Vec<Vec<String>> {
         let mut row =
             vec![event.offset.to_string(), format!("{} s", event.age.as_secs()), time(event.total())];
         row.extend(event.stages.map(time));
-        row.push(longest_stage(event).0);
+        row.push(longest_stage(event).name);
         row
     });
     std::iter::once(head).chain(rows).collect()
@@ -54,7 +60,7 @@ pub fn to_json(events: &[SlowEvent]) -> Value {
             "total_us": us(event.total()),
             "stages": stages,
             "node_id": event.node_id,
-            "waited_for": longest_stage(event).0,
+            "waited_for": longest_stage(event).name,
         })
     };
     events.iter().map(event).collect()

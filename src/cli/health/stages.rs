@@ -1,11 +1,14 @@
 //! Where the time of the events went during a measurement, as the leader has measured it.
+//!
+//! The leader has a histogram for each stage, which counts from the start of its process. So [`Stages::between`] subtracts an earlier
+//! reading from a later one. The rest of this file formats the result as JSON, as a table, and as HTML.
 
 use std::fmt::Write;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::slowest::{self, longest_stage};
+use super::slowest::{self, LongestStage, longest_stage};
 use crate::cli::terminal::show;
 use crate::client::{Latency, STAGES, SlowEvent};
 use crate::metrics::{LatencyRecorder, LatencySummary};
@@ -125,7 +128,7 @@ impl Stages {
         };
         out.write_str("<p>The slowest events:</p><div class=\"bars\">")?;
         for event in &self.slowest {
-            let (stage, time) = longest_stage(event);
+            let LongestStage { name: stage, time } = longest_stage(event);
             let total = slowest::time(event.total());
             let time = slowest::time(time);
             write_bar(

@@ -35,16 +35,14 @@ pub fn is_connected(leader: &NodeStatus, standby: u16) -> bool {
 pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -> bool) -> Vec<Finding> {
     let check = |(node, progress): (u16, Option<StandbyProgress>)| match progress {
         _ if !is_connected(leader, node) => {
-            let kept = leader
-                .first_offset
-                .zip(leader.last_offset)
-                .map_or(0, |(first, last)| (last + 1).saturating_sub(first));
-            let is_passed = progress.is_some_and(|progress| progress.events_behind > kept);
+            let offsets = leader.first_offset.zip(leader.last_offset);
+            let kept = offsets.map_or(0, |(first, last)| (last + 1).saturating_sub(first));
+            let lacks_deleted_events = progress.is_some_and(|progress| progress.events_behind > kept);
             let advice = format!(
                 "The cluster works without it. Check that it runs, and the line to its site; the log of node {} has the error. If the \
                  second site has taken over, stop this cluster{}",
                 leader.node_id,
-                if is_passed { PASSED } else { "" }
+                if lacks_deleted_events { PASSED } else { "" }
             );
             (!has_silent_row(node))
                 .then(|| finding(format!("no connection to standby node {node}"), advice, PAGE))
@@ -165,11 +163,11 @@ mod tests {
             describe_standbys(&rows),
             ["standby node 3: disconnected; by its last report 1m 1s behind, lacks 7 events"]
         );
-        for (first_offset, is_passed) in [(4, false), (5, true)] {
+        for (first_offset, lacks_deleted_events) in [(4, false), (5, true)] {
             let leader = rows[0].1.as_mut().unwrap();
             leader.first_offset = Some(first_offset);
             leader.last_offset = Some(10);
-            assert_eq!(find_problems(&rows)[0].advice.contains("its log is replaced"), is_passed);
+            assert_eq!(find_problems(&rows)[0].advice.contains("its log is replaced"), lacks_deleted_events);
         }
         rows[2].1.as_mut().unwrap().leader_id = None;
         assert_eq!(notes(&rows[2..]), ["this standby node has no leader"]);

@@ -1,4 +1,4 @@
-//! The tables in the answers of the nodes, for `tercet status` and the list of tables.
+//! Reads the size and the condition of the tables from the counters of each node, for `tercet status` and the list of tables.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,12 +28,25 @@ fn problem_of(status: &NodeStatus) -> Option<String> {
     Some(join_text(names::TABLES_PROBLEM, &status.counters)).filter(|text| !text.is_empty())
 }
 
+pub struct ListedTable {
+    pub status: TableStatus,
+    /// The consumers whose state is in this table.
+    pub owners: Vec<String>,
+}
+
+/// The size of all tables on a node.
+#[derive(Clone, Copy)]
+pub struct TablesSize {
+    pub bytes: u64,
+    /// The node's `tables.bytes_max`.
+    pub limit: u64,
+}
+
 /// All tables, with what the nodes know about them.
 pub struct TableList {
-    /// Each with the consumers whose state it is.
-    pub tables: Vec<(TableStatus, Vec<String>)>,
+    pub tables: Vec<ListedTable>,
     /// The size of all tables, also of those that this client may not read, and the limit. `None`: no listed node has tables.
-    pub total: Option<(u64, u64)>,
+    pub total: Option<TablesSize>,
 }
 
 impl TableList {
@@ -48,25 +61,35 @@ impl TableList {
         let total = nodes.max_by_key(|node| (node.role == NodeRole::Leader, node.term)).map(size_of);
         let with_owners = |table: TableStatus| {
             let owners = owners.remove(&table.name).unwrap_or_default();
-            (table, owners)
+            ListedTable { status: table, owners }
         };
         Ok(Self {
             tables: tables.into_iter().map(with_owners).collect(),
-            total: total.filter(|(_, limit)| *limit > 0),
+            total: total.filter(|total| total.limit > 0),
         })
     }
 
     pub fn to_json(&self) -> Value {
-        let each = |(table, owners): &(TableStatus, _)| json!({ "name": table.name, "rows": table.rows, "bytes": table.bytes, "state_of": owners });
+        let each = |ListedTable { status, owners }: &ListedTable| {
+            json!({
+                "name": status.name,
+                "rows": status.rows,
+                "bytes": status.bytes,
+                "state_of": owners,
+            })
+        };
         let tables = self.tables.iter().map(each).collect::<Vec<_>>();
-        let (bytes, limit) = self.total.unzip();
+        let bytes = self.total.map(|total| total.bytes);
+        let limit = self.total.map(|total| total.limit);
         json!({ "tables": tables, "bytes": bytes, "bytes_max": limit })
     }
 }
 
-/// The size of the tables, and this node's limit.
-fn size_of(status: &NodeStatus) -> (u64, u64) {
-    (counter(status, names::TABLES_BYTES), counter(status, names::TABLES_BYTES_MAX))
+fn size_of(status: &NodeStatus) -> TablesSize {
+    TablesSize {
+        bytes: counter(status, names::TABLES_BYTES),
+        limit: counter(status, names::TABLES_BYTES_MAX),
+    }
 }
 
 /// `all` are the nodes that have answered.
@@ -87,8 +110,8 @@ pub(super) fn check_tables(
 
 /// A follower's limit applies as soon as it leads. If the leader has the same one, its note is enough.
 fn check_limit(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
-    let (bytes, limit) = size_of(status);
-    let is_shared = all.iter().any(|other| other.role == NodeRole::Leader && size_of(other).1 <= limit);
+    let TablesSize { bytes, limit } = size_of(status);
+    let is_shared = all.iter().any(|other| other.role == NodeRole::Leader && size_of(other).limit <= limit);
     (status.role != NodeRole::Leader && (1..=bytes).contains(&limit) && !is_shared).then(|| {
         let note = format!("tables.bytes_max is {} here, but the tables are larger", size_text(limit));
         finding(note, "As the leader, this node would refuse puts. Set the same value on all nodes", PAGE)
@@ -97,7 +120,7 @@ fn check_limit(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
 
 /// Only the leader's limit applies.
 fn check_size(status: &NodeStatus) -> Option<Finding> {
-    let (bytes, limit) = size_of(status);
+    let TablesSize { bytes, limit } = size_of(status);
     let percent = bytes.saturating_mul(100).checked_div(limit).filter(|_| status.role == NodeRole::Leader)?;
     let note = match percent {
         ..FULL_PERCENT => return None,
@@ -160,7 +183,7 @@ pub fn require_tables(rows: &[Row]) -> Result<(), Failure> {
         let Ok(status) = row else { return Some(format!("{server}: no answer")) };
         let is_loading =
             counter(status, names::TABLES_IS_STARTING) != 0 || (has_tables && !has_begun(status));
-        let note = check_work(status).map(|(note, ..)| note);
+        let note = check_work(status).map(|found| found.note);
         let note = note.or_else(|| is_loading.then(|| "the tables are loading".to_owned()))?;
         Some(format!("node {}: {note}", status.node_id))
     };
@@ -196,7 +219,7 @@ mod tests {
     fn leader_warns_from_80_percent() {
         let notes = |role, bytes: i64| {
             let status = status(1, role, &[(names::TABLES_BYTES, bytes), (names::TABLES_BYTES_MAX, 1000)]);
-            check_tables(&status, &[&status]).map(|(note, ..)| note).collect::<Vec<_>>().join("; ")
+            check_tables(&status, &[&status]).map(|found| found.note).collect::<Vec<_>>().join("; ")
         };
         assert_eq!(notes(NodeRole::Leader, 799), "");
         assert_eq!(notes(NodeRole::Leader, 800), "the tables have 80 % of tables.bytes_max");
@@ -210,7 +233,7 @@ mod tests {
             |role, limit| status(1, role, &[(names::TABLES_BYTES, 2048), (names::TABLES_BYTES_MAX, limit)]);
         let follower = node(NodeRole::Follower, 1024);
         let note =
-            |limit| check_tables(&follower, &[&node(NodeRole::Leader, limit)]).next().map(|(note, ..)| note);
+            |limit| check_tables(&follower, &[&node(NodeRole::Leader, limit)]).next().map(|found| found.note);
         assert_eq!(note(4096).unwrap(), "tables.bytes_max is 1KiB here, but the tables are larger");
         assert_eq!(note(1024), None);
     }
@@ -223,7 +246,7 @@ mod tests {
                 (names::DISK_FREE_BYTES, free << 20),
                 (names::TABLES_BYTES, 70 << 20),
             ];
-            check_tables(&status(1, NodeRole::Follower, &counters), &[]).next().map(|(note, ..)| note)
+            check_tables(&status(1, NodeRole::Follower, &counters), &[]).next().map(|found| found.note)
         };
         assert_eq!(note(210), None);
         assert_eq!(note(209).unwrap(), "little space to save the tables of 70 MiB: 209 MiB left");

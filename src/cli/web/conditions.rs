@@ -34,7 +34,7 @@ impl Conditions {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
 
-    /// The row's offset if only one can pass, so that nobody has to read the row. `Some(None)`: the key must have no row.
+    /// The row's offset if only one offset can pass, so that nobody has to read the row. `Some(None)`: the key must have no row.
     pub fn find_only_version(&self) -> Option<Option<u64>> {
         match (&self.if_match, &self.if_none_match) {
             (Some(Tags::Offsets(offsets)), None) if offsets.len() == 1 => Some(Some(offsets[0])),

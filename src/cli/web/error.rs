@@ -1,4 +1,6 @@
-//! Errors as answers.
+//! Turns errors into HTTP answers: a status, and a JSON object with `error` and `kind`.
+//!
+//! A stream has sent its status before an error occurs. There the error becomes the last line, and the connection closes.
 
 use std::fmt::Display;
 use std::io::{self, Write};

@@ -1,4 +1,12 @@
 //! Decides who may use `tercet web`: programs, and pages that it trusts.
+//!
+//! Listening only on this machine is not enough, because any page in the user's browser can send requests there. So there are three checks:
+//!
+//! 1. `Host` must be an IP address, `localhost`, or the host of an allowed origin. This prevents DNS rebinding.
+//! 2. A browser may send changes only for the built-in page, or for an allowed origin. This prevents cross-site request forgery.
+//! 3. With `--token-file`, the request must have the token. An address that other machines can reach requires that option.
+//!
+//! The checks keep no state. They only add headers to the answer.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -10,7 +18,7 @@ use super::error::WebError;
 use crate::cli::terminal::exit::Failure;
 use crate::http::{Exchange, Request};
 
-/// Pages of other origins may send these.
+/// Pages of other origins may send these headers.
 const REQUEST_HEADERS: &str = "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, \
                                If-Match, If-None-Match, Last-Event-ID";
 
@@ -49,6 +57,7 @@ impl Guards {
         } else if !matches!(exchange.request.method.as_str(), "GET" | "HEAD") {
             check_same_origin(&exchange.request, &host, origin.as_deref())?;
         }
+
         if self.has_token(&exchange.request) {
             return Ok(());
         }
@@ -69,6 +78,7 @@ impl Guards {
             (None, _) if !request.is_http_1_1 => "localhost",
             _ => return Err(WebError::bad_input("the request needs one Host header")),
         };
+
         let name = without_port(host);
         let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
         let is_allowed = |origin: &String| without_port(host_of(origin)).eq_ignore_ascii_case(name);
@@ -101,7 +111,7 @@ impl Guards {
     }
 }
 
-/// A browser sends changes for any page. These headers say for which one.
+/// A browser sends changes for any page. These headers say for which page.
 fn check_same_origin(request: &Request, host: &str, origin: Option<&str>) -> Result<(), WebError> {
     let is_same = match (request.header("sec-fetch-site"), origin) {
         (Some(site), _) => matches!(site, "same-origin" | "none"),

@@ -1,4 +1,7 @@
 //! The last hour of the cluster, for `GET /v1/history`.
+//!
+//! A page that was just opened should show what happened before. So `tercet web` records the rates of each second, and each change of a
+//! role or a problem. The record is only in memory, and each of its lists has a limit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,13 +17,20 @@ use crate::cli::health::standbys::role_of;
 const SAMPLES_MAX: usize = 3_600;
 const CHANGES_MAX: usize = 1_000;
 
+/// A sample or a change.
+struct Item {
+    /// Never decreases within a list, so that a binary search works.
+    time_unix_ms: u64,
+    json: Value,
+}
+
 /// Samples and changes with their Unix times in milliseconds. The newest are last.
 #[derive(Default)]
 pub struct Record {
-    samples: VecDeque<(u64, Value)>,
-    role_changes: VecDeque<(u64, Value)>,
+    samples: VecDeque<Item>,
+    role_changes: VecDeque<Item>,
     /// A problem that comes and goes must not push a failover out.
-    problem_changes: VecDeque<(u64, Value)>,
+    problem_changes: VecDeque<Item>,
     /// The last state of each server.
     nodes: BTreeMap<String, NodeState>,
     problems: Vec<Problem>,
@@ -30,7 +40,7 @@ pub struct Record {
 struct NodeState {
     /// Stays known while the node does not answer.
     node_id: Option<u16>,
-    /// `None`: it does not answer.
+    /// `None`: the node does not answer.
     role: Option<&'static str>,
     /// The term of the last leader.
     term: Option<u64>,
@@ -55,8 +65,10 @@ impl Record {
         if !history.rates.is_empty() {
             push(&mut self.samples, SAMPLES_MAX, time, point);
         }
+
         sample.rows.iter().for_each(|row| self.compare_node(time, row));
-        // A node that does not answer has changed its role.
+
+        // A node that does not answer is recorded as a change of its role, so its problems are left out.
         let answers =
             |problem: &&Problem| self.nodes.get(&problem.server).is_some_and(|node| node.role.is_some());
         let problems: Vec<Problem> = history.problems.iter().filter(answers).cloned().collect();
@@ -101,9 +113,9 @@ impl Record {
 
     /// Everything after this time.
     pub fn to_json(&self, since: u64) -> Value {
-        let after = |list: &VecDeque<(u64, Value)>| {
-            let start = list.partition_point(|(time, _)| *time <= since);
-            list.range(start..).map(|(_, value)| value.clone()).collect::<Vec<Value>>()
+        let after = |list: &VecDeque<Item>| {
+            let start = list.partition_point(|item| item.time_unix_ms <= since);
+            list.range(start..).map(|item| item.json.clone()).collect::<Vec<Value>>()
         };
         let mut changes = [after(&self.role_changes), after(&self.problem_changes)].concat();
         changes.sort_by_key(|change| change["time_unix_ms"].as_u64());
@@ -111,13 +123,13 @@ impl Record {
     }
 }
 
-fn push(list: &mut VecDeque<(u64, Value)>, limit: usize, time: u64, value: Value) {
+fn push(list: &mut VecDeque<Item>, limit: usize, time: u64, value: Value) {
     if list.len() >= limit {
         list.pop_front();
     }
     // The system's clock can go back.
-    let time = list.back().map_or(time, |(last, _)| time.max(*last));
-    list.push_back((time, value));
+    let time = list.back().map_or(time, |last| time.max(last.time_unix_ms));
+    list.push_back(Item { time_unix_ms: time, json: value });
 }
 
 /// Texts contain numbers that change all the time, such as the free space of a disk.

@@ -1,4 +1,9 @@
 //! `tercet web`: a page for people, and HTTP for programs.
+//!
+//! This server is an ordinary client of the cluster, and all its users have the permissions of its certificate. This file starts and stops
+//! the server, and routes each request after `guards` has accepted it. A request can change the cluster only with `--allow-publish`.
+//!
+//! Requests run in parallel, and share the parts of [`Web`]: open publishers, recent answers of the cluster, and limits.
 
 mod conditions;
 mod error;
@@ -31,11 +36,11 @@ use serde_json::Value;
 
 use self::error::WebError;
 use self::guards::{Guards, parse_origin};
-use self::overview::{Overview, Shared, ask_standbys};
+use self::overview::{CachedAnswer, Overview, ask_standbys};
 use self::parameters::Parameters;
 use self::publish::publish;
 use self::publishers::Publishers;
-use self::query::{Queries, find_service};
+use self::query::{Queries, parse_service_name};
 use self::read::{Streams, read};
 use self::tables::{Tables, Target};
 use self::topics::Topics;
@@ -87,7 +92,7 @@ const LIMITS: Limits = Limits {
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests that are not answered this long after a signal are given up.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
-/// Requests with lines and answers with events end this long after it, and can still say how far they are.
+/// Requests with lines and answers with events end this long after a signal, and can still say how far they are.
 const LINES_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const NO_NAME: &str = "add name, the name of the consumer";
 const JSON: &str = "application/json";
@@ -103,24 +108,39 @@ const SCRIPT: &str = concat!(
     include_str!("page/tables.js"),
     include_str!("page/views.js"),
 );
-/// The files of the page: path, type and content.
-const PAGE: [(&str, &str, &str); 3] = [
-    ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
-    ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
-    ("/page.js", "text/javascript; charset=utf-8", SCRIPT),
+
+/// A file of the page in the browser.
+struct PageFile {
+    path: &'static str,
+    content_type: &'static str,
+    content: &'static str,
+}
+
+const PAGE: [PageFile; 3] = [
+    PageFile {
+        path: "/",
+        content_type: "text/html; charset=utf-8",
+        content: include_str!("page/index.html"),
+    },
+    PageFile {
+        path: "/page.css",
+        content_type: "text/css; charset=utf-8",
+        content: include_str!("page/page.css"),
+    },
+    PageFile { path: "/page.js", content_type: "text/javascript; charset=utf-8", content: SCRIPT },
 ];
 
 struct Web {
     guards: Guards,
     overview: Arc<Overview>,
-    /// Without `--allow-publish`, nobody uses them.
+    /// Without `--allow-publish`, requests use only the cluster and the memory budget of this part.
     publishers: Publishers,
     allows_publish: bool,
-    consumers: Shared,
-    producers: Shared,
-    archive: Shared,
-    standbys: Shared,
-    table_list: Shared,
+    consumers: CachedAnswer,
+    producers: CachedAnswer,
+    archive: CachedAnswer,
+    standbys: CachedAnswer,
+    table_list: CachedAnswer,
     tables: Tables,
     topics: Topics,
     queries: Queries,
@@ -139,20 +159,23 @@ pub fn run(options: &WebOptions) -> Outcome {
         overview: Overview::start(cluster(ANSWER_TIMEOUT)?),
         publishers: Publishers::new(cluster(TIMEOUT)?, interrupt.clone()),
         allows_publish: options.allow_publish,
-        consumers: Shared::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
-        archive: Shared::new(|cluster| Ok(ArchiveList::read(cluster)?.to_json())),
-        standbys: Shared::new(ask_standbys),
-        producers: Shared::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
-        table_list: Shared::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
+        consumers: CachedAnswer::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
+        archive: CachedAnswer::new(|cluster| Ok(ArchiveList::read(cluster)?.to_json())),
+        standbys: CachedAnswer::new(ask_standbys),
+        producers: CachedAnswer::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
+        table_list: CachedAnswer::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
         tables: Tables::new(cluster(TIMEOUT)?)?,
         topics: Topics::default(),
         queries: Queries::default(),
         streams: Arc::clone(&streams),
     };
+
     let server = HttpServer::start(options.listen, LIMITS, move |exchange| web.serve(exchange));
     let server = server.map_err(Failure::usage)?;
     let mode = if options.allow_publish { "" } else { " (read-only; --allow-publish also accepts events)" };
     print_stderr(format_args!("web is ready: http://{}{mode}", options.listen));
+
+    // At the first signal, endless streams stop at once. Other requests get some time to finish.
     signals.forever().next();
     exit_at_second(signals);
     streams.stop();
@@ -195,22 +218,23 @@ impl Web {
         }
         let method = exchange.request.method.clone();
         let path = exchange.request.path.clone();
-        let page = PAGE.iter().find(|(name, ..)| *name == path);
+        let page = PAGE.iter().find(|file| file.path == path);
         let methods: &[&str] = match path.as_str() {
             "/v1/status" | "/v1/history" | "/v1/consumers" | "/v1/consumers/show" | "/v1/producers"
             | "/v1/tables" | "/v1/topics" | "/v1/archive" | "/v1/standbys" => &["GET", "HEAD"],
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/timers" => &["GET", "HEAD", "DELETE"],
             "/v1/consumers/retry" => &["POST"],
-            _ if find_service(&path).is_some() => &["POST"],
+            _ if parse_service_name(&path).is_some() => &["POST"],
             _ if page.is_some() => &["GET", "HEAD"],
             _ => return Err(WebError::not_found(&method, &path)),
         };
         if !methods.contains(&method.as_str()) {
             return Err(WebError::wrong_method(exchange, &methods.join(", "), ""));
         }
-        if let Some((_, kind, content)) = page {
-            return Ok(exchange.answer("200 OK", kind, content.as_bytes())?);
+
+        if let Some(file) = page {
+            return Ok(exchange.answer("200 OK", file.content_type, file.content.as_bytes())?);
         }
         if path == "/v1/timers" {
             let answer = match method.as_str() {
@@ -221,8 +245,9 @@ impl Web {
             };
             return Ok(exchange.answer("200 OK", JSON, &to_json_line(&answer?))?);
         }
+
         let parameters = Parameters::of(&exchange.request)?;
-        if let Some(name) = find_service(&path) {
+        if let Some(name) = parse_service_name(&path) {
             let name = decode_path(name).map_err(WebError::bad_input)?;
             return self.queries.answer(exchange, name, parameters, &self.publishers);
         }

@@ -1,4 +1,7 @@
 //! The state of the cluster, for the page. One thread asks the nodes, however many pages are open.
+//!
+//! If each request asked the cluster, its load would grow with the number of pages. So the thread of [`Overview`] takes a sample each
+//! second, and requests read the last sample. Lists, such as the consumers, are asked on demand and kept in a [`CachedAnswer`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,29 +28,44 @@ pub const SHARED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Overview {
-    state: Mutex<(History, Record)>,
+    state: Mutex<Samples>,
     has_sample: Condvar,
     reaches_leader: AtomicBool,
 }
 
-/// A question to the leader that many pages ask.
-pub struct Shared {
-    ask: fn(&Cluster) -> Result<Value, Error>,
-    last: Mutex<Option<(Instant, Result<Value, Error>)>>,
+#[derive(Default)]
+struct Samples {
+    /// The last sample, and its difference to the sample before.
+    history: History,
+    /// The last hour.
+    record: Record,
 }
 
-impl Shared {
+struct TimedAnswer {
+    at: Instant,
+    answer: Result<Value, Error>,
+}
+
+/// The last answer to a question that many pages ask.
+pub struct CachedAnswer {
+    ask: fn(&Cluster) -> Result<Value, Error>,
+    last: Mutex<Option<TimedAnswer>>,
+}
+
+impl CachedAnswer {
     pub fn new(ask: fn(&Cluster) -> Result<Value, Error>) -> Self {
         Self { ask, last: Mutex::default() }
     }
 
     pub fn get(&self, cluster: &Cluster) -> Result<Value, WebError> {
+        // The lock is held during the question, so parallel requests wait for the same answer.
         let mut last = self.last.lock();
-        let (_, answer) = match last.take().filter(|(at, _)| at.elapsed() < SHARED_FOR) {
+        let recent = last.take().filter(|last| last.at.elapsed() < SHARED_FOR);
+        let TimedAnswer { answer, .. } = match recent {
             Some(recent) => last.insert(recent),
             None => {
                 let answer = (self.ask)(cluster);
-                last.insert((Instant::now(), answer))
+                last.insert(TimedAnswer { at: Instant::now(), answer })
             }
         };
         Ok(answer.clone()?)
@@ -64,7 +82,8 @@ pub fn ask_standbys(cluster: &Cluster) -> Result<Value, Error> {
         let status = Cluster::new(&address).and_then(|found| {
             let mut standby = cluster.clone().with_timeout(STANDBY_TIMEOUT);
             standby.servers = found.servers;
-            let status = standby.status_by_name()?.remove(0).1?;
+            let (_, answer) = standby.status_by_name()?.remove(0);
+            let status = answer?;
             if status.node_id != node_id {
                 return Err(Error::NotReady {
                     text: format!("node {} answers at its address", status.node_id),
@@ -112,7 +131,7 @@ impl Overview {
     }
 
     fn add(&self, sample: Sample) {
-        let (history, record) = &mut *self.state.lock();
+        let Samples { history, record } = &mut *self.state.lock();
         history.add(sample);
         record.add(history);
         self.has_sample.notify_all();
@@ -121,10 +140,10 @@ impl Overview {
     /// The output of `tercet status --json --slowest`.
     pub fn status(&self) -> Result<Value, WebError> {
         let mut state = self.state.lock();
-        if state.0.last.is_none() {
+        if state.history.last.is_none() {
             self.has_sample.wait_for(&mut state, FIRST_SAMPLE_TIMEOUT);
         }
-        let Some(sample) = &state.0.last else {
+        let Some(sample) = &state.history.last else {
             return Err(WebError::unavailable("the nodes were not asked yet"));
         };
         Ok(status_json(&sample.rows, Some(sample.slowest())))
@@ -132,6 +151,6 @@ impl Overview {
 
     /// The part of the last hour after this Unix time in milliseconds.
     pub fn history(&self, since: u64) -> Value {
-        self.state.lock().1.to_json(since)
+        self.state.lock().record.to_json(since)
     }
 }

@@ -1,4 +1,6 @@
 //! The parameters of a request.
+//!
+//! A misspelt parameter must not be ignored. So a handler removes its known parameters, and [`Parameters::finish`] refuses the rest.
 
 use std::str::FromStr;
 
@@ -9,16 +11,20 @@ use crate::cli::events::place::parse_due_time;
 use crate::http::Request;
 
 /// The parameters of the query that were not read yet.
-pub struct Parameters(Vec<(String, String)>);
+pub struct Parameters {
+    /// Names and values. A name can repeat.
+    unread: Vec<(String, String)>,
+}
 
 impl Parameters {
     pub fn of(request: &Request) -> Result<Self, WebError> {
-        request.parameters().map(Self).map_err(WebError::bad_input)
+        request.parameters().map(|unread| Self { unread }).map_err(WebError::bad_input)
     }
 
     pub fn take(&mut self, name: &str) -> Option<String> {
-        let at = self.0.iter().position(|(other, _)| other == name)?;
-        Some(self.0.remove(at).1)
+        let at = self.unread.iter().position(|(other, _)| other == name)?;
+        let (_, value) = self.unread.remove(at);
+        Some(value)
     }
 
     pub fn take_number<N: FromStr>(&mut self, name: &str) -> Result<Option<N>, WebError> {
@@ -45,7 +51,7 @@ impl Parameters {
 
     /// Refuses what is left, because it is misspelt, or given twice.
     pub fn finish(self) -> Result<(), WebError> {
-        match self.0.first() {
+        match self.unread.first() {
             None => Ok(()),
             Some((name, _)) => {
                 let name = name.escape_debug();
@@ -55,8 +61,8 @@ impl Parameters {
     }
 }
 
-/// The time of one of two parameters: the first one has a duration, and the second one a time of day.
-pub fn take_time(parameters: &mut Parameters, [after, at]: [&str; 2]) -> Result<Option<DueTime>, WebError> {
+/// The time of one of two parameters: `after` names the parameter with a duration, and `at` the parameter with a time of day.
+pub fn take_time(parameters: &mut Parameters, after: &str, at: &str) -> Result<Option<DueTime>, WebError> {
     let bad = |name: &str, advice: String| WebError::bad_input(format!("bad {name}: {advice}"));
     match (parameters.take(after), parameters.take(at)) {
         (None, None) => Ok(None),

@@ -1,4 +1,10 @@
 //! `POST /v1/events`: publishes the body, or each of its lines.
+//!
+//! A client that gets no answer can't know whether its events are stored. It can safely repeat a request that has a producer and a
+//! sequence, or ids. Duplicates are compared with the stored events, so that a reused sequence or id gives an error instead of a loss.
+//!
+//! A single event goes through [`Publishers`]. Lines go through the [`Engine`] of `tercet publish` while the body still arrives. So a
+//! failed request can have stored some lines, and its error has their number.
 
 use std::path::Path;
 use std::time::Instant;
@@ -7,7 +13,7 @@ use serde_json::Value;
 
 use super::error::{STOPS, TOO_LARGE, WebError, add_warning};
 use super::parameters::{Parameters, take_time};
-use super::publishers::{Named, Publishers};
+use super::publishers::{NamedPublisher, Published, Publishers};
 use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_role};
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
@@ -27,7 +33,7 @@ const FIELD_BYTES_MAX: usize = 255;
 
 /// The parameters of a request.
 struct Options {
-    /// Empty: each line has its own.
+    /// Empty: each line has its own topic.
     topic: String,
     source: Option<Source>,
     has_lines: bool,
@@ -51,8 +57,9 @@ impl Options {
         let keeps_first = has_lines && parameters.take_flag("keep_first")?;
         let are_rows = parameters.take_flag("rows")?;
         let skips_bad_keys = parameters.take_flag("skip_bad_keys")?;
-        let due = take_due(&mut parameters, (are_rows, has_lines))?;
+        let due = take_due(&mut parameters, are_rows, has_lines)?;
         parameters.finish()?;
+
         if (are_rows || skips_bad_keys) && !(has_lines && key.is_some()) {
             return Err(WebError::bad_input(
                 "rows and skip_bad_keys need lines=true and key; for one row, use PUT /v1/tables/NAME/KEY",
@@ -78,12 +85,9 @@ impl Options {
     }
 }
 
-fn take_due(
-    parameters: &mut Parameters,
-    (are_rows, has_lines): (bool, bool),
-) -> Result<Option<Due>, WebError> {
-    let delay = take_time(parameters, ["after", "at"])?;
-    let expiry = take_time(parameters, ["expire", "expire_at"])?;
+fn take_due(parameters: &mut Parameters, are_rows: bool, has_lines: bool) -> Result<Option<Due>, WebError> {
+    let delay = take_time(parameters, "after", "at")?;
+    let expiry = take_time(parameters, "expire", "expire_at")?;
     let name = parameters.take("name").map(String::into_bytes);
     let problem = match () {
         () if are_rows && delay.is_some() => {
@@ -106,7 +110,7 @@ pub fn publish(
 ) -> Result<Value, WebError> {
     let options = Options::parse(parameters)?;
     check_encoding(exchange)?;
-    let tally = match (options.has_lines, find_id(exchange, publishers)?) {
+    let tally = match (options.has_lines, read_idempotency_key(exchange, publishers)?) {
         (true, Some(_)) => {
             return Err(WebError::bad_input(
                 "Idempotency-Key is for one event; for lines, remove it, and use the parameter id, or producer and sequence",
@@ -124,6 +128,7 @@ pub fn publish(
             publish_one(&body, id.as_deref(), &options, publishers)?
         }
     };
+
     let mut answer = tally.to_json();
     answer["complete"] = true.into();
     let explain = if options.are_rows { explain_instant_expiry } else { explain_overdue_event };
@@ -150,9 +155,9 @@ fn publish_one(
     let timing = options.due.as_ref().map_or(Timing::Now, Timing::Later);
     let mut tally = Tally::default();
     let started = Instant::now();
-    let (ack, warning) = match &options.source {
+    let Published { ack, warning } = match &options.source {
         Some(source) => publishers.publish_named(source, event, timing)?,
-        None => (publishers.publish(event, timing)?, None),
+        None => Published { ack: publishers.publish(event, timing)?, warning: None },
     };
     tally.warning = match (&options.source, ack.offset) {
         _ if !ack.is_duplicate || id.is_none() => warning,
@@ -165,7 +170,7 @@ fn publish_one(
 }
 
 /// The id from the header `Idempotency-Key`, whose value may have quotes.
-fn find_id(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String>, WebError> {
+fn read_idempotency_key(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String>, WebError> {
     let mut keys = exchange.request.headers("idempotency-key");
     let Some(key) = keys.next() else { return Ok(None) };
     let key = key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key);
@@ -190,7 +195,8 @@ fn compare_by_id(
     ack: &Ack,
     publishers: &Publishers,
 ) -> Result<Option<String>, WebError> {
-    let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", (ack.sequence, 1));
+    // With 1 as the next sequence, each sequence counts as new. So the event is compared as a duplicate by its id.
+    let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", ack.sequence, 1);
     duplicates.record_sent(ack.sequence, event, timing);
     duplicates.record_ack(ack);
     duplicates.compare(true).map_err(|difference| explain_known_key(&difference))
@@ -208,9 +214,11 @@ fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Resu
     };
     let mut lease = publishers.lease(&source.name)?;
     let slot = &mut lease.client;
-    // A new one knows what the cluster has. Lines can't be repeated here.
-    slot.take().into_iter().for_each(Named::abandon);
-    let mut named = Named::open(&publishers.cluster, &source.name)?;
+    // A kept publisher can be outdated, and the body can't be read again for a second attempt. So the producer is opened again.
+    if let Some(kept) = slot.take() {
+        kept.abandon();
+    }
+    let mut named = NamedPublisher::open(&publishers.cluster, &source.name)?;
     if source.sequence > named.next {
         let error = source.explain_gap(named.next);
         *slot = Some(named);
@@ -250,14 +258,16 @@ fn run_engine(
         skips_bad_keys: options.skips_bad_keys,
         due: options.due.clone(),
     };
+
     let is_json = topic.is_empty();
     let rules = Rules { is_json, needs_objects: is_json || fields.are_used(), ..Rules::default() };
     let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
     let input = Input::spawn_for(lines, rules, publisher);
-    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, (first_sequence, next))
+    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, first_sequence, next)
         .with_input(Path::new("-"), is_json);
     duplicates.fields = fields.into();
     duplicates.keeps_first = options.keeps_first;
+
     let job = Job { topic, producer, first_sequence, pace: None, interrupt: &publishers.interrupt };
     let engine = Engine::new(publisher, input, duplicates, job);
     let mut stored = 0;
@@ -266,6 +276,7 @@ fn run_engine(
         shares.release(done);
     });
     tally.warning = tally.warning.or_else(|| publisher.owner_warning(topic));
+
     let Err(stop) = outcome else { return Ok(tally) };
     if let Stop::Different(difference) = &stop {
         // The lines from there on were taken for duplicates, but the log has other events.

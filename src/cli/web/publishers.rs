@@ -1,4 +1,12 @@
 //! The publishers of all requests. They stay open, because opening one takes as long as publishing an event.
+//!
+//! One publisher can't serve all requests: each producer has its own sequences, and a refused event ends its publisher. So there are:
+//!
+//! - A pool with a publisher for each named producer. One request at a time leases it.
+//! - Two shared publishers for single events without a producer: one for delayed events, and one for the others.
+//! - A short-lived publisher for an event that a node may refuse, until the cluster has accepted an event of that kind.
+//!
+//! A publisher that has ended is dropped, and the next attempt opens a new one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,8 +30,33 @@ const NAMED_MAX: usize = 64;
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPTED_MAX: usize = 10_000;
 
-/// The number of earlier publishers, and the current one.
-type Shared = Mutex<(u64, Option<SharedPublisher>)>;
+/// Holds a publisher that parallel requests share.
+#[derive(Default)]
+struct SharedSlot {
+    /// The number of earlier publishers. With it, a late failure doesn't remove a newer publisher.
+    generation: u64,
+    publisher: Option<SharedPublisher>,
+}
+
+/// The publisher that a request has got from a [`SharedSlot`].
+struct SharedHandle {
+    generation: u64,
+    publisher: SharedPublisher,
+}
+
+/// The properties of an event for which a node can refuse it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EventKind {
+    topic: String,
+    has_id: bool,
+}
+
+/// The result for a single event.
+pub struct Published {
+    pub ack: Ack,
+    /// Set if the event is a duplicate that can't be compared.
+    pub warning: Option<String>,
+}
 
 pub struct Publishers {
     pub cluster: Cluster,
@@ -31,20 +64,22 @@ pub struct Publishers {
     pub interrupt: Interrupt,
     pub budget: Arc<Budgets>,
     /// The publisher of each named producer.
-    named: Pool<String, Named>,
-    /// For single events without a producer. Delayed ones have the second publisher, because full tables let it wait.
-    shared: [Shared; 2],
-    /// Topics to which this client has published, and whether with an id.
-    accepted: Mutex<BTreeSet<(String, bool)>>,
+    named: Pool<String, NamedPublisher>,
+    /// For single events without a producer.
+    shared: Mutex<SharedSlot>,
+    /// Delayed events have their own publisher, because they wait while the tables are full.
+    shared_delayed: Mutex<SharedSlot>,
+    /// The kinds of events that the cluster has accepted from this client.
+    accepted: Mutex<BTreeSet<EventKind>>,
 }
 
-pub struct Named {
+pub struct NamedPublisher {
     pub publisher: Publisher,
     /// The first sequence that the cluster lacks.
     pub next: u64,
 }
 
-impl Named {
+impl NamedPublisher {
     pub fn open(cluster: &Cluster, name: &str) -> Result<Self, Error> {
         let publisher = cluster.publisher(name)?;
         Ok(Self { next: publisher.next_sequence(), publisher })
@@ -63,34 +98,34 @@ impl Publishers {
             cluster,
             interrupt,
             budget: Arc::default(),
-            shared: Default::default(),
+            shared: Mutex::default(),
+            shared_delayed: Mutex::default(),
             accepted: Mutex::default(),
         }
     }
 
     /// Two publishers of one producer would end each other, so one request at a time has it.
-    pub fn lease(&self, name: &str) -> Result<Lease<'_, String, Named>, WebError> {
+    pub fn lease(&self, name: &str) -> Result<Lease<'_, String, NamedPublisher>, WebError> {
         self.named.lease(name.to_owned(), BUSY_TIMEOUT).ok_or_else(|| {
             let text = format!("another request of producer '{}' is not finished", name.escape_debug());
             WebError::unavailable(text)
         })
     }
 
-    /// Publishes one event under the name of its producer. The cluster stores it once, however often the request comes. Also returns
-    /// a warning if it is a duplicate that can't be compared.
+    /// Publishes one event under the name of its producer. The cluster stores it once, however often the request comes.
     pub fn publish_named(
         &self,
         source: &Source,
         event: Event<'_>,
         timing: Timing<'_>,
-    ) -> Result<(Ack, Option<String>), WebError> {
+    ) -> Result<Published, WebError> {
         let mut lease = self.lease(&source.name)?;
         let slot = &mut lease.client;
         loop {
             let is_new = slot.is_none();
             let mut named = match slot.take() {
                 Some(named) => named,
-                None => Named::open(&self.cluster, &source.name)?,
+                None => NamedPublisher::open(&self.cluster, &source.name)?,
             };
             // Another program may have used the name since it was opened.
             if source.sequence > named.next {
@@ -102,20 +137,18 @@ impl Publishers {
                 named.abandon();
                 continue;
             }
+
             named.publisher.set_next_sequence(source.sequence);
             let published = named.publisher.publish_timed(event, timing);
             named.publisher.free_memory();
             match published {
                 Ok(ack) => {
                     let is_known = source.sequence < named.next;
-                    let compared = if is_known {
-                        compare(&named, source, (&event, timing), &ack, self)
-                    } else {
-                        Ok(None)
-                    };
+                    let compared =
+                        if is_known { compare(&named, source, &event, timing, &ack, self) } else { Ok(None) };
                     named.next = named.next.max(source.sequence + 1);
                     *slot = Some(named);
-                    return compared.map(|warning| (ack, warning));
+                    return compared.map(|warning| Published { ack, warning });
                 }
                 Err(error) if is_refused_here(&error) => {
                     *slot = Some(named);
@@ -133,46 +166,49 @@ impl Publishers {
 
     /// Publishes one event without a producer. Parallel requests share packets.
     pub fn publish(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, WebError> {
-        let shared = &self.shared[usize::from(!matches!(timing, Timing::Now))];
+        let shared = if matches!(timing, Timing::Now) { &self.shared } else { &self.shared_delayed };
         let may_be_refused = self.cluster.certificate_name.is_some() || has_id(&event);
         if may_be_refused && !self.accepted.lock().contains(&kind_of(&event)) {
             return self.publish_first(event, timing);
         }
         loop {
-            let (number, publisher) = self.open_shared(shared)?;
+            let SharedHandle { generation, publisher } = self.open_shared(shared)?;
             let started = Instant::now();
             let error = match publisher.publish_timed(event, timing) {
                 Ok(ack) => return Ok(ack),
                 Err(error) => error,
             };
+
             let is_usable = is_refused_here(&error) || is_temporary(&error);
             if !is_usable {
                 let mut shared = shared.lock();
-                if shared.0 == number {
-                    *shared = (number + 1, None);
+                if shared.generation == generation {
+                    *shared = SharedSlot { generation: generation + 1, publisher: None };
                 }
             }
+
             // The cluster forgets a producer only after a pause. If the call was shorter, the event isn't stored.
             let is_short = started.elapsed() < Duration::from_nanos(ABANDONED_AFTER_NS / 2);
-            if !(is_short && matches!(reason(&error), Error::IdentityExpired { .. })) {
+            let can_retry = is_short && matches!(reason(&error), Error::IdentityExpired { .. });
+            if !can_retry {
                 return Err(to_web_error(error));
             }
         }
     }
 
-    fn open_shared(&self, shared: &Shared) -> Result<(u64, SharedPublisher), WebError> {
+    fn open_shared(&self, shared: &Mutex<SharedSlot>) -> Result<SharedHandle, WebError> {
         // Without a leader, each request would wait for the attempts of all earlier ones.
         let mut shared = shared
             .try_lock_for(BUSY_TIMEOUT)
             .ok_or_else(|| WebError::unavailable("no leader has answered in time; check the cluster"))?;
-        let publisher = match &shared.1 {
+        let publisher = match &shared.publisher {
             Some(publisher) => publisher.clone(),
-            None => shared.1.insert(self.cluster.anonymous_publisher()?.into_shared()).clone(),
+            None => shared.publisher.insert(self.cluster.anonymous_publisher()?.into_shared()).clone(),
         };
-        Ok((shared.0, publisher))
+        Ok(SharedHandle { generation: shared.generation, publisher })
     }
 
-    /// A node that refuses a topic or an id ends the publisher. So the first event of a topic has its own one, and doesn't end that of others.
+    /// A node that refuses a topic or an id ends the publisher. So the first event of each kind gets a publisher of its own.
     fn publish_first(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, WebError> {
         let mut publisher = self.cluster.anonymous_publisher()?;
         let published = publisher.publish_timed(event, timing).map_err(|error| explain(&publisher, error));
@@ -192,8 +228,8 @@ fn has_id(event: &Event<'_>) -> bool {
     event.attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE)
 }
 
-fn kind_of(event: &Event<'_>) -> (String, bool) {
-    (event.topic.to_owned(), has_id(event))
+fn kind_of(event: &Event<'_>) -> EventKind {
+    EventKind { topic: event.topic.to_owned(), has_id: has_id(event) }
 }
 
 /// The event was not taken, and the publisher is as before.
@@ -229,16 +265,17 @@ fn to_web_error(error: Error) -> WebError {
     }
 }
 
-/// An event that was published alone.
+/// Compares a single event with the event that is stored under its sequence. Can return a warning.
 pub fn compare(
-    named: &Named,
+    named: &NamedPublisher,
     source: &Source,
-    (event, timing): (&Event<'_>, Timing<'_>),
+    event: &Event<'_>,
+    timing: Timing<'_>,
     ack: &Ack,
     publishers: &Publishers,
 ) -> Result<Option<String>, WebError> {
-    let sequences = (source.sequence, named.next);
-    let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, &source.name, sequences);
+    let mut duplicates =
+        Duplicates::new(publishers.cluster.clone(), event.topic, &source.name, source.sequence, named.next);
     duplicates.record_sent(source.sequence, event, timing);
     duplicates.record_ack(ack);
     duplicates.record_not_stored(named.publisher.take_not_stored());

@@ -14,13 +14,22 @@ use crate::http::Exchange;
 const IDLE_MAX: usize = 16;
 
 /// The name in the path of a query, as it was sent.
-pub fn find_service(path: &str) -> Option<&str> {
+pub fn parse_service_name(path: &str) -> Option<&str> {
     path.strip_prefix("/v1/services/")?.strip_suffix("/query")
 }
 
-/// Idle clients, with the names of their services.
+struct IdleClient {
+    /// The name of the service.
+    name: String,
+    service: ServiceClient,
+}
+
+/// Keeps the clients of finished queries, so that later queries need no new connection.
 #[derive(Default)]
-pub struct Queries(Mutex<Vec<(String, ServiceClient)>>);
+pub struct Queries {
+    /// The most recently used client is last.
+    idle: Mutex<Vec<IdleClient>>,
+}
 
 impl Queries {
     pub fn answer(
@@ -33,17 +42,18 @@ impl Queries {
         let offset = parameters.take_number("offset")?;
         parameters.finish()?;
         let (request, share) = read_body(exchange, &publishers.budget, "request", QUERY_BYTES_MAX)?;
-        let idle = self.0.lock().pop_if(|(other, _)| *other == name);
-        let mut service =
-            idle.map_or_else(|| publishers.cluster.service(&name), |(_, service)| Ok(service))?;
+
+        let idle = self.idle.lock().pop_if(|idle| idle.name == name);
+        let mut service = idle.map_or_else(|| publishers.cluster.service(&name), |idle| Ok(idle.service))?;
         let answer = service.query(request, offset)?;
         drop(share);
         exchange.add_header("Tercet-Offset", &service.last_offset().to_string());
-        let mut idle = self.0.lock();
+
+        let mut idle = self.idle.lock();
         if idle.len() == IDLE_MAX {
             idle.remove(0);
         }
-        idle.push((name, service));
+        idle.push(IdleClient { name, service });
         drop(idle);
         Ok(exchange.answer("200 OK", "application/octet-stream", &answer)?)
     }

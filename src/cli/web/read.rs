@@ -1,4 +1,12 @@
 //! `GET /v1/events`: committed events as JSON lines, or for an `EventSource`.
+//!
+//! Each answer has its own subscriber, which reads only as fast as the client does. Such an answer can stay open for ever. Without limits,
+//! readers would take all connections and file descriptors, so [`Streams`] counts the open answers.
+//!
+//! The status of HTTP is sent before the events, so it can't report a later error. An answer with lines then ends with the error as its
+//! last line. An `EventSource` gets an id with each event, and continues from there after a lost connection.
+//!
+//! This file changes nothing in the cluster. Requests with `last` or `before` go to `search.rs`.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +32,7 @@ use crate::{Cluster, LogEnd, Position, ReadFrom, Reading, StartAt, StoredEvent, 
 const STREAMS_MAX: usize = 128;
 /// All answers with events. Their clients may take nothing for ever, but other requests must always find a connection.
 const READERS_MAX: usize = 224;
-/// Its connection, that to a node, and four for waiting.
+/// A reader needs its client's connection, a connection to a node, and four descriptors for waiting.
 const READER_DESCRIPTORS: usize = 6;
 /// Each search keeps its answer in memory.
 const SEARCHES_MAX: usize = 4;
@@ -32,7 +40,7 @@ const SEARCHES_MAX: usize = 4;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest poll. Then a stream checks whether its client has gone.
 const WAIT: Duration = Duration::from_millis(500);
-/// The same if the answer ends with the log: the position can reach the end without another event.
+/// The longest poll if the answer ends with the log: the position can reach the end without another event.
 const END_WAIT: Duration = Duration::from_millis(20);
 /// After this many events, those that match are sent, even if others arrive all the time.
 const BURST: usize = 1024;
@@ -48,22 +56,31 @@ pub const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 #[derive(Default)]
 pub struct Streams {
     readers_max: usize,
-    following: Count,
-    reading: Count,
-    searching: Count,
+    following: Semaphore,
+    reading: Semaphore,
+    searching: Semaphore,
     are_stopping: AtomicBool,
-    /// Also ends those that don't follow.
+    /// Also ends the answers that don't follow the log.
     interrupt: Interrupt,
 }
 
+/// Limits how many requests of one kind are open.
 #[derive(Default)]
-pub struct Count {
+pub struct Semaphore {
     open: Mutex<usize>,
     has_fallen: Condvar,
 }
 
 /// An open answer. Dropping it makes space for another one.
-pub struct Opened<'a>(&'a Count);
+pub struct Permit<'a> {
+    semaphore: &'a Semaphore,
+}
+
+/// The permits of an answer with events.
+pub struct ReadPermits<'a> {
+    _following: Option<Permit<'a>>,
+    _reading: Permit<'a>,
+}
 
 impl Streams {
     /// Readers get 3/4 of the descriptors, so that other requests find some.
@@ -79,24 +96,25 @@ impl Streams {
         Self { readers_max, interrupt, ..Self::default() }
     }
 
-    pub fn open(&self, follows: bool) -> Result<(Option<Opened<'_>>, Opened<'_>), WebError> {
-        let stream =
+    pub fn open(&self, follows: bool) -> Result<ReadPermits<'_>, WebError> {
+        let following =
             follows.then(|| self.following.open(STREAMS_MAX, "streams", Duration::ZERO)).transpose()?;
-        Ok((stream, self.reading.open(self.readers_max, "answers with events", Duration::ZERO)?))
+        let reading = self.reading.open(self.readers_max, "answers with events", Duration::ZERO)?;
+        Ok(ReadPermits { _following: following, _reading: reading })
     }
 
     pub fn must_stop(&self, follows: bool) -> bool {
         (follows && self.are_stopping.load(Ordering::Relaxed)) || self.interrupt.is_set()
     }
 
-    /// Ends those that follow.
+    /// Ends the answers that follow the log.
     pub fn stop(&self) {
         self.are_stopping.store(true, Ordering::Relaxed);
     }
 }
 
-impl Count {
-    pub fn open(&self, limit: usize, what: &str, timeout: Duration) -> Result<Opened<'_>, WebError> {
+impl Semaphore {
+    pub fn open(&self, limit: usize, what: &str, timeout: Duration) -> Result<Permit<'_>, WebError> {
         let mut open = self.open.lock();
         self.has_fallen.wait_while_for(&mut open, |open| *open >= limit, timeout);
         if *open >= limit {
@@ -104,14 +122,14 @@ impl Count {
             return Err(WebError::limit_reached(text));
         }
         *open += 1;
-        Ok(Opened(self))
+        Ok(Permit { semaphore: self })
     }
 }
 
-impl Drop for Opened<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        *self.0.open.lock() -= 1;
-        self.0.has_fallen.notify_one();
+        *self.semaphore.open.lock() -= 1;
+        self.semaphore.has_fallen.notify_one();
     }
 }
 
@@ -167,8 +185,9 @@ pub fn read(
         parameters.finish()?;
         let before = before.map(|before| ReadFrom::parse("before", &before)).transpose()?;
         let _search = streams.searching.open(SEARCHES_MAX, "searches", SEARCH_TIMEOUT)?;
-        return search(exchange, cluster, &selection, last, (from, before));
+        return search(exchange, cluster, &selection, last, from, before);
     }
+
     let accepted = exchange.request.accepts("text/event-stream");
     let last_id = exchange.request.header("last-event-id").filter(|id| accepted && !id.is_empty());
     let last_id = last_id.map(|id| ReadFrom::parse("Last-Event-ID", id)).transpose()?;
@@ -185,6 +204,7 @@ pub fn read(
     let until = Until { offset, time, log_end: if follows { LogEnd::Follow } else { LogEnd::OfAnyNode } };
     let range = Range { from, until, count: parameters.take_number("count")?, follows, keeps_alive };
     parameters.finish()?;
+
     if exchange.request.method == "HEAD" {
         return Ok(exchange.start_stream(if accepted { EVENT_STREAM } else { LINES })?.finish()?);
     }
@@ -192,9 +212,10 @@ pub fn read(
     if accepted {
         return serve_event_source(exchange, cluster, streams, &selection, &range);
     }
+
     let mut reading = open_unless_early(cluster, &selection, &range)?;
     reading.iter().for_each(|reading| add_warnings(exchange, reading));
-    let future = FutureTimes::find(exchange, cluster, &range, reading.is_some());
+    let future = FutureTimes::select(exchange, cluster, &range, reading.is_some());
     let mut output = Output::new(exchange.start_stream(LINES)?, &selection, &range, streams);
     let mut send = || {
         let mut reading =
@@ -218,7 +239,7 @@ struct FutureTimes {
 
 impl FutureTimes {
     /// Leaves out the times that have a warning already. A reading that `is_open` has added those headers itself.
-    fn find(exchange: &mut Exchange, cluster: &Cluster, range: &Range, is_open: bool) -> Self {
+    fn select(exchange: &mut Exchange, cluster: &Cluster, range: &Range, is_open: bool) -> Self {
         let mut needs_check = |time: &SystemTime| {
             if !range.follows || (is_open && *time <= SystemTime::now()) {
                 return false;
@@ -237,7 +258,7 @@ fn check_clocks(cluster: &Cluster, time: SystemTime) -> Result<(), WebError> {
     cluster.explain_clock_step(time).map_or(Ok(()), |warning| Err(WebError::unavailable(warning)))
 }
 
-/// The same if retention has passed a start while the answer waited for it.
+/// Fails if retention has passed a start while the answer waited for it.
 fn refuse_late_start(reading: Reading) -> Result<Reading, WebError> {
     match reading.deleted_before {
         Some(_) => Err(WebError::unavailable(format!(
@@ -280,7 +301,7 @@ fn serve_event_source(
     output.is_event_source = true;
     loop {
         let is_finished = match &mut reading {
-            // After an error, it continues where it was.
+            // After an error, the subscriber continues where it was.
             Some(reading) => output.run(cluster, &mut reading.subscriber).and_then(|()| {
                 if let Err(WebError::Answer { text, .. }) =
                     output.check_end(cluster, &reading.subscriber, future_end)
@@ -359,7 +380,8 @@ impl<'a> Output<'a> {
 
     /// Sends events until the count or the end is reached. While the client takes nothing, this takes nothing from the node.
     pub fn run(&mut self, cluster: &Cluster, subscriber: &mut Subscriber) -> Result<(), WebError> {
-        let mut progress = (subscriber.position().offset, Instant::now());
+        let mut progress_offset = subscriber.position().offset;
+        let mut progress_at = Instant::now();
         let mut taken = 0;
         loop {
             subscriber.end_mut().ask_leader(cluster)?;
@@ -377,9 +399,11 @@ impl<'a> Output<'a> {
                 return Err(WebError::unavailable(format!("{STOPS}; continue with from={from}")));
             }
             self.keep_alive(bookmark)?;
+
             let has_committed_end = subscriber.end_mut().committed_last().is_some();
             let wait = if has_committed_end { END_WAIT } else { WAIT };
             let wait = if self.has_unsent { Duration::ZERO } else { wait };
+            // After each burst, one turn takes no event, so that the buffered events are flushed.
             taken = (taken + 1) % BURST;
             let event = if taken == 0 { None } else { subscriber.next(wait)? };
             if let Some(event) = event {
@@ -387,13 +411,15 @@ impl<'a> Output<'a> {
                 if !self.send(&event, id)? {
                     return Ok(());
                 }
-            } else if std::mem::take(&mut self.has_unsent) {
+            } else if self.has_unsent {
+                self.has_unsent = false;
                 self.flush()?;
             } else if !has_committed_end && self.stream.is_abandoned() {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
-            } else if position.offset != progress.0 {
-                progress = (position.offset, Instant::now());
-            } else if has_committed_end && progress.1.elapsed() > NO_PROGRESS_TIMEOUT {
+            } else if position.offset != progress_offset {
+                progress_offset = position.offset;
+                progress_at = Instant::now();
+            } else if has_committed_end && progress_at.elapsed() > NO_PROGRESS_TIMEOUT {
                 let text =
                     format!("the node makes no progress at offset {}; check its state", position.offset);
                 return Err(WebError::unavailable(text));
@@ -401,7 +427,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// A clock that is ahead ends an answer early, and can be corrected until the true end. So this waits for that.
+    /// A clock that is ahead ends an answer early, and can be corrected until the true end. So this waits for the true end.
     fn check_end(
         &mut self,
         cluster: &Cluster,

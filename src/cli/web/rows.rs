@@ -1,11 +1,16 @@
 //! `GET /v1/tables/NAME`: rows and their changes as JSON lines, or for an `EventSource`.
+//!
+//! Retention can have deleted the events of old rows, so the log alone can't give a client the table. A stream therefore begins with a
+//! snapshot of the rows, and subscribes at the offset after that snapshot. It misses no change, and repeats none.
+//!
+//! A snapshot stays in memory until it is sent, so only a few large snapshots can be open. This file changes nothing in the cluster.
 
 use std::io::{self, Write};
 
 use super::LINES;
 use super::error::{STOPS, WebError};
 use super::parameters::Parameters;
-use super::read::{EVENT_SOURCE_TIMEOUT, EVENT_STREAM, Opened, Output, Range, Streams};
+use super::read::{EVENT_SOURCE_TIMEOUT, EVENT_STREAM, Output, Permit, Range, Streams};
 use super::selection::Selection;
 use super::tables::Tables;
 use crate::base::limits::KEY_BYTES_MAX;
@@ -30,11 +35,15 @@ struct Wanted<'a> {
 struct Snapshot<'a> {
     rows: Vec<Row>,
     offset: u64,
-    _large: Option<Opened<'a>>,
+    _large: Option<Permit<'a>>,
 }
 
-/// The beginning of a stream. It has no rows if the client continues.
-type Start<'a> = (Option<Snapshot<'a>>, Subscriber);
+/// The beginning of a stream.
+struct Start<'a> {
+    /// `None` if the client continues an earlier stream, or the rows are sent.
+    snapshot: Option<Snapshot<'a>>,
+    subscriber: Subscriber,
+}
 
 pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Streams) -> Result<(), WebError> {
     let prefix = take_key(&mut exchange.request, "prefix")?.unwrap_or_default();
@@ -45,6 +54,7 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
     let is_event_source = exchange.request.accepts("text/event-stream");
     let follows = parameters.take_flag("follow")? || is_event_source;
     let is_page = count.is_some() || after.is_some();
+
     if !follows {
         if parameters.take("from").is_some() {
             return Err(WebError::bad_input("from is only for changes; add follow=true"));
@@ -55,6 +65,7 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
     if is_page {
         return Err(WebError::bad_input("a stream has all rows; remove count and after, or follow"));
     }
+
     let from = parameters.take("from").map(|from| ReadFrom::parse("from", &from)).transpose()?;
     if from.is_some_and(|from| !matches!(from, ReadFrom::At(StartAt::Offset(_) | StartAt::Latest))) {
         return Err(WebError::bad_input(
@@ -68,6 +79,7 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
     };
     let range = Range::endless(parameters.take_flag_or("keep_alive", true)?);
     parameters.finish()?;
+
     if exchange.request.method == "HEAD" {
         return Ok(exchange.start_stream(if is_event_source { EVENT_STREAM } else { LINES })?.finish()?);
     }
@@ -150,13 +162,14 @@ impl<'a> Wanted<'a> {
         from: Option<ReadFrom>,
     ) -> Result<Start<'a>, WebError> {
         if let Some(from) = from {
-            return Ok((None, selection.open(cluster, from, Until::default())?.subscriber));
+            let subscriber = selection.open(cluster, from, Until::default())?.subscriber;
+            return Ok(Start { snapshot: None, subscriber });
         }
         let page = cluster.table(self.name)?.read_page(&self.prefix, &[])?;
         let snapshot = self.complete(cluster, page)?;
         let subscriber =
             cluster.subscribe_to_keys(StartAt::Offset(snapshot.offset + 1), self.name, &self.prefix)?;
-        Ok((Some(snapshot), subscriber))
+        Ok(Start { snapshot: Some(snapshot), subscriber })
     }
 
     fn follow(&self, exchange: &mut Exchange, from: Option<ReadFrom>, range: &Range) -> Result<(), WebError> {
@@ -189,7 +202,7 @@ impl<'a> Wanted<'a> {
         output.is_event_source = true;
         loop {
             let result = match &mut start {
-                // After an error, it continues where it was.
+                // After an error, the subscriber continues where it was.
                 Some(start) => send_changes(&mut output, cluster, start),
                 None => open().map(|opened| start = Some(opened)),
             };
@@ -210,10 +223,11 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Sends the rows and the mark, unless that is done, and then each change until an error.
+/// Sends the rows and `caught_up`, unless that is done, and then each change until an error.
 fn send_changes(output: &mut Output<'_>, cluster: &Cluster, start: &mut Start<'_>) -> Result<(), WebError> {
-    if let Some(Snapshot { rows, offset, _large }) = start.0.take() {
-        let (before, after) = if output.is_event_source { ("data: ", "\n") } else { ("", "") };
+    if let Some(Snapshot { rows, offset, _large }) = start.snapshot.take() {
+        let before = if output.is_event_source { "data: " } else { "" };
+        let after = if output.is_event_source { "\n" } else { "" };
         if output.is_event_source {
             // A browser connects again by itself, so its program must learn that it has to forget its rows.
             write!(output.stream, "id: {NO_POSITION}\ndata: {{\"change\":\"reset\"}}\n\n")?;
@@ -230,5 +244,5 @@ fn send_changes(output: &mut Output<'_>, cluster: &Cluster, start: &mut Start<'_
             output.stream.write_all(&line)?;
         }
     }
-    output.run(cluster, &mut start.1)
+    output.run(cluster, &mut start.subscriber)
 }

@@ -1,4 +1,8 @@
-//! The newest events before an offset, for the page.
+//! `GET /v1/events` with `last` or `before`: the newest matching events before an offset, for the page.
+//!
+//! A subscriber reads only forwards, and reading the whole log would take too long. So the search reads a short range before the end, then
+//! a range of twice that length before it, and so on. It stops when the answer is full, or its time is over. The header
+//! `Tercet-Searched-From` says where the next request can continue. The search changes nothing in the cluster.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -21,10 +25,29 @@ const SEARCH_TIME: Duration = Duration::from_secs(1);
 const FIRST_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT: Duration = Duration::from_millis(20);
 
-/// Matches in the order of the log, each as a line, and their offsets.
+/// A matching event, as a line of the answer.
+struct Line {
+    offset: u64,
+    bytes: Vec<u8>,
+}
+
+/// The space that is left in an answer.
+struct Space {
+    lines: usize,
+    bytes: usize,
+}
+
+/// The result of one step.
+struct Searched {
+    found: Found,
+    /// `found` has all matches of the range from this offset on.
+    from: u64,
+}
+
+/// Matches in the order of the log.
 #[derive(Default)]
 struct Found {
-    lines: VecDeque<(u64, Vec<u8>)>,
+    lines: VecDeque<Line>,
     bytes: usize,
 }
 
@@ -32,7 +55,7 @@ struct Found {
 struct Oldest {
     offset: u64,
     passing: Passing,
-    /// It knows where the stored events begin.
+    /// The search knows where the stored events begin.
     is_known: bool,
     /// Events that the request wants may be deleted before this offset.
     deleted_before: Option<u64>,
@@ -58,7 +81,7 @@ impl Oldest {
     }
 }
 
-fn find_offset(
+fn resolve_offset(
     cluster: &Cluster,
     selection: &Selection,
     place: ReadFrom,
@@ -82,7 +105,8 @@ pub fn search(
     cluster: &Cluster,
     selection: &Selection,
     count: Option<usize>,
-    (from, before): (Option<ReadFrom>, Option<ReadFrom>),
+    from: Option<ReadFrom>,
+    before: Option<ReadFrom>,
 ) -> Result<(), WebError> {
     let count = count.unwrap_or(COUNT_DEFAULT);
     if !(1..=COUNT_MAX).contains(&count) {
@@ -95,17 +119,19 @@ pub fn search(
         warnings.extend(cluster.explain_clock_step(time));
     }
     warnings.iter().for_each(|warning| add_warning(exchange, warning));
+
     let earliest = ReadFrom::At(StartAt::Earliest);
     let mut oldest = match from.unwrap_or(earliest) {
         from @ ReadFrom::Time(_) => Oldest::find(exchange, cluster, selection, from)?,
         from => Oldest {
-            offset: find_offset(cluster, selection, from, log_end)?,
+            offset: resolve_offset(cluster, selection, from, log_end)?,
             passing: Passing::NONE,
             is_known: false,
             deleted_before: None,
         },
     };
-    let end = before.map_or(Ok(log_end), |before| find_offset(cluster, selection, before, log_end))?;
+    let end = before.map_or(Ok(log_end), |before| resolve_offset(cluster, selection, before, log_end))?;
+
     let mut searched_from = end;
     let mut step = FIRST_STEP;
     let mut found = Found::default();
@@ -113,9 +139,9 @@ pub fn search(
     let mut deadline = started + FIRST_STEP_TIMEOUT;
     while searched_from > oldest.offset && found.lines.len() < count && found.bytes < BYTES_MAX {
         let start = searched_from.saturating_sub(step).max(oldest.offset);
-        let limits = (count - found.lines.len(), BYTES_MAX - found.bytes);
-        let (older, from) =
-            match search_step(cluster, selection, oldest.passing, start..searched_from, limits, deadline) {
+        let space = Space { lines: count - found.lines.len(), bytes: BYTES_MAX - found.bytes };
+        let Searched { found: older, from } =
+            match search_step(cluster, selection, oldest.passing, start..searched_from, space, deadline) {
                 // Most searches end within the log, and needn't read the oldest events.
                 Err(Error::Trimmed { first_offset, .. }) if !oldest.is_known => {
                     let stored = Oldest::find(exchange, cluster, selection, earliest)?;
@@ -143,25 +169,25 @@ pub fn search(
             break;
         }
     }
+
     if let Some(offset) = oldest.deleted_before {
         exchange.add_header("Tercet-Deleted-Before", &offset.to_string());
     }
     exchange.add_header("Tercet-Searched-From", &searched_from.to_string());
     exchange.add_header("Tercet-Next-Offset", &end.to_string());
-    let body: Vec<u8> = Vec::from_iter(found.lines.into_iter().map(|(_, line)| line)).concat();
+    let body: Vec<u8> = Vec::from_iter(found.lines.into_iter().map(|line| line.bytes)).concat();
     Ok(exchange.answer("200 OK", LINES, &body)?)
 }
 
-/// The newest matches in a range, at most `limits.0` with `limits.1` bytes, and the offset from which on they are complete. `None`: the
-/// time was over first.
+/// The newest matches in a range that fit into `space`. `None`: the time was over first.
 fn search_step(
     cluster: &Cluster,
     selection: &Selection,
     passing: Passing,
     range: std::ops::Range<u64>,
-    limits: (usize, usize),
+    space: Space,
     deadline: Instant,
-) -> Result<Option<(Found, u64)>, Error> {
+) -> Result<Option<Searched>, Error> {
     let mut found = Found::default();
     let mut from = range.start;
     let mut subscriber = selection.subscribe(cluster, ReadFrom::Passing(StartAt::Offset(from), passing))?;
@@ -178,13 +204,15 @@ fn search_step(
         // Writing to memory cannot fail.
         let _ = selection.print(&mut line, &event);
         found.bytes += line.len();
-        found.lines.push_back((event.offset, line));
-        while found.lines.len() > limits.0 || (found.bytes > limits.1 && found.lines.len() > 1) {
-            if let Some((offset, line)) = found.lines.pop_front() {
-                found.bytes -= line.len();
-                from = offset + 1;
+        found.lines.push_back(Line { offset: event.offset, bytes: line });
+
+        // Newer matches replace the oldest ones.
+        while found.lines.len() > space.lines || (found.bytes > space.bytes && found.lines.len() > 1) {
+            if let Some(oldest) = found.lines.pop_front() {
+                found.bytes -= oldest.bytes.len();
+                from = oldest.offset + 1;
             }
         }
     }
-    Ok(Some((found, from)))
+    Ok(Some(Searched { found, from }))
 }

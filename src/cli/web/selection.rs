@@ -1,4 +1,6 @@
-//! Which events a request wants.
+//! Which events a request wants, and how they are printed. Streams, searches and the changes of a table share this.
+//!
+//! The subscriber selects topics and keys. The parameter `contains` is checked here, for each event that arrives.
 
 use std::io::{self, Write};
 use std::time::SystemTime;

@@ -1,4 +1,4 @@
-//! The producer of a request.
+//! The parameters `producer` and `sequence` of a request, and the errors for a sequence or an id that conflicts with the log.
 
 use super::error::WebError;
 use super::parameters::Parameters;

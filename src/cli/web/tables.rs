@@ -1,4 +1,9 @@
 //! `GET`, `PUT` and `DELETE /v1/tables/NAME/KEY`: the body is the value, and the `ETag` is the row's offset.
+//!
+//! The conditions of HTTP can name several versions, but the cluster's compare-and-set takes only one. For such a condition, this file
+//! reads the row, checks the condition itself, and writes only if the row is still the same.
+//!
+//! [`Tables`] also limits how many requests use the tables at a time, including those of `rows.rs` and `timers.rs`.
 
 use std::time::Instant;
 
@@ -7,7 +12,7 @@ use serde_json::json;
 use super::conditions::Conditions;
 use super::error::{WebError, add_warning};
 use super::parameters::{Parameters, take_time};
-use super::read::{Count, Opened};
+use super::read::{Permit, Semaphore};
 use super::upload::{Budgets, read_body};
 use super::{JSON, TIMEOUT};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
@@ -55,16 +60,20 @@ impl Target {
 
 pub struct Tables {
     pub cluster: Cluster,
-    /// While one table is open, all keep their connections between requests.
+    /// While one table is open, all tables keep their connections between requests.
     _open: Table,
-    /// They wait while the tables are full, and must not delay reads and deletes then.
-    puts: Count,
-    others: Count,
-    large: Count,
+    /// Puts wait while the tables are full, and must not delay reads and deletes then.
+    puts: Semaphore,
+    others: Semaphore,
+    large: Semaphore,
 }
 
 /// The value of a put, and its expiry.
-type Value<'a> = (&'a [u8], Option<DueTime>);
+#[derive(Clone, Copy)]
+struct Value<'a> {
+    bytes: &'a [u8],
+    expiry: Option<DueTime>,
+}
 
 /// What a write has done.
 struct Written {
@@ -76,12 +85,17 @@ struct Written {
 
 impl Tables {
     pub fn new(cluster: Cluster) -> Result<Self, Error> {
-        let (puts, others, large) = Default::default();
-        Ok(Self { _open: cluster.table("any")?, cluster, puts, others, large })
+        Ok(Self {
+            _open: cluster.table("any")?,
+            cluster,
+            puts: Semaphore::default(),
+            others: Semaphore::default(),
+            large: Semaphore::default(),
+        })
     }
 
     /// Keep the result while the rows are in memory.
-    pub fn open_large(&self) -> Result<Opened<'_>, WebError> {
+    pub fn open_large(&self) -> Result<Permit<'_>, WebError> {
         self.large.open(LARGE_MAX, "", TIMEOUT).map_err(|_| {
             let text = format!("{LARGE_MAX} answers with many rows are open; try again, or use count");
             WebError::unavailable(text)
@@ -99,8 +113,8 @@ impl Tables {
     }
 
     pub fn take_turn<T>(&self, is_put: bool, call: impl FnOnce() -> Result<T, Error>) -> Result<T, WebError> {
-        let count = if is_put { &self.puts } else { &self.others };
-        let _turn = count.open(REQUESTS_MAX, "", TIMEOUT).map_err(|_| {
+        let semaphore = if is_put { &self.puts } else { &self.others };
+        let _turn = semaphore.open(REQUESTS_MAX, "", TIMEOUT).map_err(|_| {
             WebError::limit_reached("other requests wait for the tables; see `tercet status`, and try again")
         })?;
         call().map_err(|error| match error {
@@ -137,7 +151,7 @@ impl Tables {
     ) -> Result<(), WebError> {
         let mut parameters = Parameters::of(&exchange.request)?;
         let is_put = exchange.request.method == "PUT";
-        let expiry = if is_put { take_time(&mut parameters, ["expire", "expire_at"])? } else { None };
+        let expiry = if is_put { take_time(&mut parameters, "expire", "expire_at")? } else { None };
         parameters.finish()?;
         let conditions = Conditions::of(&exchange.request)?;
         if exchange.request.header("content-range").is_some() {
@@ -148,12 +162,16 @@ impl Tables {
                 "a row has no id; use If-Match or If-None-Match instead of Idempotency-Key",
             ));
         }
+
         let body = is_put.then(|| read_body(exchange, budget, "value", EVENT_BODY_BYTES_MAX)).transpose()?;
-        let value = body.as_ref().map(|(value, _share)| (value.as_slice(), expiry));
+        let value = body.as_ref().map(|(bytes, _share)| Value { bytes: bytes.as_slice(), expiry });
         let (Written { offset, is_new }, warning) = self.lend(name, is_put, |table| {
-            Ok((write(table, key, value, &conditions)?, table.owner_warning.take()))
+            let written = write(table, key, value, &conditions)?;
+            let warning = table.owner_warning.take();
+            Ok((written, warning))
         })?;
         drop(body);
+
         if let Some(offset) = offset.filter(|_| is_put) {
             add_tag(exchange, offset);
         }
@@ -175,17 +193,20 @@ fn write(
 ) -> Result<Written, Error> {
     if conditions.is_empty() {
         let offset = match value {
-            Some((value, Some(expiry))) => table.put_expiring(key, value, expiry),
-            Some((value, None)) => table.put(key, value),
+            Some(Value { bytes, expiry: Some(expiry) }) => table.put_expiring(key, bytes, expiry),
+            Some(Value { bytes, expiry: None }) => table.put(key, bytes),
             None => table.delete(key),
         };
         return Ok(Written { offset: Some(offset?), is_new: false });
     }
+
+    // A delete that requires a missing row sends nothing, so only the read below can check its condition.
     if let Some(version) =
         conditions.find_only_version().filter(|version| version.is_some() || value.is_some())
     {
         return write_if(table, key, value, version);
     }
+
     let started = Instant::now();
     while started.elapsed() < TIMEOUT {
         let version = table.get(key)?.map(|row| row.offset);
@@ -209,8 +230,10 @@ fn write_if(
     version: Option<u64>,
 ) -> Result<Written, Error> {
     let offset = match value {
-        Some((value, Some(expiry))) => Some(table.put_expiring_if(key, value, expiry, version)?),
-        Some((value, None)) => Some(table.put_if(key, value, version)?),
+        Some(Value { bytes, expiry: Some(expiry) }) => {
+            Some(table.put_expiring_if(key, bytes, expiry, version)?)
+        }
+        Some(Value { bytes, expiry: None }) => Some(table.put_if(key, bytes, version)?),
         None => version.map(|offset| table.delete_if(key, offset)).transpose()?,
     };
     Ok(Written { offset, is_new: version.is_none() })

@@ -1,4 +1,4 @@
-//! `GET` and `DELETE /v1/timers`.
+//! `GET /v1/timers` lists the timers that have not fired, and `DELETE /v1/timers` cancels a timer.
 
 use serde_json::{Value, json};
 
@@ -10,18 +10,20 @@ use crate::Timer;
 use crate::cli::events::rows::{escape, timers_json};
 use crate::http::Request;
 
-/// The default number of timers in an answer, and the highest one.
-const COUNTS: [usize; 2] = [1000, 100_000];
+/// The default number of timers in an answer. An answer with more counts as large.
+const COUNT_DEFAULT: usize = 1000;
+const COUNT_MAX: usize = 100_000;
 
 pub fn list(request: &Request, tables: &Tables) -> Result<Value, WebError> {
     let mut parameters = Parameters::of(request)?;
     let filter = parameters.take("topic").unwrap_or_default();
-    let count = parameters.take_number("count")?.unwrap_or(COUNTS[0]);
+    let count = parameters.take_number("count")?.unwrap_or(COUNT_DEFAULT);
     parameters.finish()?;
-    if count > COUNTS[1] {
-        return Err(WebError::bad_input(format!("bad count '{count}': use at most {}", COUNTS[1])));
+    if count > COUNT_MAX {
+        return Err(WebError::bad_input(format!("bad count '{count}': use at most {COUNT_MAX}")));
     }
-    let _large = (count > COUNTS[0]).then(|| tables.open_large()).transpose()?;
+    let _large = (count > COUNT_DEFAULT).then(|| tables.open_large()).transpose()?;
+    // One more timer shows whether the answer is complete.
     let timers: Vec<Timer> = tables.take_turn(false, || tables.cluster.timers().list(&filter, count + 1))?;
     Ok(timers_json(&timers, count))
 }

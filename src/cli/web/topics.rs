@@ -1,4 +1,4 @@
-//! `GET /v1/topics`.
+//! `GET /v1/topics`: one page of the list of topics. The cluster's last answer is kept, so that further pages need no new count.
 
 use std::time::Instant;
 
@@ -22,7 +22,9 @@ struct Answer {
 
 /// The latest answer. Requests take turns, because a million topics need much memory.
 #[derive(Default)]
-pub struct Topics(Mutex<Option<Answer>>);
+pub struct Topics {
+    last: Mutex<Option<Answer>>,
+}
 
 impl Topics {
     pub fn list(&self, mut parameters: Parameters, cluster: &Cluster) -> Result<Value, WebError> {
@@ -34,15 +36,18 @@ impl Topics {
         if !(1..=COUNT_MAX).contains(&count) {
             return Err(WebError::bad_input(format!("bad count '{count}': use 1 to {COUNT_MAX}")));
         }
-        let mut last = self.0.lock();
+
+        let mut last = self.last.lock();
         last.take_if(|last| last.filter != filter || last.at.elapsed() >= SHARED_FOR);
         let answer = last.get_or_insert_with(|| Answer {
             topics: cluster.topics(&filter),
             at: Instant::now(),
             filter,
         });
+
         let topics = answer.topics.as_ref().map_err(Error::clone)?;
-        let topics = &topics[after.map_or(0, |after| topics.partition_point(|topic| topic.name <= after))..];
+        let start = after.map_or(0, |after| topics.partition_point(|topic| topic.name <= after));
+        let topics = &topics[start..];
         let mut topics = topics.iter().filter(|topic| topic.name.ends_with(&suffix));
         let mut json = topics_json(topics.by_ref().take(count));
         json["has_more"] = topics.next().is_some().into();

@@ -1,7 +1,8 @@
-//! Reads the bodies of requests. All of them share one budget of memory.
+//! Reads the bodies of requests, within a limit for the memory of all uploads. A *share* is the part of a budget that an upload holds.
 //!
-//! An incomplete line or body waits for its sender, who can pause. So it never makes others wait: without free memory, it goes
-//! to a temporary file. A complete one waits for a share, and keeps it until the cluster has acknowledged it.
+//! With a single budget, a few clients that pause in the middle of a body could block all others. So there are two budgets.
+//! An incomplete line or body never waits for memory: if its budget is used up, it goes to a temporary file. A complete line or body waits
+//! for a share of the second budget, and keeps that share until the cluster has acknowledged its events.
 
 use std::io::{self, Read, Seek, Write};
 use std::sync::Arc;
@@ -53,6 +54,7 @@ impl Part {
     fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.len += bytes.len();
         let fits = self.len <= FREE_BYTES || self.bytes.is_rolled() || self.share.resize(self.len);
+        // `roll` moves the bytes to a temporary file, where they need no share.
         let moved = if fits { Ok(()) } else { self.bytes.roll() };
         if self.bytes.is_rolled() {
             self.share.resize(0);
@@ -99,6 +101,7 @@ pub fn read_body(
     if length.is_some_and(|length| length > bytes_max as u64) {
         return Err(too_large());
     }
+
     let mut body = exchange.body();
     let mut part = Part::new(budget);
     let mut buffer = [0; FREE_BYTES];
@@ -115,6 +118,7 @@ pub fn read_body(
         }
         part.push(&buffer[..count]).map_err(WebError::limit_reached)?;
     }
+
     let share = part.finish(budget, 1).map_err(WebError::limit_reached)?;
     let mut bytes = Vec::with_capacity(part.len);
     part.bytes.read_to_end(&mut bytes)?;
@@ -130,13 +134,20 @@ pub struct Lines {
     complete: Part,
     incomplete: Part,
     newlines: u64,
-    shares: Sender<(u64, Share)>,
+    shares: Sender<LinesShare>,
 }
 
-/// The shares of the lines that were read, each with the number of its last line.
+/// The share of lines that became complete together.
+struct LinesShare {
+    /// The number of the last of these lines, from 1.
+    last_line: u64,
+    _share: Share,
+}
+
+/// The shares of the lines that were read, in their order.
 pub struct Shares {
-    later: Receiver<(u64, Share)>,
-    first: Option<(u64, Share)>,
+    later: Receiver<LinesShare>,
+    first: Option<LinesShare>,
 }
 
 impl Lines {
@@ -160,16 +171,19 @@ impl Lines {
             let end = received.iter().rposition(|byte| *byte == b'\n');
             let (lines, rest) = received.split_at(end.map_or(count, |end| end + 1));
             self.incomplete.push(lines)?;
-            if end.is_none() && count > 0 && self.incomplete.len <= self.line_bytes_max {
+            let needs_more = end.is_none() && count > 0 && self.incomplete.len <= self.line_bytes_max;
+            if needs_more {
                 continue;
             }
+
             let newlines = lines.iter().filter(|byte| **byte == b'\n').count();
             self.newlines += newlines as u64;
             self.complete = std::mem::replace(&mut self.incomplete, Part::new(&self.budget));
             if self.complete.len > 0 {
-                let last = self.newlines + u64::from(end.is_none());
+                let last_line = self.newlines + u64::from(end.is_none());
                 let share = self.complete.finish(&self.budget, newlines)?;
-                self.shares.send((last, share)).map_err(|_| io::Error::other("the request has ended"))?;
+                let held = LinesShare { last_line, _share: share };
+                self.shares.send(held).map_err(|_| io::Error::other("the request has ended"))?;
             }
             return self.incomplete.push(rest);
         }
@@ -191,9 +205,9 @@ impl Read for Lines {
 }
 
 impl Shares {
-    /// Gives back those of the first `done` lines.
+    /// Releases the shares of the first `done` lines.
     pub fn release(&mut self, done: u64) {
-        while self.first.as_ref().is_none_or(|(last, _)| *last <= done) {
+        while self.first.as_ref().is_none_or(|first| first.last_line <= done) {
             self.first = self.later.try_recv().ok();
             if self.first.is_none() {
                 return;

@@ -105,7 +105,7 @@ impl<'a> Demo<'a> {
             let _ = waker.wake();
         });
         // The demo reads all events back, so no line must be compared here.
-        let duplicates = Duplicates::new(self.client()?, QUAKES_TOPIC, QUAKES_PRODUCER, (1, 1));
+        let duplicates = Duplicates::new(self.client()?, QUAKES_TOPIC, QUAKES_PRODUCER, 1, 1);
         let job = Job {
             topic: QUAKES_TOPIC,
             producer: Some(QUAKES_PRODUCER),

@@ -106,7 +106,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     interrupt.add_waker(publisher.waker());
     let rules = Rules { is_json: true, needs_objects: true, ..Rules::default() };
     let input = Input::spawn_for(source, rules, &publisher);
-    let mut duplicates = Duplicates::new(cluster.clone(), table, "", (1, 1));
+    let mut duplicates = Duplicates::new(cluster.clone(), table, "", 1, 1);
     let fields = Fields {
         are_exported: true,
         repeats_timers: options.again,

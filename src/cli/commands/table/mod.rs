@@ -23,7 +23,7 @@ use crate::cli::events::place::parse_due_time;
 use crate::cli::events::rows::{
     RowJson, escape, explain_instant_expiry, write_change, write_escaped, write_row,
 };
-use crate::cli::health::tables::TableList;
+use crate::cli::health::tables::{ListedTable, TableList, TablesSize};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::json::write_json_line;
@@ -301,12 +301,12 @@ fn list_tables(options: &ClusterOptions) -> Result<(), Failure> {
         return Ok(output::print_json(&list.to_json())?);
     }
     let head = ["TABLE", "ROWS", "BYTES", "STATE OF"].map(str::to_owned).to_vec();
-    let rows = list.tables.iter().map(|(table, owners)| {
+    let rows = list.tables.iter().map(|ListedTable { status: table, owners }| {
         let [name, owners] = [&table.name, &owners.join(", ")].map(|text| text.escape_debug().to_string());
         vec![name, table.rows.to_string(), table.bytes.to_string(), owners]
     });
     output::print_stdout(output::table(&std::iter::once(head).chain(rows).collect::<Vec<_>>()))?;
-    if let Some((bytes, limit)) = list.total {
+    if let Some(TablesSize { bytes, limit }) = list.total {
         output::print_stderr(format_args!("all tables have {bytes} bytes, and tables.bytes_max is {limit}"));
     }
     Ok(())

@@ -11,7 +11,7 @@ use ratatui::widgets::Sparkline;
 
 use crate::NodeStatus;
 use crate::cli::health::consumers::ConsumerSummary;
-use crate::cli::health::sample::{History, Sample};
+use crate::cli::health::sample::{History, RatePoint, Sample};
 use crate::cli::health::stages::Stages;
 use crate::cli::health::standbys::{describe_standbys, role_of};
 use crate::cli::health::{Row, counter, peer_counter, slowest};
@@ -111,9 +111,9 @@ fn summarize(history: &History, sample: &Sample) -> Text<'static> {
 fn draw_bars(frame: &mut Frame<'_>, area: Rect, history: &History) {
     let columns = [Constraint::Fill(1), Constraint::Length(2), Constraint::Fill(1)];
     let [left, _, right] = Layout::horizontal(columns).areas(area);
-    let rates = |of: fn(&(u64, u64)) -> u64| history.rates.iter().map(of).collect::<Vec<u64>>();
-    let events = rates(|rate| rate.0);
-    let times = rates(|rate| rate.1);
+    let rates = |of: fn(&RatePoint) -> u64| history.rates.iter().map(of).collect::<Vec<u64>>();
+    let events = rates(|rate| rate.events_per_s);
+    let times = rates(|rate| rate.p99_us);
     let highest = |rates: &[u64]| rates.iter().copied().max().unwrap_or(0) as f64;
     let titles = [
         format!("events/s, up to {}", show::count(highest(&events))),
@@ -209,7 +209,7 @@ fn slowest_events(history: &History) -> Text<'static> {
     };
     let header = ["SLOWEST EVENTS", "AGE", "TIME", "WAITED MOSTLY FOR"].map(str::to_owned).to_vec();
     let row = |event: &crate::client::SlowEvent| {
-        let (stage, time) = slowest::longest_stage(event);
+        let slowest::LongestStage { name: stage, time } = slowest::longest_stage(event);
         vec![
             event.offset.to_string(),
             format!("{} s", event.age.as_secs()),

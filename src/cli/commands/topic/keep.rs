@@ -301,14 +301,14 @@ fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {
     let mut rows =
         vec![["PATTERN", "KEPT FOR", "FIRST OFFSET", "EVENTS", "SIZE"].map(str::to_owned).to_vec()];
     for (at, rule) in rules.rules.iter().enumerate() {
-        let size = list.size_of(at).map(|(events, bytes)| [events.to_string(), show_bytes(bytes)]);
+        let size = list.size_of(at).map(|size| [size.events.to_string(), show_bytes(size.bytes)]);
         let cells = [
             format!(
                 "{}{}",
                 rule.pattern.escape_debug(),
                 if rule.is_remnant() { " (taken over)" } else { "" }
             ),
-            describe_age(list.find_age_ns(rule)),
+            describe_age(list.effective_age_ns(rule)),
             rule.keeping.first_offset.to_string(),
         ];
         rows.push(

@@ -33,11 +33,11 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    /// The copy with one of these sequences can be missing for any letter before the returned offset.
+    /// If the search has missed a copy with one of these sequences, its letter precedes the returned offset. Zero: no copy is missing.
     pub(super) fn find_doubt(&self, sequences: std::ops::Range<u64>) -> u64 {
         let last_missing = sequences.rev().find(|sequence| !self.by_sequence.contains_key(sequence));
         let Some(missing) = last_missing else { return 0 };
-        // The missing copy precedes the next one, and its letter precedes it.
+        // The missing copy precedes the next copy, and a letter always precedes its copy.
         let next = self.by_sequence.range(missing..).next();
         next.map_or(self.complete_from, |(_, copy)| copy.offset.min(self.complete_from))
     }
@@ -71,12 +71,12 @@ pub(super) fn search(
     // The rules are read last, so they have each erasure that has hidden a copy from the search.
     let rules = read_rules(cluster)?;
     copies.complete_from =
-        first_kept.max(find_erased_before(&rules, letters, cluster.may_hide_erasures(&rules)));
+        first_kept.max(erased_copies_bound(&rules, letters, cluster.may_hide_erasures(&rules)));
     Ok(copies)
 }
 
 /// An erasure may have removed the copy of a letter before the returned offset.
-fn find_erased_before(rules: &ArchiveRules, letters: &Letters, are_hidden: bool) -> u64 {
+fn erased_copies_bound(rules: &ArchiveRules, letters: &Letters, are_hidden: bool) -> u64 {
     let forgotten = rules.history.map_or(LogIndex::ZERO, |history| history.forgotten);
     let unknown_until = if are_hidden { rules.index } else { forgotten };
     let mut erased_before = BTreeMap::new();

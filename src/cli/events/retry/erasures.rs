@@ -1,4 +1,7 @@
 //! Finds out whether single events are erased.
+//!
+//! `consumer retry` leaves out erased dead letters, and warns if it publishes an erased event again. The archive's rules list the
+//! erasures, but the cluster can hide some from this client. Then the check asks the cluster.
 
 use std::collections::BTreeMap;
 

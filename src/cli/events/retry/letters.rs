@@ -1,4 +1,7 @@
 //! The dead letters of a consumer, and the events in them.
+//!
+//! A *dead letter* is the copy of an event that a consumer has given up, in the topic `NAME.dead-letter`. Its attributes name the original.
+//! [`Letters`] reads all letters without their bodies, and chooses one letter for each event. Only [`send`] publishes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -33,7 +36,7 @@ pub(super) struct Letter {
     pub topic: String,
     /// This command has put the letter back into its topic, after a consumer of the letters had given it up.
     pub is_copy: bool,
-    /// Only the log still has it, until that is trimmed.
+    /// The letter is erased, but stays in the log until the log is trimmed.
     pub is_erased: bool,
     /// Its event is erased from the topic where it was.
     pub is_event_erased: bool,
@@ -58,7 +61,7 @@ pub(super) struct Letters {
 
 impl Letters {
     /// Reads all letters. Even a single one needs the others, because another letter of its event may have been published.
-    pub(super) fn find(cluster: &Cluster, name: &str, single: Option<u64>) -> Result<Self, Failure> {
+    pub(super) fn read_all(cluster: &Cluster, name: &str, single: Option<u64>) -> Result<Self, Failure> {
         let mut letters = Self { topic: format!("{name}.dead-letter"), single, ..Self::default() };
         let last = cluster.last_offset()?.unwrap_or(0);
         let erasures = &mut ErasureCheck::open(cluster)?;
@@ -76,7 +79,7 @@ impl Letters {
         Ok(letters)
     }
 
-    /// Reads the letters that were written since.
+    /// Reads the letters that were written since the last read.
     pub(super) fn read_on(&mut self, cluster: &Cluster) -> Result<(), Failure> {
         let last = cluster.last_offset()?.unwrap_or(0);
         if last >= self.offsets.end {
@@ -103,6 +106,7 @@ impl Letters {
         // A letter that doesn't name its event stands for itself.
         let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
+
         let key = letter.attributes.get(KEY_ATTRIBUTE);
         let is_erased = erasures.is_erased(&self.topic, Offset(offset), key)?;
         let event_offset = Offset(event.min(offset));
@@ -112,6 +116,7 @@ impl Letters {
             is_event_erased =
                 erasures.is_erased(target, event_offset, find_key_of_timer(letter.attributes))?;
         }
+
         let found = Letter {
             offset,
             index: letter.index,
@@ -153,7 +158,7 @@ impl Letters {
     }
 
     /// The events of the letters at these offsets.
-    pub(super) fn find_events(&self, offsets: Range<u64>) -> BTreeSet<u64> {
+    pub(super) fn events_within(&self, offsets: Range<u64>) -> BTreeSet<u64> {
         self.within(offsets).map(|letter| letter.event).collect()
     }
 
@@ -163,11 +168,12 @@ impl Letters {
 
     /// One letter for each event that the user wants, in order. The newest one counts, because retention deletes it last.
     pub(super) fn choose(&self) -> Vec<&Letter> {
-        let wanted = self.single.map(|offset| self.find_events(offset..offset.saturating_add(1)));
+        let wanted = self.single.map(|offset| self.events_within(offset..offset.saturating_add(1)));
         let mut by_event = BTreeMap::new();
         for letter in self.all().filter(|letter| !letter.is_erased) {
             let is_wanted = wanted.as_ref().is_none_or(|events| events.contains(&letter.event));
-            if is_wanted && !(letter.is_copy && by_event.contains_key(&letter.event)) {
+            let is_needless_copy = || letter.is_copy && by_event.contains_key(&letter.event);
+            if is_wanted && !is_needless_copy() {
                 by_event.insert(letter.event, letter);
             }
         }
@@ -212,6 +218,7 @@ pub(super) fn send(publisher: &mut Publisher, letter: &StoredEvent<'_>) -> Resul
 fn event_attributes<'a>(letter: &StoredEvent<'a>) -> impl Iterator<Item = (&'a str, &'a [u8])> {
     let mut added = vec![TOPIC, OFFSET, ERROR];
     letter.attributes().filter(move |(name, _)| {
+        // Only the first attribute with each of these names was added by the letter.
         let left = added.len();
         added.retain(|own| own != name);
         // With its id, the event would be a duplicate of itself.

@@ -1,6 +1,6 @@
 //! Publishes dead letters again, once for each event.
 //!
-//! The published copy of an event names its dead letter. But the copy is no lasting proof, because an erasure or retention can remove
+//! The published copy of an event names its dead letter. But the copy is no lasting evidence, because an erasure or retention can remove
 //! it before the letter. So the command keeps a [`record`] of its own:
 //!
 //! 1. It finds the letters, and opens the producer `NAME/retry`. This ends an earlier command, which can then add nothing any more.
@@ -52,14 +52,14 @@ impl Retried {
 
 /// Publishes all dead letters of a consumer again, or the one at `offset`.
 pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retried, Failure> {
-    // All partitions have one topic for them.
+    // All partitions have one topic for their dead letters.
     let name = consumer_of(name);
     // The letters of a deleted consumer are still there.
     let unknown = match cluster.consumer_status(name) {
         Err(error @ Error::UnknownConsumer { .. }) => Some(error),
         known => known.map(|_| None)?,
     };
-    let mut letters = Letters::find(cluster, name, offset)?;
+    let mut letters = Letters::read_all(cluster, name, offset)?;
     let is_empty = letters.choose().is_empty();
     let has_invalid = letters.describe_invalid().is_some();
     if let Some(error) = unknown.filter(|_| is_empty && !has_invalid) {
@@ -69,7 +69,7 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
         return Err(letters.explain_missing(name, offset));
     }
     let mut retried = if is_empty { Retried::default() } else { publish(cluster, name, &mut letters)? };
-    // They stay in the log, so they must not make each later command fail.
+    // Invalid letters stay in the log, so they must not make each later command fail.
     retried.warnings.extend(letters.describe_invalid());
     retried.warnings.extend(letters.describe_erased());
     retried.warnings.append(&mut letters.warnings);
@@ -100,7 +100,9 @@ fn publish_missing(
     let mut progress = find_progress(cluster, &mut record, letters, publisher.next_sequence())?;
     let (before, mut missing): (Vec<_>, Vec<_>) =
         letters.choose().into_iter().partition(|letter| progress.published.contains(&letter.event));
-    let doubtful_events = letters.find_events(0..progress.doubt_before);
+
+    // A doubtful letter is published only if the user has named it.
+    let doubtful_events = letters.events_within(0..progress.doubt_before);
     let forgotten = progress.forgotten;
     let is_doubtful =
         |letter: &Letter| doubtful_events.contains(&letter.event) || forgotten.contains(letter.event);
@@ -108,12 +110,15 @@ fn publish_missing(
     if !letters.is_single() {
         missing.retain(|letter| !is_doubtful(letter));
     }
+
+    // The record describes a batch as a range of offsets, so no other letter may lie between the letters of a batch.
     for neighbours in missing.chunk_by(|one, next| letters.are_neighbours(one, next)) {
         record.save(letters, &progress, publisher.next_sequence(), Batch::of(neighbours))?;
         send_all(cluster, publisher, letters, neighbours)?;
         progress.published.extend(neighbours.iter().map(|letter| letter.event));
     }
     record.save(letters, &progress, publisher.next_sequence(), Batch::default())?;
+
     let mut warnings = Vec::from_iter(describe_doubt(&doubtful, letters.is_single()));
     warnings.extend(describe_return_of_erased(&missing));
     if missing.iter().any(|letter| letter.may_be_erased) {
@@ -157,6 +162,12 @@ fn send_all(
     letters: &Letters,
     wanted: &[&Letter],
 ) -> Result<(), Failure> {
+    assert!(
+        wanted.is_sorted_by_key(|letter| letter.offset),
+        "letters must get their sequences in the order of the log"
+    );
+    assert!(wanted.iter().all(|letter| !letter.is_erased), "an erased letter must not be published again");
+
     let batch = Batch::of(wanted);
     let mut rest = wanted.iter().map(|letter| letter.offset).peekable();
     while let Some(&first) = rest.peek() {
@@ -172,6 +183,7 @@ fn send_all(
             Ok(()) => break,
         }
     }
+
     publisher.flush()?;
     match rest.next() {
         Some(offset) => {

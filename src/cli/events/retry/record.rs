@@ -1,7 +1,7 @@
-//! The record of the dead letters that were published.
+//! The record of the dead letters that were published. With it, a repeated or killed `consumer retry` publishes no event twice.
 //!
-//! It consists of the names of producers that never publish, which every release can store. An event could be erased, a consumer
-//! would delay retention, and a table would need other permissions.
+//! The record consists of the names of producers that never publish, which every release can store. An event could be erased, a
+//! consumer would delay retention, and a table would need other permissions.
 //!
 //! ```text
 //! scores/retry/done-4-90-8-2-88-0                         the 8 letters from offset 4 to 90, of the events 2 to 88, were published
@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A name is a fact that stays true. New names are added before the old ones are deleted, so a kill at any step loses nothing. But an
-//! operator can delete a name, and so does a leader at its limit of producers. So the facts form a chain of checksums, which shows that.
+//! operator can delete a name, and so does a leader at its limit of producers. So the facts form a chain of checksums, which shows
+//! a missing name. This file opens and deletes only the producers with such names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -202,7 +203,7 @@ impl<'a> Record<'a> {
             facts,
             refusal: None,
         };
-        if record.find_state().is_some_and(|state| state.epoch > record.epoch) {
+        if record.latest_state().is_some_and(|state| state.epoch > record.epoch) {
             return Err(Failure::new(FAILED, "another `tercet consumer retry` has taken over"));
         }
         Ok(record)
@@ -219,12 +220,12 @@ impl<'a> Record<'a> {
         })
     }
 
-    fn find_state(&self) -> Option<State> {
+    fn latest_state(&self) -> Option<State> {
         self.states().filter(|state| state.producer_id == self.producer_id).max()
     }
 
     /// Whether all facts exist on which the state relies.
-    fn is_whole(&self, state: State) -> bool {
+    fn has_all_facts(&self, state: State) -> bool {
         let mut by_checksum: BTreeMap<_, _> =
             self.facts.iter().map(|fact| (fact.checksum(), *fact)).collect();
         let mut next = state.link;
@@ -236,16 +237,16 @@ impl<'a> Record<'a> {
 
     /// Whether the last command has finished, and nothing was published since.
     pub(super) fn explains(&self, next_sequence: u64) -> bool {
-        self.find_state().is_some_and(|state| state.sequence == next_sequence && self.is_whole(state))
+        self.latest_state().is_some_and(|state| state.sequence == next_sequence && self.has_all_facts(state))
     }
 
-    /// It needs the copies unless it [explains](Self::explains) all sequences.
+    /// Computes what earlier commands have published. This needs the copies, unless the record [explains](Self::explains) all sequences.
     pub(super) fn find_progress(&self, letters: &Letters, copies: Option<&Copies>) -> Progress {
         let mut progress = Progress::default();
         for fact in &self.facts {
             match *fact {
                 Fact::Done { letters: done, .. } => {
-                    progress.published.extend(letters.find_events(done.first..done.last + 1));
+                    progress.published.extend(letters.events_within(done.first..done.last + 1));
                     progress.add_deleted_letters(done, letters);
                 }
                 Fact::State(state) => {
@@ -254,6 +255,7 @@ impl<'a> Record<'a> {
                 }
             }
         }
+
         let Some(copies) = copies else { return progress };
         let copied = copies.letters.iter().filter_map(|offset| letters.by_offset.get(offset));
         progress.published.extend(copied.map(|letter| letter.event));
@@ -262,11 +264,11 @@ impl<'a> Record<'a> {
             progress.add_doubt(copies.complete_from.min(state.batch.last + 1));
             progress.add_deleted_letters(state.batch, letters);
         }
-        if let Some(state) = self.find_state().filter(|state| !self.is_whole(*state)) {
+        if let Some(state) = self.latest_state().filter(|state| !self.has_all_facts(*state)) {
             progress.add_doubt(copies.find_doubt(1..state.sequence));
         }
         let first_unexplained =
-            self.find_state().map_or(1, |state| progress.add_batch(state, letters, copies));
+            self.latest_state().map_or(1, |state| progress.add_batch(state, letters, copies));
         progress.add_doubt(copies.find_doubt(first_unexplained..copies.next_sequence));
         progress
     }
@@ -292,6 +294,7 @@ impl<'a> Record<'a> {
             link = done.checksum();
             facts.insert(done);
         }
+
         let Self { producer_id, epoch, .. } = *self;
         let forgotten = progress.forgotten;
         facts.insert(Fact::State(State {
@@ -303,6 +306,7 @@ impl<'a> Record<'a> {
             batch,
             link,
         }));
+
         match self.replace(&facts) {
             Ok(()) => self.facts = facts,
             // The leader has an older release and this client has few permissions, or there is no space for the name.
@@ -315,6 +319,11 @@ impl<'a> Record<'a> {
     }
 
     fn replace(&self, facts: &BTreeSet<Fact>) -> Result<(), Error> {
+        assert!(
+            matches!(facts.last(), Some(Fact::State(_))),
+            "old facts may be deleted only after a new state, which is stored last"
+        );
+
         let to_name = |fact: &Fact| format!("{}/{}", self.producer, fact.to_text());
         // The state relies on the other facts, and the order of the set puts it last.
         for fact in facts.difference(&self.facts) {
@@ -363,6 +372,7 @@ impl Progress {
         let stored: Vec<_> = letters.within(batch.first..batch.last + 1).collect();
         // Each letter that is gone may have had one of the sequences.
         let gone = (batch.count as usize).saturating_sub(stored.len());
+        // Whether this letter can have had this place in the batch.
         let fits = |place: usize, letter: u64| match stored.binary_search_by_key(&letter, |it| it.offset) {
             Ok(found) => (found..=found + gone).contains(&place),
             Err(_) => gone > 0 && (batch.first..=batch.last).contains(&letter),
@@ -374,6 +384,7 @@ impl Progress {
         {
             return sequence;
         }
+
         if sent > 0 {
             self.add_deleted_letters(batch, letters);
         }

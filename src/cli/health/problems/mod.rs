@@ -1,4 +1,10 @@
 //! Finds what is wrong with a cluster, in the answers of its nodes. `tercet status` and `tercet top` show it.
+//!
+//! A node alone can't see many problems: its settings or its log differ from those of the others, or a second process has its id.
+//! So the client compares the answers of all nodes. Each `check_` function looks for one kind of problem, and adds advice and a playbook.
+//!
+//! One cause should give one problem. So a node that is excluded from the cluster gets no other checks, and missing connections to a node
+//! that does not answer are left out. This file sends no requests, and keeps no state.
 
 use std::fmt;
 
@@ -120,6 +126,12 @@ pub fn find_problems(rows: &[Row]) -> Vec<Problem> {
     rows.iter().flat_map(|row| cluster.check(row)).collect()
 }
 
+/// How far the clock of a member is ahead of the others.
+struct ClockOffset {
+    node_id: u16,
+    offset_us: i64,
+}
+
 /// The nodes that answered.
 struct ClusterView<'a> {
     answers: Vec<&'a NodeStatus>,
@@ -128,8 +140,7 @@ struct ClusterView<'a> {
     is_quorum_lost: bool,
     /// All nodes answered.
     is_complete: bool,
-    /// How far the clock of each member is ahead of the others.
-    clock_offsets_us: Vec<(u16, i64)>,
+    clock_offsets: Vec<ClockOffset>,
 }
 
 impl<'a> ClusterView<'a> {
@@ -143,7 +154,7 @@ impl<'a> ClusterView<'a> {
             leader,
             is_quorum_lost: leader.is_none() && refused > members / 2,
             is_complete: answers.len() == rows.len(),
-            clock_offsets_us: leader.or(answers.first().copied()).map(clock_offsets_us).unwrap_or_default(),
+            clock_offsets: leader.or(answers.first().copied()).map(clock_offsets).unwrap_or_default(),
             answers,
         }
     }
@@ -153,8 +164,13 @@ impl<'a> ClusterView<'a> {
             Ok(status) => (Some(status.node_id), self.check_node(status)),
             Err(error) => (None, vec![explain_silence(error)]),
         };
-        let problem =
-            |(note, advice, playbook)| Problem { server: server.clone(), node_id, note, advice, playbook };
+        let problem = |Finding { note, advice, playbook }| Problem {
+            server: server.clone(),
+            node_id,
+            note,
+            advice,
+            playbook,
+        };
         findings.into_iter().map(problem).collect()
     }
 
@@ -180,10 +196,11 @@ impl<'a> ClusterView<'a> {
         found.extend(self.check_clock(status.node_id));
         found.extend(self.check_connections(status));
         found.extend(self.check_standbys(status));
+
         let bytes = names::RETENTION_BYTES;
         let age = names::RETENTION_AGE_NS;
-        found.extend(self.check_retention(status, ("log.retention_bytes", bytes), size_text));
-        let other_age = self.check_retention(status, ("log.retention_age", age), duration_text);
+        found.extend(self.check_retention(status, "log.retention_bytes", bytes, size_text));
+        let other_age = self.check_retention(status, "log.retention_age", age, duration_text);
         found.extend(other_age.or_else(|| self.check_slack_age(status)));
         found.extend(self.check_log(status));
         found
@@ -202,6 +219,7 @@ impl<'a> ClusterView<'a> {
                 "Keep its data directory and start all other nodes. Then follow the instructions in its log";
             return Some(finding("excluded: the data directory is an older copy", advice, lost_disk));
         }
+
         if is_refused(status) {
             // The log of a node that waits to be added is empty.
             let is_member = self.leader.map_or(status.last_index > 0 && !is_unknown(status), |leader| {
@@ -225,6 +243,7 @@ impl<'a> ClusterView<'a> {
                 finding("excluded: another data directory than before", advice, lost_disk)
             });
         }
+
         let leads_alone = status.role == NodeRole::Leader && status.peers.is_empty();
         if leads_alone && self.leader != Some(status) && self.check_twin(status).is_none() {
             let advice = format!(
@@ -280,7 +299,7 @@ impl<'a> ClusterView<'a> {
         self.answers.iter().any(knows_it)
     }
 
-    /// Whether the node is a standby node whose line can be broken. That is one problem, and not one for each pair of nodes.
+    /// Whether the node is a standby node whose WAN link can be broken. That is one problem, and not one for each pair of nodes.
     fn is_cut_off_standby(&self, id: u16) -> bool {
         self.is_standby(id) && !self.leader.is_some_and(|leader| standbys::is_connected(leader, id))
     }
@@ -295,15 +314,17 @@ impl<'a> ClusterView<'a> {
     }
 
     fn check_clock(&self, id: u16) -> Option<Finding> {
-        let (_, offset_us) = self.clock_offsets_us.iter().find(|(node, _)| *node == id)?;
+        let offset_us = self.clock_offsets.iter().find(|clock| clock.node_id == id)?.offset_us;
         if offset_us.abs() < CLOCK_OFFSET_US_MAX {
             return None;
         }
         let offset = show_ns(offset_us.unsigned_abs() * 1_000);
-        let note = match &self.clock_offsets_us[..] {
-            // Nobody knows which one is wrong.
-            [one, other] => format!("the clocks of nodes {} and {} differ by {offset}", one.0, other.0),
-            _ => format!("the clock is {offset} {}", if *offset_us > 0 { "ahead" } else { "behind" }),
+        let note = match &self.clock_offsets[..] {
+            // With two nodes, nobody knows which clock is wrong.
+            [one, other] => {
+                format!("the clocks of nodes {} and {} differ by {offset}", one.node_id, other.node_id)
+            }
+            _ => format!("the clock is {offset} {}", if offset_us > 0 { "ahead" } else { "behind" }),
         };
         let advice = "Check its time synchronization. Events get wrong timestamps, and timers can be late";
         Some(finding(note, advice, "wrong-clock.md"))
@@ -338,13 +359,14 @@ impl<'a> ClusterView<'a> {
     fn check_retention(
         &self,
         status: &NodeStatus,
-        (setting, name): (&str, &str),
+        setting: &str,
+        counter_name: &str,
         show: fn(u64) -> String,
     ) -> Option<Finding> {
         let voters = self.answers.iter().filter(|other| !is_standby(other));
-        let other = voters.max_by_key(|other| counter(other, name))?;
-        let own = counter(status, name);
-        let largest = counter(other, name);
+        let other = voters.max_by_key(|other| counter(other, counter_name))?;
+        let own = counter(status, counter_name);
+        let largest = counter(other, counter_name);
         (0 < own && own < largest).then(|| {
             let largest = if largest == u64::MAX { "not set".to_owned() } else { show(largest) };
             let note = format!("{setting} is {} here, but {largest} on node {}", show(own), other.node_id);
@@ -357,7 +379,7 @@ impl<'a> ClusterView<'a> {
     fn check_slack_age(&self, status: &NodeStatus) -> Option<Finding> {
         let slack = names::RETENTION_SLACK_AGE_NS;
         if counter(status, slack) > 0 {
-            return self.check_retention(status, ("log.retention_slack_age", slack), duration_text);
+            return self.check_retention(status, "log.retention_slack_age", slack, duration_text);
         }
         let has_more_slack =
             |other: &&NodeStatus| counter(other, slack) > counter(other, names::RETENTION_AGE_NS);
@@ -368,7 +390,7 @@ impl<'a> ClusterView<'a> {
         })
     }
 
-    /// Otherwise a client's permissions depend on the node.
+    /// All nodes need the same clients file. Otherwise a client's permissions depend on the node.
     fn check_clients(&self, status: &NodeStatus) -> Option<Finding> {
         let of = |node: &NodeStatus| counter(node, names::CLIENTS_CHECKSUM);
         let own = of(status);
@@ -377,7 +399,7 @@ impl<'a> ClusterView<'a> {
         Some(finding(note, "Copy the right one to all nodes", "certificates.md"))
     }
 
-    /// While the CA is replaced, this is normal between two steps.
+    /// All nodes should accept the same CAs. While the CA is replaced, a difference is normal between two steps.
     fn check_authorities(&self, status: &NodeStatus) -> Option<Finding> {
         let of = |node: &NodeStatus| counter(node, names::AUTHORITIES_CHECKSUM);
         let own = of(status);
@@ -487,19 +509,37 @@ const fn is_almost_reached(count: u64, limit: u64) -> bool {
     limit > 0 && count * 100 >= limit * LIMIT_PERCENT
 }
 
+/// How much of a limit is used.
+struct LimitUsage {
+    what: &'static str,
+    count: u64,
+    limit: u64,
+    setting: &'static str,
+}
+
 /// Near these limits, new producers will be refused soon. All nodes have the same numbers, so only the leader shows them.
 fn check_producers(status: &NodeStatus) -> Option<Finding> {
     let value = |name| counter(status, name);
-    // The others are forgotten when a new name needs their place.
+    // Unused producers don't count, because they are forgotten when a new name needs their place.
     let active = value(names::PRODUCERS_ACTIVE).saturating_sub(value(names::PRODUCERS_UNUSED));
     let names = value(names::PRODUCERS)
         .saturating_sub(value(names::PRODUCERS_UNUSED) + value(names::PRODUCERS_UNNEEDED));
     let limits = [
-        ("active producers", active, value(names::PRODUCERS_MAX), "producers.max"),
-        ("producer names", names, value(names::PRODUCERS_NAMES_MAX), "producers.names_max"),
+        LimitUsage {
+            what: "active producers",
+            count: active,
+            limit: value(names::PRODUCERS_MAX),
+            setting: "producers.max",
+        },
+        LimitUsage {
+            what: "producer names",
+            count: names,
+            limit: value(names::PRODUCERS_NAMES_MAX),
+            setting: "producers.names_max",
+        },
     ];
-    let reached = limits.into_iter().find(|(_, count, limit, _)| is_almost_reached(*count, *limit));
-    let (what, count, limit, setting) = reached.filter(|_| status.role == NodeRole::Leader)?;
+    let reached = limits.into_iter().find(|usage| is_almost_reached(usage.count, usage.limit));
+    let LimitUsage { what, count, limit, setting } = reached.filter(|_| status.role == NodeRole::Leader)?;
     let note = format!("{count} {what}, and the limit is {limit} (`{setting}`)");
     let advice = "Let clients reuse their names. Delete old ones with `tercet producer delete`";
     Some(finding(note, advice, "too-many-clients.md"))
@@ -528,16 +568,17 @@ fn check_consumers(status: &NodeStatus) -> Vec<Finding> {
     found
 }
 
-/// The clock of this node and of each peer that it is connected to, compared with the one in the middle.
-fn clock_offsets_us(status: &NodeStatus) -> Vec<(u16, i64)> {
+/// The clock of this node and of each peer that it is connected to, compared with the median clock.
+fn clock_offsets(status: &NodeStatus) -> Vec<ClockOffset> {
     let connected = peer_counters(status, names::PEER_CLOCK_OFFSET_US)
         .filter(|(peer, _)| peer_counter(status, names::PEER_IS_CONNECTED, *peer) > 0);
-    let mut offsets: Vec<(u16, i64)> = connected.map(|(peer, offset)| (peer, offset as i64)).collect();
-    offsets.push((status.node_id, 0));
-    offsets.sort_unstable_by_key(|(_, offset)| *offset);
+    let mut offsets: Vec<ClockOffset> =
+        connected.map(|(node_id, offset)| ClockOffset { node_id, offset_us: offset as i64 }).collect();
+    offsets.push(ClockOffset { node_id: status.node_id, offset_us: 0 });
+    offsets.sort_unstable_by_key(|clock| clock.offset_us);
     // With two nodes, the problem is shown at the other one.
-    let middle = if offsets.len() == 2 { 0 } else { offsets[offsets.len() / 2].1 };
-    offsets.into_iter().map(|(node, offset)| (node, offset - middle)).collect()
+    let middle = if offsets.len() == 2 { 0 } else { offsets[offsets.len() / 2].offset_us };
+    offsets.into_iter().map(|clock| ClockOffset { offset_us: clock.offset_us - middle, ..clock }).collect()
 }
 
 /// The code of a dial that the other node has refused.
