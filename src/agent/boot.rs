@@ -214,7 +214,7 @@ pub fn boot_with<D: Disk + Clone>(
     let mount = disk.mount_number(data_dir);
     let nonce = disk.random();
     let mut rebuild = Rebuild::new();
-    let (mut store, mut recovered) = open_as_told(disk, data_dir, options, accept_loss, &mut rebuild)?;
+    let (mut store, mut recovered) = open_log_for_start(disk, data_dir, options, accept_loss, &mut rebuild)?;
     let unusable = |what: &str| BootError::Unusable(format!("{}: {what}", data_dir.display()));
     if let Some(failure) = rebuild.failure {
         return Err(unusable(&failure));
@@ -249,7 +249,7 @@ pub fn boot_with<D: Disk + Clone>(
 
     let of_rollback = recovered.hard_state.rolled_back.then(|| unknown_tail(recovered.hard_state.term));
     let discarded_tail = recovered.unconfirmed_tail.or(of_rollback).filter(|_| accept_loss);
-    let mut stored = next_life(&recovered, durability, boot_id.as_deref(), mount, accept_loss);
+    let mut stored = hard_state_for_start(&recovered, durability, boot_id.as_deref(), mount, accept_loss);
     stored.start = next_start(&recovered.hard_state, nonce, accept_loss);
     stored.start_seen &= stored.start == recovered.hard_state.start;
     if stored != recovered.hard_state {
@@ -294,7 +294,7 @@ fn check_term(recovered: &Recovered, data_dir: &Path) -> Result<(), BootError> {
 /// Opens the log. With an accepted loss, a node of a `memory` cluster forgets its commit position: the others may
 /// continue with a shorter log, and it must follow them. A node of a `disk` cluster keeps its log and its commit
 /// position.
-fn open_as_told<D: Disk + Clone>(
+fn open_log_for_start<D: Disk + Clone>(
     disk: D,
     data_dir: &Path,
     options: LogOptions,
@@ -316,7 +316,7 @@ fn is_disk_cluster<D: Disk>(disk: &D, data_dir: &Path, options: &LogOptions) -> 
 /// The hard state to store before this node sends anything: running (`closed` is false), with the boot id of now. In
 /// a `memory` cluster, a node whose machine restarted without a clean stop, or whose file system was mounted again, no
 /// longer knows which entries it acknowledged (rule 6).
-fn next_life(
+fn hard_state_for_start(
     recovered: &Recovered,
     durability: Durability,
     boot_id: Option<&str>,

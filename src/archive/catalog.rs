@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use super::ArchiveLimits;
 use super::file::{FileHeader, FileName};
-use super::sieve::{find_removals, forgotten_index};
+use super::keep_filter::{forgotten_index, list_removals};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 
@@ -127,7 +127,7 @@ impl Catalog {
 
     /// Files in which nothing has changed stay clean.
     pub fn change_rules(&mut self, old: &ArchiveRules, new: &ArchiveRules) {
-        let removals = find_removals(old, new);
+        let removals = list_removals(old, new);
         let knows_all_removals = forgotten_index(new) <= old.index;
         for file in self.files.iter_mut().filter(|file| knows_all_removals && file.clean_index == old.index) {
             if removals.iter().all(|span| span.clip(file.header.span()).is_empty()) {
@@ -187,11 +187,11 @@ impl Catalog {
         let mut offers = Vec::new();
         // Neighbours often have the same rules.
         let mut written = LogIndex::ZERO;
-        let mut complete = Span::new(first_kept, rules.find_incomplete(written));
+        let mut complete = Span::new(first_kept, rules.incomplete_from(written));
         for (at, file) in self.files.iter().enumerate().filter(|(_, file)| !file.is_refused(rules)) {
             if written != file.header.oldest_rules {
                 written = file.header.oldest_rules;
-                complete.next = rules.find_incomplete(written);
+                complete.next = rules.incomplete_from(written);
             }
             let intact = file.valid_span().clip(complete).without(file.holes.iter().copied());
             offers.extend(intact.into_iter().map(|span| Part { span, file: at }));

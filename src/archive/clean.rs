@@ -12,7 +12,7 @@
 
 use super::catalog::File;
 use super::file::FileName;
-use super::sieve::Removal;
+use super::keep_filter::Removal;
 use super::step::{FILES_MAX, Step, Stop, Syncing};
 use super::{Archive, ArchiveError};
 use crate::base::ids::LogIndex;
@@ -49,11 +49,14 @@ impl<D: Disk> Archive<D> {
     pub(super) fn clean_index(&self) -> LogIndex {
         let rules = self.rules();
         let of_files = self.catalog.files.iter().map(|file| file.clean_index_under(rules));
-        of_files.chain(self.work.clean_index()).chain(self.find_lag_limit()).fold(rules.index, LogIndex::min)
+        of_files
+            .chain(self.work.clean_index())
+            .chain(self.clean_index_limit())
+            .fold(rules.index, LogIndex::min)
     }
 
     /// The highest clean index that the names of the files allow.
-    fn find_lag_limit(&self) -> Option<LogIndex> {
+    fn clean_index_limit(&self) -> Option<LogIndex> {
         self.rules().history?;
         let with_events = self.catalog.files.iter().filter(|file| file.header.has_events());
         let named = self.count_erasures(with_events.map(|file| file.named_index).min()?);
@@ -106,13 +109,13 @@ impl<D: Disk> Archive<D> {
     }
 
     /// What the directory of a file says of the events that the rules remove.
-    pub(super) fn find_removal(&mut self, at: usize) -> Result<Removal, ArchiveError> {
+    pub(super) fn classify_removal(&mut self, at: usize) -> Result<Removal, ArchiveError> {
         let file = &self.catalog.files[at];
         let clean_index = file.clean_index_under(self.rules());
         let mut removal = Removal::None;
         if file.header.has_events() && clean_index != self.rules().index {
             self.open(at)?.visit_topics(|topic, row, _| {
-                removal = removal.join(self.keep_filter.find_removal(topic, &row, clean_index));
+                removal = removal.join(self.keep_filter.classify_removal(topic, &row, clean_index));
             });
         }
         Ok(removal)
@@ -124,7 +127,7 @@ impl<D: Disk> Archive<D> {
         let unchecked = self.catalog.find_unchecked(self.rules(), FILES_MAX);
         let mut bytes_left = self.limits.step_bytes;
         for at in unchecked.iter().copied() {
-            match self.find_removal(at)? {
+            match self.classify_removal(at)? {
                 Removal::None => self.catalog.files[at].clean_index = rules_index,
                 Removal::Certain => self.catalog.files[at].is_outdated = true,
                 Removal::Possible(rest) => {
@@ -171,7 +174,7 @@ impl<D: Disk> Archive<D> {
             }
             *bytes_left = bytes_left.saturating_sub(block.runs_bytes.into());
             let mut has_match = false;
-            self.sift_block(at, &directory, place, |_, is_kept| has_match |= !is_kept)?;
+            self.filter_block(at, &directory, place, |_, is_kept| has_match |= !is_kept)?;
             if has_match {
                 self.catalog.files[at].is_outdated = true;
                 return Ok(());

@@ -63,7 +63,7 @@ impl Timeline {
     }
 
     /// The latest log time that an event with this Unix time can have.
-    pub fn find_latest_ns(&self, unix_ns: u64) -> u64 {
+    pub fn latest_log_time_ns(&self, unix_ns: u64) -> u64 {
         self.clamp(self.first.to_log_ns(unix_ns.saturating_add(self.clock_lag_ns)))
     }
 }
@@ -79,7 +79,7 @@ impl DraftTimes {
     pub fn add_event(&mut self, unix_ns: u64, source: &Timeline) {
         let log_ns = source.clamp(source.first.to_log_ns(unix_ns));
         let first = self.first.get_or_insert(Moment { log_ns, unix_ns });
-        let expected_unix_ns = first.to_unix_ns(source.find_latest_ns(unix_ns));
+        let expected_unix_ns = first.to_unix_ns(source.latest_log_time_ns(unix_ns));
         self.clock_lag_ns = self.clock_lag_ns.max(expected_unix_ns.saturating_sub(unix_ns));
     }
 }
@@ -97,7 +97,7 @@ impl<D: Disk> Archive<D> {
     }
 
     /// The first time of a file, and the Unix time of its first event. `None`: that event can't be read.
-    fn find_first_moment(&mut self, at: usize) -> Option<Moment> {
+    fn read_first_moment(&mut self, at: usize) -> Option<Moment> {
         let header = Some(self.catalog.files[at].header).filter(FileHeader::has_events)?;
         let opened = self.open(at);
         let directory = self.defer_damage(opened)?;
@@ -126,9 +126,9 @@ impl<D: Disk> Archive<D> {
         result.ok()
     }
 
-    pub(super) fn find_timeline(&mut self, at: usize) -> Timeline {
+    pub(super) fn read_timeline(&mut self, at: usize) -> Timeline {
         let File { header, clock_lag_ns, .. } = self.catalog.files[at];
-        match self.find_first_moment(at) {
+        match self.read_first_moment(at) {
             Some(first) => Timeline {
                 first,
                 clock_lag_ns: clock_lag_ns.unwrap_or(u64::MAX),
@@ -140,13 +140,13 @@ impl<D: Disk> Archive<D> {
     }
 
     /// The log time of the event at this offset, which a leader wrote at this Unix time. An inexact result is too early.
-    pub fn find_log_time_ns(&mut self, offset: Offset, written_unix_ns: u64) -> Option<u64> {
+    pub fn estimate_log_time_ns(&mut self, offset: Offset, written_unix_ns: u64) -> Option<u64> {
         let at = self.find_part(Span::new(offset, NEVER)).ok()?.file;
         let header = self.catalog.files[at].header;
         let has_no_downtime = |first: &Moment| {
             first.to_log_ns(header.written_unix_ns) <= header.last_time_ns.saturating_add(DRIFT_NS_MAX)
         };
-        let moments = self.find_first_moment(at).filter(has_no_downtime).into_iter().chain(self.now);
+        let moments = self.read_first_moment(at).filter(has_no_downtime).into_iter().chain(self.now);
         let log_ns = moments.map(|moment| moment.to_log_ns(written_unix_ns)).max();
         Some(clamp_to_file(log_ns.unwrap_or(0), &header))
     }
@@ -156,7 +156,7 @@ impl<D: Disk> Archive<D> {
         let rules = std::sync::Arc::clone(self.rules());
         let mut by_age = BTreeMap::new();
         let mut find = |pattern: &str| {
-            let age_ns = rules.find_age_ns(pattern)?;
+            let age_ns = rules.effective_age_ns(pattern)?;
             let oldest_ns = log_time_ns.checked_sub(age_ns)?;
             Some(*by_age.entry(age_ns).or_insert_with(|| self.find_older(oldest_ns, age_ns)))
         };
@@ -185,7 +185,7 @@ impl<D: Disk> Archive<D> {
     /// The offset after the events of a file that are from before this log time.
     fn find_older_events(&mut self, at: usize, oldest_ns: u64) -> Option<Offset> {
         let clock_lag_ns = self.catalog.files[at].clock_lag_ns?;
-        let first = self.find_first_moment(at)?;
+        let first = self.read_first_moment(at)?;
         let counted_on_ns = first.to_unix_ns(oldest_ns).saturating_sub(clock_lag_ns);
         let oldest_unix_ns = counted_on_ns.min(self.now?.to_unix_ns(oldest_ns));
         let opened = self.open(at);
@@ -195,7 +195,7 @@ impl<D: Disk> Archive<D> {
         let mut next = directory.blocks[..older].last().map(|block| block.next_offset);
         if older < directory.blocks.len() && self.catalog.files[at].holes.is_empty() {
             let mut is_older = true;
-            let read = self.sift_block(at, &directory, older, |archived, _| {
+            let read = self.filter_block(at, &directory, older, |archived, _| {
                 is_older &= archived.written_unix_ns < oldest_unix_ns;
                 if is_older {
                     next = Some(archived.offset.next());

@@ -90,7 +90,7 @@ impl<'a, D: Disk> Marks<'a, D> {
     }
 
     /// The path of the mark for a backup's rules. It contains the checksum with which the file of the rules ends.
-    fn find_mark_of_rules(&self) -> Result<PathBuf, DiskError> {
+    fn mark_of_rules(&self) -> Result<PathBuf, DiskError> {
         let bytes = self.disk.read_file(&self.archive_dir.join(RULES_NAME), ENTRY_BYTES_MAX as u64)?;
         let crc = bytes.last_chunk().map_or(0, |crc| u32::from_le_bytes(*crc));
         Ok(self.dir.join(format!("{RULES_NAME}-{crc:x}.{:x}", self.owner.0)))
@@ -101,7 +101,7 @@ impl<'a, D: Disk> Marks<'a, D> {
     /// # Errors
     /// The disk is full, or fails.
     pub fn add_rules(&self) -> Result<(), DiskError> {
-        self.disk.recreate(&self.find_mark_of_rules()?, 0)?;
+        self.disk.recreate(&self.mark_of_rules()?, 0)?;
         self.disk.sync_dir(&self.dir)
     }
 
@@ -120,7 +120,7 @@ impl<'a, D: Disk> Marks<'a, D> {
     fn check_rules(&self) -> Option<String> {
         // A node ignores that file. Whoever needs it reports that it can't be read.
         let is_checked = self.is_backup && self.disk.exists(&self.dir).ok()?;
-        let is_unknown = is_checked && !self.disk.exists(&self.find_mark_of_rules().ok()?).ok()?;
+        let is_unknown = is_checked && !self.disk.exists(&self.mark_of_rules().ok()?).ok()?;
         is_unknown.then(|| {
             format!(
                 "{} is of unknown origin. The rules of another cluster hide and delete kept events; use another backup, or restore \

@@ -17,12 +17,12 @@ mod clean;
 mod compress;
 mod file;
 pub mod incomplete;
+mod keep_filter;
 mod log_times;
 mod marks;
 mod origins;
 mod read;
 mod runs;
-mod sieve;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -37,12 +37,12 @@ use std::sync::Arc;
 use self::catalog::{Catalog, File, LogCheck};
 pub use self::clean::ErasureLimits;
 pub use self::file::{Block, FileHeader, FileName};
+pub use self::keep_filter::{Erased, KeepFilter, list_selectors};
 use self::log_times::Moment;
 pub use self::marks::{Marks, describe_unrecorded_origin};
 use self::read::Opened;
 pub use self::read::{ArchiveError, FoundTime};
 pub use self::runs::{Archived, RunWriter, visit_entry, visit_runs};
-pub use self::sieve::{Erased, Sieve, list_selectors};
 pub use self::step::{LogSource, Step};
 use self::work::Work;
 use crate::base::ids::{LogIndex, Offset};
@@ -89,7 +89,7 @@ pub struct Archive<D: Disk> {
     disk: D,
     dir: PathBuf,
     limits: ArchiveLimits,
-    keep_filter: Sieve,
+    keep_filter: KeepFilter,
     catalog: Catalog,
     is_loaded: bool,
     has_marks: bool,
@@ -113,7 +113,7 @@ impl<D: Disk> Archive<D> {
             disk,
             dir: group_dir.join(ARCHIVE_NAME),
             limits,
-            keep_filter: Sieve::default(),
+            keep_filter: KeepFilter::default(),
             catalog: Catalog::default(),
             is_loaded: false,
             has_marks: false,
@@ -142,8 +142,8 @@ impl<D: Disk> Archive<D> {
     pub fn set_rules(&mut self, rules: Arc<ArchiveRules>) {
         if rules != *self.rules() {
             self.catalog.change_rules(self.keep_filter.rules(), &rules);
-            self.keep_filter = Sieve::new(rules);
-            self.work.may_be_untidy = true;
+            self.keep_filter = KeepFilter::new(rules);
+            self.work.may_need_maintenance = true;
             self.adapt_draft();
         }
     }
@@ -182,8 +182,8 @@ impl<D: Disk> Archive<D> {
 
     fn note_files(&mut self) {
         self.catalog.choose(self.keep_filter.rules());
-        self.work.may_be_untidy = true;
-        self.work.has_pending_proofs = true;
+        self.work.may_need_maintenance = true;
+        self.work.has_pending_log_checks = true;
     }
 
     /// The newest rules under which a file was written or checked. With older ones, readers would miss its removed events in silence.
@@ -207,13 +207,13 @@ impl<D: Disk> Archive<D> {
     ///
     /// # Errors
     /// The log is damaged.
-    pub fn check_proofs(
+    pub fn compare_with_log(
         &mut self,
         log: &mut LogReader<D::File>,
         committed: LogIndex,
         is_final: bool,
     ) -> Result<(), ReadError> {
-        if !self.work.has_pending_proofs {
+        if !self.work.has_pending_log_checks {
             return Ok(());
         }
         let mut has_changed = false;
@@ -239,7 +239,7 @@ impl<D: Disk> Archive<D> {
         if has_changed {
             self.note_files();
         }
-        self.work.has_pending_proofs =
+        self.work.has_pending_log_checks =
             self.catalog.files.iter().any(|file| matches!(file.log_check, LogCheck::Pending(_)));
         Ok(())
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::catalog::LogCheck;
-use super::sieve::forgotten_index;
+use super::keep_filter::forgotten_index;
 use super::{Archive, ArchiveError, FileName, Marks, list_if_present};
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::Offset;

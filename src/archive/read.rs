@@ -9,8 +9,8 @@ use std::sync::Arc;
 use super::Archive;
 use super::catalog::Part;
 use super::file::{Directory, FileError, FileHeader, check_header, visit_block};
+use super::keep_filter::Removal;
 use super::runs::{Archived, RunWriter};
-use super::sieve::Removal;
 use crate::base::clock::CLOCK_ERROR_NS_MAX;
 use crate::base::ids::Offset;
 use crate::entry::{ArchivedTopics, NEVER, Span};
@@ -120,7 +120,7 @@ impl<D: Disk> Archive<D> {
         let directory = self.open(at)?;
         let place = directory.find_block(span.first);
         let Some(block) = directory.blocks.get(place) else { return Ok(span.next) };
-        self.sift_block(at, &directory, place, |archived, is_kept| {
+        self.filter_block(at, &directory, place, |archived, is_kept| {
             if is_kept && span.contains(archived.offset) {
                 take(archived);
             }
@@ -129,7 +129,7 @@ impl<D: Disk> Archive<D> {
     }
 
     /// Passes each event of a block to `take`, and whether the rules keep it.
-    pub(super) fn sift_block(
+    pub(super) fn filter_block(
         &mut self,
         at: usize,
         directory: &Directory,
@@ -195,14 +195,14 @@ impl<D: Disk> Archive<D> {
         is_wanted: impl Fn(&str) -> bool,
         topics: &mut ArchivedTopics,
     ) -> Result<Offset, ArchiveError> {
-        let first = self.rules().find_archived(span.first);
+        let first = self.rules().first_archived_from(span.first);
         if first > span.first {
             return Ok(first.min(span.next));
         }
         let part = self.find_part(span)?;
         let file = &self.catalog.files[part.file];
         let is_whole = file.header.span() == part.span && file.header.has_events();
-        if is_whole && self.find_removal(part.file)? == Removal::None {
+        if is_whole && self.classify_removal(part.file)? == Removal::None {
             self.open(part.file)?.visit_topics(|topic, row, bytes| {
                 if is_wanted(topic) {
                     topics.add(topic, row, bytes);
@@ -320,7 +320,7 @@ impl<D: Disk> Archive<D> {
             span: Span::new(first, next),
             boundary: if has_unknown_origin { Piece::UNKNOWN_ORIGIN } else { part.span.next },
             first_time_ns: first_unix_ns
-                .map_or(first_time_ns, |unix_ns| self.find_timeline(part.file).find_latest_ns(unix_ns)),
+                .map_or(first_time_ns, |unix_ns| self.read_timeline(part.file).latest_log_time_ns(unix_ns)),
             last_time_ns,
             runs: runs.take(),
         })

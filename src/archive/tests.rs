@@ -250,7 +250,7 @@ fn merged_events_keep_their_own_times() {
     peer.copy_from(&mut node);
     for (node, downtime_s) in [(&mut node, 0), (&mut peer, 3600)] {
         node.set_time(40, downtime_s);
-        let found = node.archive.find_log_time_ns(Offset(4), EPOCH_NS + 15 * NS_PER_S);
+        let found = node.archive.estimate_log_time_ns(Offset(4), EPOCH_NS + 15 * NS_PER_S);
         assert_eq!(found, Some(15 * NS_PER_S));
     }
 }
@@ -273,7 +273,7 @@ fn early_first_time_deletes_no_young_event() {
     let mut node = Node::new(LIMITS);
     node.add_with_times(&[at(50), at(60)], 0, 100);
     node.set_time(100, 0);
-    assert_eq!(node.archive.find_log_time_ns(Offset(1), EPOCH_NS + 50 * NS_PER_S), Some(50 * NS_PER_S));
+    assert_eq!(node.archive.estimate_log_time_ns(Offset(1), EPOCH_NS + 50 * NS_PER_S), Some(50 * NS_PER_S));
     assert_eq!(node.age(51, 100), [1, 2]);
     assert_eq!(node.age(49, 100), [2]);
 }
@@ -314,7 +314,10 @@ fn file_without_a_known_lag_waits_for_its_last_event() {
         peer.copy_from(&mut node);
         for node in [&mut node, &mut peer] {
             node.set_time(40, 0);
-            assert_eq!(node.archive.find_log_time_ns(Offset(2), EPOCH_NS + 5 * NS_PER_S), Some(5 * NS_PER_S));
+            assert_eq!(
+                node.archive.estimate_log_time_ns(Offset(2), EPOCH_NS + 5 * NS_PER_S),
+                Some(5 * NS_PER_S)
+            );
             assert_eq!(node.age(11, 40)[0], 1);
             assert_eq!(node.age(9, 40), [0; 0]);
         }
@@ -326,7 +329,7 @@ fn downtime_inside_a_file_shortens_no_wait() {
     let mut node = Node::new(LIMITS);
     node.add(&[at(0), Sample { downtime_s: 3600, ..at(10) }, Sample { downtime_s: 3600, ..at(30) }]);
     node.set_time(40, 3600);
-    assert_eq!(node.archive.find_log_time_ns(Offset(2), EPOCH_NS + 3610 * NS_PER_S), Some(10 * NS_PER_S));
+    assert_eq!(node.archive.estimate_log_time_ns(Offset(2), EPOCH_NS + 3610 * NS_PER_S), Some(10 * NS_PER_S));
     assert_eq!(node.age(35, 40), [2, 3]);
 }
 

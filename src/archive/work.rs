@@ -42,9 +42,9 @@ pub(super) struct Work<F> {
     pub has_directory: bool,
     /// The names of the files are durable, or `syncing` allows for them.
     pub is_synced: bool,
-    pub has_pending_proofs: bool,
+    pub has_pending_log_checks: bool,
     /// Files may have to be deleted, checked, renamed, written again or merged.
-    pub may_be_untidy: bool,
+    pub may_need_maintenance: bool,
     /// The log begins here, as of the last search for a merge.
     merged_before: Offset,
     /// Gaps before this offset are left for later, because no peer has them.
@@ -69,8 +69,8 @@ impl<F> Default for Work<F> {
             has_unknown_origin: false,
             has_directory: false,
             is_synced: false,
-            has_pending_proofs: false,
-            may_be_untidy: false,
+            has_pending_log_checks: false,
+            may_need_maintenance: false,
             merged_before: Offset::ZERO,
             wanted_from: Offset::ZERO,
             has_served_log: false,
@@ -147,7 +147,7 @@ impl<D: Disk> Archive<D> {
 
     pub(super) fn drop_draft(&mut self) {
         self.work.draft = None;
-        self.work.may_be_untidy = true;
+        self.work.may_need_maintenance = true;
         self.discard(DRAFT_NAME.to_owned());
     }
 
@@ -202,7 +202,7 @@ impl<D: Disk> Archive<D> {
             }
             // Before cluster version 9, a peer may answer only for exactly its own rules.
             (Source::Peer, Some(_)) if self.rules().history.is_some() => {
-                Ok(Step::Wants(PieceRequest { rules_index: self.find_oldest_usable_rules(), span: rest }))
+                Ok(Step::Wants(PieceRequest { rules_index: self.oldest_usable_rules(), span: rest }))
             }
             _ => Ok(Step::Wants(PieceRequest { rules_index: self.rules().index, span: rest })),
         }
@@ -213,9 +213,9 @@ impl<D: Disk> Archive<D> {
         for name in std::mem::take(&mut self.work.leftovers) {
             self.discard(name);
         }
-        self.work.may_be_untidy |= self.work.merged_before != first_stored;
+        self.work.may_need_maintenance |= self.work.merged_before != first_stored;
         self.work.merged_before = first_stored;
-        if self.work.may_be_untidy {
+        if self.work.may_need_maintenance {
             self.catalog.distrust_later_rules(self.keep_filter.rules());
             if let Some(step) = self.delete_obsolete()? {
                 return Ok(Plan::Done(step));
@@ -236,7 +236,7 @@ impl<D: Disk> Archive<D> {
         let Some(chain) = log.reader.read_from_index(index, index, 1)?.first().map(Entry::chain) else {
             return Ok(Plan::Nothing);
         };
-        self.begin_draft(Source::Log(None), unarchived.span).set_proof(index, chain);
+        self.begin_draft(Source::Log(None), unarchived.span).set_reference_entry(index, chain);
         self.work.has_served_log = true;
         Ok(Plan::Draft)
     }
@@ -245,9 +245,9 @@ impl<D: Disk> Archive<D> {
         let wanted = Span::new(self.work.wanted_from, first_stored);
         let gap = self.gaps().iter().map(|gap| gap.clip(wanted)).find(|gap| !gap.is_empty());
         let has_gap_failed = std::mem::take(&mut self.work.has_gap_failed);
-        if self.work.may_be_untidy && (gap.is_none() || has_gap_failed) {
+        if self.work.may_need_maintenance && (gap.is_none() || has_gap_failed) {
             match self.plan_maintenance(first_stored)? {
-                Plan::Nothing => self.work.may_be_untidy = false,
+                Plan::Nothing => self.work.may_need_maintenance = false,
                 plan => return Ok(plan),
             }
         }
@@ -314,7 +314,8 @@ impl<D: Disk> Archive<D> {
         let next_segment = log.reader.segment_starts().find(|start| start.offset > gap.first);
         let LogStart { index, offset } = next_segment.or(trimmed)?;
         let last_index = index.prev();
-        let is_ready = last_index.max(self.rules().index) <= log.committed && !self.work.has_pending_proofs;
+        let is_ready =
+            last_index.max(self.rules().index) <= log.committed && !self.work.has_pending_log_checks;
         is_ready.then_some(Unarchived { span: Span::new(gap.first, gap.next.min(offset)), last_index })
     }
 
@@ -376,7 +377,7 @@ impl<D: Disk> Archive<D> {
                 };
                 self.catalog.files.push(file);
                 self.catalog.choose(self.keep_filter.rules());
-                self.work.may_be_untidy = true;
+                self.work.may_need_maintenance = true;
             }
             Syncing::Directory(_) => {
                 result.inspect_err(|_| self.work.is_synced = false)?;

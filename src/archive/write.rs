@@ -6,9 +6,9 @@
 
 use super::catalog::LogCheck;
 use super::file::{FileHeader, FileName, FileWriter};
+use super::keep_filter::forgotten_index;
 use super::log_times::{DraftTimes, Moment, Timeline};
 use super::runs::{visit_entry, visit_runs};
-use super::sieve::forgotten_index;
 use super::step::{LogSource, Step, Stop, Syncing};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
@@ -48,7 +48,7 @@ impl<F> Draft<F> {
         self.writer.as_ref().map(|_| self.header.oldest_rules)
     }
 
-    pub const fn set_proof(&mut self, index: LogIndex, chain: u64) {
+    pub const fn set_reference_entry(&mut self, index: LogIndex, chain: u64) {
         self.header.proof_index = index;
         self.header.proof_chain = chain;
     }
@@ -104,7 +104,7 @@ impl<D: Disk> Archive<D> {
         let rules = self.keep_filter.rules();
         let Some(Draft { header, until, .. }) = &mut self.work.draft else { return };
         header.newest_rules = rules.index;
-        let lacks_new_rule = rules.find_incomplete(header.oldest_rules) < *until;
+        let lacks_new_rule = rules.incomplete_from(header.oldest_rules) < *until;
         let is_all_removed = rules.first_offset() > header.next_offset;
         if lacks_new_rule || is_all_removed || header.oldest_rules < forgotten_index(rules) {
             self.drop_draft();
@@ -192,7 +192,7 @@ impl<D: Disk> Archive<D> {
         let at = self.find_part(rest)?.file;
         let source = self.catalog.files[at].header;
         let mut writer = self.take_writer()?;
-        let timeline = self.find_timeline(at);
+        let timeline = self.read_timeline(at);
         let mut times = self.draft_mut().times;
         let next = self.visit(rest, |archived| {
             times.add_event(archived.written_unix_ns, &timeline);
@@ -202,14 +202,14 @@ impl<D: Disk> Archive<D> {
         self.draft_mut().has_unknown_origin |= self.catalog.files[at].has_unknown_origin;
         let draft = self.draft_mut();
         if is_confirmed && source.proof_index > draft.header.proof_index {
-            draft.set_proof(source.proof_index, source.proof_chain);
+            draft.set_reference_entry(source.proof_index, source.proof_chain);
         }
         self.extend_draft(writer, &Added { next, times, last_time_ns: source.last_time_ns })?;
         Ok(Step::Worked)
     }
 
     /// A piece from these rules, or later ones up to its own, has all kept events, and no erased ones that the filter would miss.
-    pub(super) fn find_oldest_usable_rules(&self) -> LogIndex {
+    pub(super) fn oldest_usable_rules(&self) -> LogIndex {
         let rules = self.rules();
         rules.rules.iter().map(|rule| rule.keeping.since).fold(forgotten_index(rules), LogIndex::max)
     }
@@ -220,8 +220,7 @@ impl<D: Disk> Archive<D> {
             let rest = draft.rest();
             draft.source == Source::Peer && piece.span.first == rest.first && piece.span.next <= rest.next
         });
-        let has_usable_rules =
-            (self.find_oldest_usable_rules()..=self.rules().index).contains(&piece.rules_index);
+        let has_usable_rules = (self.oldest_usable_rules()..=self.rules().index).contains(&piece.rules_index);
         if !(is_wanted && has_usable_rules && is_valid(piece)) {
             return Step::Idle;
         }

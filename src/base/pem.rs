@@ -1,7 +1,7 @@
 //! Prepares PEM files from other programs for the parser. Also recognizes other formats of keys and certificates, so that an
 //! error can name the command that converts them.
 
-use super::text::{BYTE_ORDER_MARK, ForeignFormat, find_foreign_format, format};
+use super::foreign_formats::{BYTE_ORDER_MARK, ForeignFormat, detect_foreign_format, format};
 
 /// What begins a section.
 const BEGIN: &[u8] = b"-----BEGIN ";
@@ -41,11 +41,11 @@ pub fn separate_sections(pem: &[u8]) -> Vec<u8> {
 
 /// The format of a file that has no certificate or no key in PEM.
 #[must_use]
-pub fn find_other_format(bytes: &[u8]) -> Option<ForeignFormat> {
+pub fn detect_non_pem_format(bytes: &[u8]) -> Option<ForeignFormat> {
     let has = |label: &[u8]| bytes.windows(label.len()).any(|part| part == label);
     let label = LABELS.iter().find(|(label, _)| has(label));
     let der = || DER_CONTENTS.iter().find(|(start, _)| der_content(bytes).starts_with(start));
-    label.or_else(der).map(|(_, format)| *format).or_else(|| find_foreign_format(bytes))
+    label.or_else(der).map(|(_, format)| *format).or_else(|| detect_foreign_format(bytes))
 }
 
 /// The bytes after the header of the outer DER sequence. Empty if the file is no DER.
@@ -60,7 +60,7 @@ fn der_content(bytes: &[u8]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use super::{find_other_format, separate_sections};
+    use super::{detect_non_pem_format, separate_sections};
 
     #[test]
     fn each_section_starts_a_line() {
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn other_formats_are_recognized() {
-        let name = |bytes: &[u8]| find_other_format(bytes).map(|format| format.to_string());
+        let name = |bytes: &[u8]| detect_non_pem_format(bytes).map(|format| format.to_string());
         let pem = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
         for bytes in [&b""[..], b"0", b"0 notes\n", b"\x30\x84", b"\x30\x82\x01", pem.as_bytes()] {
             assert_eq!(name(bytes), None, "{bytes:?}");

@@ -3,7 +3,7 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::entry::{find_foreign_wildcard, validate_name};
+use crate::entry::{explain_foreign_wildcard, validate_name};
 use crate::stream::{ClientPermissions, Clients, TopicFilter};
 
 /// The keys of a client's table.
@@ -44,10 +44,10 @@ pub fn parse_clients(text: &str) -> Result<Clients, String> {
 
 /// Topics that look like the wildcards of another system.
 #[must_use]
-pub fn find_foreign_wildcards(clients: &Clients) -> Vec<String> {
+pub fn explain_foreign_wildcards(clients: &Clients) -> Vec<String> {
     let of_client = |(name, permissions): (&String, &ClientPermissions)| {
         let topics = [&permissions.publish[..], &permissions.read].concat();
-        let mistakes = topics.iter().filter_map(|topic| find_foreign_wildcard(&topic.to_string()));
+        let mistakes = topics.iter().filter_map(|topic| explain_foreign_wildcard(&topic.to_string()));
         mistakes.map(|mistake| format!("security.clients: [{name}]: {mistake}")).collect::<Vec<_>>()
     };
     clients.iter().flat_map(of_client).collect()

@@ -32,7 +32,7 @@ mod tests_errors;
 pub const EXAMPLE: &str = include_str!("example.toml");
 
 pub use builder::SettingsBuilder;
-pub use clients::{find_foreign_wildcards, parse_clients};
+pub use clients::{explain_foreign_wildcards, parse_clients};
 pub use error::ConfigError;
 pub use raw::{Flag, VARIABLE_PREFIX};
 pub use settings::cluster_id;

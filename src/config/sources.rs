@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use super::error::ConfigError;
 use super::file::File;
 use super::raw::{Flag, RawSettings, VARIABLE_PREFIX, variable_name};
+use crate::base::foreign_formats::detect_foreign_format;
 use crate::base::settings::rows;
-use crate::base::text::find_foreign_format;
 
 /// Variables of the command line that are not settings.
 const OTHER_VARIABLES: [&str; 6] =
@@ -88,7 +88,7 @@ impl Sources {
             return Err(unreadable(format!("it has {bytes} bytes; the maximum is {FILE_BYTES_MAX}")));
         }
         let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
-        if let Some(format) = find_foreign_format(&bytes) {
+        if let Some(format) = detect_foreign_format(&bytes) {
             return Err(unreadable(format.to_string()));
         }
         let text = String::from_utf8(bytes).map_err(|error| {

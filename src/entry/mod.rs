@@ -63,7 +63,7 @@ pub use header::{
     ENTRY_BYTES_MIN, ENTRY_MAGIC, ENTRY_VERSION, ENTRY_VERSION_MAX, EntryHeader, EntryKind, TRAILER_BYTES,
     TRAILER_MAGIC, chain64,
 };
-pub use names::{find_foreign_wildcard, validate_name, validate_topic};
+pub use names::{explain_foreign_wildcard, validate_name, validate_topic};
 pub use open_producer::{OpenProducer, put_filter, read_filter};
 pub use owned::Entry;
 pub use partition::{
@@ -76,7 +76,7 @@ pub use row::{
 };
 pub use row_time::{
     ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes,
-    encode_delayed, find_key_of_timer, find_target, is_time_attribute, matches_prefix, strip_later,
+    encode_delayed, is_time_attribute, key_of_timer, matches_prefix, strip_later, target_topic,
 };
 pub use seal::{
     SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,

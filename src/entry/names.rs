@@ -30,7 +30,7 @@ pub fn validate_topic(topic: &str) -> Result<(), EntryError> {
 }
 
 /// Says what is wrong with a topic filter in the syntax of another system. Here, `orders.>` is the name of a topic.
-pub fn find_foreign_wildcard(filter: &str) -> Option<String> {
+pub fn explain_foreign_wildcard(filter: &str) -> Option<String> {
     const GENERAL_ADVICE: &str = "Use topics, or prefixes that end in '*', each as a filter of its own";
     let explain = |mistake: &str, advice: &str| match filter.strip_suffix('*') {
         Some(prefix) => format!("{mistake}: this selects only topics that begin with '{prefix}'. {advice}"),

@@ -91,7 +91,7 @@ pub fn matches_prefix(topic: &str, prefix: &str) -> bool {
 }
 
 /// The topic of the delayed events that wait in this table.
-pub fn find_target(table: &str) -> Option<&str> {
+pub fn target_topic(table: &str) -> Option<&str> {
     table.strip_prefix(LATER_PREFIX).filter(|topic| !topic.is_empty())
 }
 
@@ -113,7 +113,7 @@ impl EventView<'_> {
 }
 
 /// The key by which an event in a table of timers is erased: that of the delayed event, or for a delete the name of the timer.
-pub fn find_key_of_timer(of_row: AttributesView<'_>) -> Option<&[u8]> {
+pub fn key_of_timer(of_row: AttributesView<'_>) -> Option<&[u8]> {
     if of_row.get(ROW_ATTRIBUTE).is_some_and(|mark| mark.starts_with(b"delete ")) {
         return of_row.get(KEY_ATTRIBUTE);
     }
@@ -139,7 +139,7 @@ pub fn encode_delayed(
     priority: u8,
     timestamp_unix_ns: u64,
 ) -> Option<Vec<u8>> {
-    let topic = find_target(table)?;
+    let topic = target_topic(table)?;
     let attributes = &delayed_attributes(of_row);
     let mut out = Vec::new();
     let parts =

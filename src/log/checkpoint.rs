@@ -2,7 +2,7 @@
 //! needs trimmed entries continues from its leader's checkpoint.
 //!
 //! Retention deletes old entries, so replaying the log can't rebuild the producers' table and the membership. This file only encodes and
-//! decodes checkpoints; `retention.rs` writes them.
+//! decodes checkpoints; `checkpoint_writer.rs` writes them.
 //!
 //! The *image* is the same on disk and on the wire. A *file* also records where this node's own log starts.
 //!

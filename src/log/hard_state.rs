@@ -115,7 +115,7 @@ pub enum SlotFound {
 
 /// Notes that the disk has failed before the node ran, perhaps during the flush of what the last process had only written. Then
 /// the cache may have lost it. So unless that process closed the log, the next start must count as the one after a power loss.
-pub fn doubt_cache<D: Disk>(disk: &D, file: &Path, error: &LogError) {
+pub fn note_possible_cache_loss<D: Disk>(disk: &D, file: &Path, error: &LogError) {
     if matches!(error, LogError::Disk(error) if !error.kind().is_refusal())
         && let Ok((mut file, stored)) = HardStateFile::open(disk, file, true)
         && !stored.closed

@@ -29,6 +29,7 @@
 mod addresses;
 pub mod checkpoint;
 mod checkpoint_files;
+mod checkpoint_writer;
 mod damage;
 pub mod disk;
 mod disk_progress;
@@ -52,7 +53,6 @@ pub mod recovery_rules;
 mod repair;
 mod replaced;
 mod reserve;
-mod retention;
 mod scanner;
 mod segment;
 mod segments;

@@ -61,7 +61,7 @@ pub(super) struct Purge {
     /// The newest segment at that request. Later ones are made of files without erased events.
     last_seq: u64,
     /// The newest segment that may have an erased event, or a copy of one.
-    doubtful_seq: u64,
+    unrecyclable_seq: u64,
     /// The recycled segments with old entries, each with the position up to which it has none.
     stale_segments: BTreeMap<u64, u64>,
     stale_files: Vec<PathBuf>,
@@ -91,7 +91,7 @@ impl Purge {
                 self.stale_segments.insert(header.seq, 0);
             }
         }
-        self.doubtful_seq = self.doubtful_seq.max(self.last_seq);
+        self.unrecyclable_seq = self.unrecyclable_seq.max(self.last_seq);
         self.stale_files.extend(stale_files);
         self.needs_directory_sync = true;
     }
@@ -111,17 +111,17 @@ impl Purge {
         }
         let copied = entry.events().ok().and_then(|events| events.find_oldest_copied());
         if copied.is_some_and(|offset| offset < self.request.before) {
-            self.doubtful_seq = self.doubtful_seq.max(seq);
+            self.unrecyclable_seq = self.unrecyclable_seq.max(seq);
         }
     }
 
     /// A segment's file leaves the log. Returns whether it is free of erased events.
     pub fn release(&mut self, header: &SegmentHeader) -> bool {
         if header.base_offset < self.request.before {
-            self.doubtful_seq = self.doubtful_seq.max(header.seq);
+            self.unrecyclable_seq = self.unrecyclable_seq.max(header.seq);
         }
         let is_stale = self.stale_segments.remove(&header.seq).is_some();
-        !is_stale && header.seq > self.doubtful_seq
+        !is_stale && header.seq > self.unrecyclable_seq
     }
 
     pub fn take_stale_file(&mut self) -> Option<PathBuf> {

@@ -27,8 +27,8 @@ use webpki::{KeyUsage, anchor_from_trusted_cert};
 
 use super::CredentialFiles;
 use crate::base::files::read_regular_file;
-use crate::base::pem::{find_other_format, separate_sections};
-use crate::base::text::BYTE_ORDER_MARK;
+use crate::base::foreign_formats::BYTE_ORDER_MARK;
+use crate::base::pem::{detect_non_pem_format, separate_sections};
 use crate::base::tls::{Certificate, Validity};
 
 const DAMAGED: &str = "it is incomplete or damaged; copy it again";
@@ -48,7 +48,7 @@ impl CredentialsError {
 
     /// The file lacks something, or has it in another format.
     fn missing(file: &Path, content: &[u8], wanted: &str) -> Self {
-        match find_other_format(content) {
+        match detect_non_pem_format(content) {
             Some(format) => Self::new(file, format),
             None => Self::new(file, format_args!("it has no {wanted}")),
         }
@@ -164,7 +164,7 @@ impl Credentials {
 
     /// What is wrong with the files, although they can be used now.
     #[must_use]
-    pub fn find_risks(&self) -> Vec<String> {
+    pub fn list_risks(&self) -> Vec<String> {
         let Authorities { file, root_cas, .. } = &*self.authorities;
         let ignored = self.ignored.as_ref();
         let ignored = ignored.map(|error| format!("a part of {} is ignored: {}", error.file, error.text));
@@ -179,8 +179,8 @@ impl Credentials {
 
     /// Why others may refuse the own certificate.
     #[must_use]
-    pub fn find_refusal(&self) -> Option<String> {
-        self.authorities.find_refusal(KeyUsage::server_auth())
+    pub fn explain_certificate_refusal(&self) -> Option<String> {
+        self.authorities.explain_certificate_refusal(KeyUsage::server_auth())
     }
 
     /// When the own certificate is valid, and all those that connect it with its CA.
@@ -536,7 +536,7 @@ impl Authorities {
     }
 
     /// Why others refuse the own certificate.
-    pub(super) fn find_refusal(&self, usage: KeyUsage) -> Option<String> {
+    pub(super) fn explain_certificate_refusal(&self, usage: KeyUsage) -> Option<String> {
         let verified = self.verify_with(self.strictest(), &self.chain, usage, UnixTime::now());
         verified.err().map(|error| explain_certificate_error(&error))
     }

@@ -238,7 +238,7 @@ impl MioStream {
     }
 
     /// Callers close a broken stream in silence. But damage in shared memory is a bug of a program, and no accident of the network.
-    fn warn_of_nonsense(&self, error: &io::Error) {
+    fn warn_of_corruption(&self, error: &io::Error) {
         if self.uses_shared_memory() && error.kind() == io::ErrorKind::InvalidData {
             tracing::warn!("closed the connection of {}: {error}", self.peer_label());
         }
@@ -401,7 +401,7 @@ impl Read for MioStream {
             Some(tls) => tls.read(&mut self.stream, out),
             None => self.stream.read(out),
         };
-        read.inspect_err(|error| self.warn_of_nonsense(error))
+        read.inspect_err(|error| self.warn_of_corruption(error))
     }
 }
 
@@ -415,7 +415,7 @@ impl Write for MioStream {
             Some(tls) => tls.write(&mut self.stream, slices),
             None => self.stream.write_vectored(slices),
         };
-        written.inspect_err(|error| self.warn_of_nonsense(error))
+        written.inspect_err(|error| self.warn_of_corruption(error))
     }
 
     fn flush(&mut self) -> io::Result<()> {

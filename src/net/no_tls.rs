@@ -41,7 +41,7 @@ impl Credentials {
 
     /// There are no files, and so no risks.
     #[must_use]
-    pub const fn find_risks(&self) -> Vec<String> {
+    pub const fn list_risks(&self) -> Vec<String> {
         Vec::new()
     }
 

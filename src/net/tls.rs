@@ -292,7 +292,9 @@ impl Session {
         );
         match alert {
             AlertDescription::CertificateExpired => TlsError::RefusedAsExpired,
-            _ if is_of_certificate && let Some(reason) = self.authorities.find_refusal(usage) => {
+            _ if is_of_certificate
+                && let Some(reason) = self.authorities.explain_certificate_refusal(usage) =>
+            {
                 TlsError::Other(format!("it refuses this certificate: {reason}"))
             }
             AlertDescription::UnknownCA | AlertDescription::DecryptError => TlsError::RefusedCa,

@@ -125,7 +125,7 @@ pub fn open_archive<D: Disk>(
 }
 
 /// The kept events before `end` that an archive lacks.
-pub fn find_gaps<D: Disk>(archive: &Archive<D>, end: Offset) -> Vec<Span> {
+pub fn gaps_before<D: Disk>(archive: &Archive<D>, end: Offset) -> Vec<Span> {
     let gaps = archive.gaps().iter().map(|gap| gap.clip(Span::new(Offset(1), end)));
     gaps.filter(|gap| !gap.is_empty()).collect()
 }
@@ -146,7 +146,7 @@ pub fn find_damage<D: Disk>(archive: &mut Archive<D>) -> Result<Vec<String>, Nod
     Ok(damage)
 }
 
-/// Passes the archived events of a span to `take`. It passes over gaps, which [`find_gaps`] has afterwards.
+/// Passes the archived events of a span to `take`. It passes over gaps, which [`gaps_before`] has afterwards.
 ///
 /// # Errors
 /// The system refuses to open a file.

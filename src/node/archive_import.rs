@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::archive_copy::{fill_archive, find_damage, open_archive};
 use super::error::NodeFailure;
 use super::removals::log_options;
-use crate::archive::{Archive, ArchiveError, RunWriter, Sieve, visit_entry};
+use crate::archive::{Archive, ArchiveError, KeepFilter, RunWriter, visit_entry};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::log::{self, RealDisk};
@@ -58,7 +58,7 @@ impl Input<'_> {
     fn read_log(&self, rules: &Arc<ArchiveRules>, wanted: Span) -> Result<VecDeque<Piece>, NodeFailure> {
         // An erasure whose record is dropped can match the events of earlier entries.
         let usable = rules.history_or_worst_case().forgotten..=self.committed;
-        let mut keep_filter = Sieve::new(Arc::clone(rules));
+        let mut keep_filter = KeepFilter::new(Arc::clone(rules));
         let mut pieces = VecDeque::new();
         let mut bytes = 0;
         log::read_entries(&RealDisk, self.dir, &log_options(), &mut |entry, _| {

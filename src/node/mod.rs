@@ -32,7 +32,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 pub use self::archive_copy::{
-    ArchiveNeeds, fill_archive, find_damage, find_gaps, open_archive, visit_archive, write_backup_rules,
+    ArchiveNeeds, fill_archive, find_damage, gaps_before, open_archive, visit_archive, write_backup_rules,
 };
 pub use archive_import::import_archive;
 pub use copy::{
@@ -46,7 +46,7 @@ pub use lineage::Lineage;
 pub use monitor::{FAMILIES, Family, RaftStatus};
 pub(crate) use open_files::raise_file_limit;
 pub use removals::{
-    EventSummary, KeptEvent, find_kept_from, find_shortened, list_names, log_options, read_first_stored,
+    EventSummary, KeptEvent, find_shortened, first_kept_offset, list_names, log_options, read_first_stored,
     visit_stored,
 };
 pub use restore_point::{NoPoint, Point, PointSearch, Until};

@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::archive_copy::{open_archive, visit_archive};
 use super::{GROUP, NodeFailure};
-use crate::archive::Sieve;
+use crate::archive::KeepFilter;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::limits::SEGMENT_BYTES_MIN;
 use crate::base::units::{counted, utc_text};
@@ -84,11 +84,11 @@ impl fmt::Display for EventSummary {
 /// The patterns that the new rules keep for a shorter time, or not at all. A remnant has the age of the rules that cover it.
 pub fn find_shortened<'a>(old: &'a ArchiveRules, new: &ArchiveRules) -> Vec<&'a str> {
     let patterns = old.rules.iter().map(|rule| rule.pattern.as_str());
-    patterns.filter(|pattern| new.find_age_ns(pattern) < old.find_age_ns(pattern)).collect()
+    patterns.filter(|pattern| new.effective_age_ns(pattern) < old.effective_age_ns(pattern)).collect()
 }
 
 /// The offset from which on the rules keep all topics of a pattern, or `NEVER`.
-pub fn find_kept_from(rules: &ArchiveRules, pattern: &str) -> Offset {
+pub fn first_kept_offset(rules: &ArchiveRules, pattern: &str) -> Offset {
     let covering = rules.rules.iter().filter(|rule| rule.covers(pattern));
     covering.map(|rule| rule.keeping.first_offset).min().unwrap_or(crate::entry::NEVER)
 }
@@ -105,7 +105,7 @@ pub fn visit_kept<D: Disk + Clone>(
     end: Offset,
     mut take: impl FnMut(&KeptEvent<'_>),
 ) -> Result<(), NodeFailure> {
-    let mut keep_filter = Sieve::new(rules.clone().into());
+    let mut keep_filter = KeepFilter::new(rules.clone().into());
     visit_stored(disk, dir, rules, end, |stored| {
         if keep_filter.keeps(stored.offset, &stored.event, LogIndex::ZERO) {
             take(stored);

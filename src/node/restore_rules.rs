@@ -10,11 +10,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::archive_copy::{find_damage, find_gaps, open_archive, restart_rules};
-use super::removals::{EventSummary, find_kept_from, find_shortened, list_names, time_text, visit_kept};
+use super::archive_copy::{find_damage, gaps_before, open_archive, restart_rules};
+use super::removals::{EventSummary, find_shortened, first_kept_offset, list_names, time_text, visit_kept};
 use super::restore_point::Point;
 use super::{GROUP, NodeFailure};
-use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve, incomplete};
+use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, KeepFilter, incomplete};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::counted;
@@ -101,7 +101,7 @@ impl<D: Disk + Clone> Input<'_, D> {
         }
 
         find_damage(&mut source)?;
-        let gaps = find_gaps(&source, self.log_start);
+        let gaps = gaps_before(&source, self.log_start);
         if !gaps.is_empty() {
             warnings.push(self.give_up(&mut rules, source.rules(), &gaps, policy)?);
         }
@@ -147,7 +147,7 @@ impl<D: Disk + Clone> Input<'_, D> {
     /// The events before the point that the first rules keep, and that the second ones erase or don't keep.
     fn compare(&self, first: &ArchiveRules, second: &ArchiveRules) -> Result<Difference, NodeFailure> {
         let mut difference = Difference::default();
-        let mut keep_filter = Sieve::new(Arc::new(second.clone()));
+        let mut keep_filter = KeepFilter::new(Arc::new(second.clone()));
         visit_kept(self.disk, self.dir, first, self.point.header.next_offset(), |kept| {
             let is_given_up = |rules: &ArchiveRules| rules.lost.iter().any(|lost| lost.contains(kept.offset));
             if keep_filter.keeps(kept.offset, &kept.event, LogIndex::ZERO) {
@@ -197,7 +197,7 @@ impl<D: Disk + Clone> Input<'_, D> {
     /// A rule can have its age again, and the input can have deleted its events already. Then only its first offset shows the change.
     fn explain_shortened(&self, at_point: &ArchiveRules, newest: &ArchiveRules) -> Option<String> {
         let begins_later = |rule: &&KeepRule| {
-            rule.keeping.first_offset < self.log_start.min(find_kept_from(newest, &rule.pattern))
+            rule.keeping.first_offset < self.log_start.min(first_kept_offset(newest, &rule.pattern))
         };
         let mut patterns =
             at_point.rules.iter().filter(begins_later).map(|rule| rule.pattern.as_str()).peekable();
@@ -225,9 +225,9 @@ impl<D: Disk + Clone> Input<'_, D> {
         let mut rules = self.rules_at_point(newest);
         let rewritten = self.find_rewritten()?;
         let mut archive = open_archive(self.disk.clone(), self.dir, Arc::new(rules.clone()))?;
-        let gaps = find_gaps(&archive, self.log_start);
+        let gaps = gaps_before(&archive, self.log_start);
         for rule in &mut rules.rules {
-            let removed = Span::new(rule.keeping.first_offset, find_kept_from(newest, &rule.pattern));
+            let removed = Span::new(rule.keeping.first_offset, first_kept_offset(newest, &rule.pattern));
             let unproven = rewritten.iter().chain(&gaps).map(|span| span.clip(removed));
             let Some(first) = unproven.filter(|span| !span.is_empty()).map(|span| span.next).max() else {
                 continue;

@@ -126,10 +126,10 @@ impl Security {
             risks.push(format!(
                 "{problem}; other nodes and clients refuse it. Install a new one; no restart is needed"
             ));
-        } else if let Some(reason) = credentials.find_refusal() {
+        } else if let Some(reason) = credentials.explain_certificate_refusal() {
             risks.push(format!("nodes and clients may refuse the certificate of this node: {reason}"));
         }
-        if self.find_client_refusal() == Some(ClientRefusal::NoClients) {
+        if self.check_client_refusal() == Some(ClientRefusal::NoClients) {
             risks.push("this node refuses all clients, because security.clients names nobody".to_owned());
         }
 
@@ -147,8 +147,8 @@ impl Security {
                 ca_key.display()
             ));
         }
-        risks.extend(credentials.find_risks());
-        risks.extend(crate::config::find_foreign_wildcards(&self.clients));
+        risks.extend(credentials.list_risks());
+        risks.extend(crate::config::explain_foreign_wildcards(&self.clients));
         risks
     }
 
@@ -187,12 +187,13 @@ impl Security {
         if SystemTime::now() > credentials.validity().end {
             return Err(format!("by the clock of this machine, the certificate in {file} has expired"));
         }
-        let reason = credentials.find_refusal().unwrap_or_else(|| "its CA is missing".to_owned());
+        let reason =
+            credentials.explain_certificate_refusal().unwrap_or_else(|| "its CA is missing".to_owned());
         Err(format!("the certificate in {file} is not valid: {reason}"))
     }
 
     /// Why no new client can connect, as far as this is certain.
-    fn find_client_refusal(&self) -> Option<ClientRefusal> {
+    fn check_client_refusal(&self) -> Option<ClientRefusal> {
         let Tls { credentials, .. } = self.tls.as_ref()?;
         if self.access.allows_plaintext() {
             return None;
@@ -233,7 +234,7 @@ impl Security {
         gauges.certificate_end.set(seconds(validity.map(|validity| validity.end)));
         gauges.certificate_renewal.set(seconds(validity.map(|validity| validity.renewal())));
 
-        let refusal = self.find_client_refusal();
+        let refusal = self.check_client_refusal();
         gauges.client_refusal.set(refusal.map_or(0, |refusal| refusal as u64));
         let ends_soon = validity.is_some_and(|validity| validity.ends_soon());
         gauges.control.set_client_refusal(refusal.or(ends_soon.then_some(ClientRefusal::ExpiresSoon)));

@@ -54,7 +54,7 @@ impl ArchiveReport {
     }
 
     /// The gaps are exact only before this offset, because a full report joins the later ones.
-    pub fn find_exact_end(&self) -> Offset {
+    pub fn exact_gaps_end(&self) -> Offset {
         self.gaps.get(GAPS_MAX - 1).map_or(crate::entry::NEVER, |joined| joined.first)
     }
 

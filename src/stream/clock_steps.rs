@@ -84,7 +84,7 @@ impl ClockSteps {
     }
 
     /// The steps that put events on the wrong side of this time.
-    pub fn find_covering(&self, unix_ns: u64) -> impl Iterator<Item = ClockStep> {
+    pub fn steps_covering(&self, unix_ns: u64) -> impl Iterator<Item = ClockStep> {
         self.steps.iter().copied().filter(move |step| step.covers(unix_ns))
     }
 
@@ -93,7 +93,7 @@ impl ClockSteps {
         // A time in the future was the wrong one of the two. Once its events are deleted, the others are in order.
         let is_over =
             |step: &ClockStep| step.from_unix_ns > question.future_ns && step.offset <= question.first_stored;
-        self.find_covering(question.unix_ns).filter(|step| !is_over(step)).last()
+        self.steps_covering(question.unix_ns).filter(|step| !is_over(step)).last()
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -129,7 +129,7 @@ mod tests {
             (1..).zip(&times).for_each(|(offset, time)| steps.note_events(Offset(offset), *time));
             for time in 0..3 * count + 20 {
                 let is_in_order = times.is_sorted_by_key(|written| *written >= time);
-                let is_covered = steps.find_covering(time).next().is_some();
+                let is_covered = steps.steps_covering(time).next().is_some();
                 assert!(is_in_order || is_covered, "{time} in {times:?}");
                 assert!(!is_in_order || !is_covered || steps.steps.len() == STEPS_MAX, "{time} in {times:?}");
             }

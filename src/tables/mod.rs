@@ -78,7 +78,7 @@ fn size_of_row(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES
 }
 
-fn find_delayed(row: &EventView<'_>) -> Option<Bytes> {
+fn encode_delayed_event(row: &EventView<'_>) -> Option<Bytes> {
     encode_delayed(row.topic, row.attributes, row.priority, row.timestamp_unix_ns).map(Bytes::from)
 }
 
@@ -146,7 +146,7 @@ impl Tables {
                 // The event has a duration, which counts from the log time of its entry.
                 time.ns = time.ns.saturating_add(log_time_ns);
             }
-            let event = find_delayed(event);
+            let event = encode_delayed_event(event);
             self.set_time(row.table.as_bytes(), row.key, time, event).expect("the row was just put");
         }
     }
@@ -210,7 +210,7 @@ impl Tables {
         let Some((row, value)) = event.row().and_then(|row| Some((row, row.value?))) else { return false };
         let old = self.tables.get(row.table.as_bytes()).and_then(|table| table.rows.get(row.key));
         let Some(Row { offset, value: old }) = old else { return true };
-        let event_bytes = || find_delayed(event).map_or(0, |event| event.len() as u64);
+        let event_bytes = || encode_delayed_event(event).map_or(0, |event| event.len() as u64);
         let time_bytes = row.time.map_or(0, |_| TIME_OVERHEAD_BYTES + event_bytes());
         let old_time_bytes = self.due.find(*offset).map_or(0, |found| found.row.size());
         value.len() as u64 + time_bytes > old.len() as u64 + old_time_bytes
@@ -242,7 +242,7 @@ impl Tables {
     }
 
     /// Zero: the key has no row.
-    pub fn find_version(&self, table: &str, key: &[u8]) -> Offset {
+    pub fn version_of_row(&self, table: &str, key: &[u8]) -> Offset {
         Offset(self.find_row(table.as_bytes(), key).map_or(0, |row| row.offset))
     }
 

@@ -94,7 +94,7 @@ impl Context {
     }
 
     /// Why the tables don't take these encoded events now.
-    pub fn find_refusal_of_rows(&self, events: &[u8]) -> Option<&Refusal<PublishErrorCode>> {
+    pub fn refusal_of_rows(&self, events: &[u8]) -> Option<&Refusal<PublishErrorCode>> {
         let refusal = self.refusal_of_puts.as_ref()?;
         let full = self.full_rows.as_ref().filter(|_| refusal.code == PublishErrorCode::TablesFull);
         let is_refused = |event: EventView<'_>| match full {

@@ -140,7 +140,7 @@ impl<C: Clock> Agent for Batcher<C> {
         }
         work += self.receive_from_peers();
         work += self.receive_searches();
-        work += self.receive_archive_news();
+        work += self.receive_from_archive();
         work += self.fire_timers();
         // Publishers must not be served after a loss of leadership.
         self.handle_ready();
@@ -290,8 +290,8 @@ impl<C: Clock> Batcher<C> {
             return 0;
         }
 
-        let needed = self.find_needed(None);
-        let trim = self.retention.find_trim(needed, self.protected_log_start(), &self.cx.log, self.cx.now_ns);
+        let needed = self.needed_log_start(None);
+        let trim = self.retention.plan_trim(needed, self.protected_log_start(), &self.cx.log, self.cx.now_ns);
         if let Some((log_start, reason)) = trim {
             let Some(index) =
                 self.publishing.append_request(&mut self.cx, |context| encode_trim(context, log_start))
@@ -321,11 +321,11 @@ impl<C: Clock> Batcher<C> {
 
     /// As leader: this entry and this event stay in the log, whatever the settings say.
     pub(super) fn protected_log_start(&self) -> LogStart {
-        LogStart { index: self.service_start(), offset: self.find_archive_bound() }
+        LogStart { index: self.service_start(), offset: self.archive_trim_bound() }
     }
 
     /// As leader: the first entry and the first event that consumers, services and members still need, except one member.
-    pub(super) fn find_needed(&mut self, except: Option<NodeId>) -> LogStart {
+    pub(super) fn needed_log_start(&mut self, except: Option<NodeId>) -> LogStart {
         let own = self.cx.settings.node_id;
         let others =
             self.cx.raft.membership().members().filter(|member| *member != own && Some(*member) != except);
@@ -333,7 +333,7 @@ impl<C: Clock> Batcher<C> {
         let applied = self.cx.log.applied().index;
         let reached = reached.map_or(applied, |reached| reached.min(applied));
         let index = self.first_needed_by_services().map_or(reached.next(), |index| index.min(reached.next()));
-        LogStart { index, offset: self.find_needed_offset() }
+        LogStart { index, offset: self.first_needed_offset() }
     }
 
     /// Sends this node's settings to a peer that understands them.

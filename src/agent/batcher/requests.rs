@@ -127,7 +127,7 @@ impl<C: Clock> Batcher<C> {
             }
             ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
             ClientMessage::OffsetAt { unix_ns, .. } => self.start_time_search(to, unix_ns),
-            ClientMessage::WindowEnd { unix_ns, .. } => self.find_window_end(to, unix_ns),
+            ClientMessage::WindowEnd { unix_ns, .. } => self.await_window_end(to, unix_ns),
             ClientMessage::Copy { what, from, .. } => self.copy(to, what, from),
             ClientMessage::Query { name, offset, request, .. } => {
                 self.query_service(to, name, offset, request)

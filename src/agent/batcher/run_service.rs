@@ -83,8 +83,8 @@ impl<C: Clock> Batcher<C> {
         let may_transfer = !self.transfer.is_requested();
         // Otherwise the two kinds could pass leadership back and forth.
         let (other, view) = self.services_with_view(if kind == Tables { Program } else { Tables });
-        let worse = other.find_worse_nodes(&view);
-        let other_claim = other.find_claim(&view);
+        let worse = other.list_worse_nodes(&view);
+        let other_claim = other.log_claim(&view);
 
         let (services, view) = self.services_with_view(kind);
         let mut report = services.update_local_service(&view);
@@ -105,7 +105,7 @@ impl<C: Clock> Batcher<C> {
             Program => self.cx.service_position = position,
             Tables => {
                 let is_full = services.is_full_leader(view.cx);
-                self.cx.refusal_of_puts = services.find_refusal_of_puts(&view);
+                self.cx.refusal_of_puts = services.decide_refusal_of_puts(&view);
                 self.cx.full_rows.take_if(|_| !is_full);
                 let late_ns = self.measure_lateness_ns().and_then(|ns| u64::try_from(ns).ok());
                 self.cx.counters.timers_late_ms.set(late_ns.unwrap_or(0) / NS_PER_MS);

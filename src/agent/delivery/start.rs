@@ -95,7 +95,7 @@ impl<N: Net> Delivery<N> {
             ServerMessage::Stored { subscription: id, stored: Box::new(stored) }.encode(target.group, out);
         }
 
-        let may_pass = || !rules.get().find_passable(&filter.to_string(), start, passing).is_empty();
+        let may_pass = || !rules.get().passable_span(&filter.to_string(), start, passing).is_empty();
         let is_deleted = start < first_offset && !may_pass();
         if is_deleted && !is_filtered && !request.passes_timers {
             return Some(below_log_start(id, first_offset));

@@ -6,10 +6,10 @@
 //!
 //! This file changes the [`ArchiveWork`], and through it the archive's files. It never changes the rules or the log.
 
-use super::old_times::OldTimes;
+use super::old_clock_steps::OldTimes;
 use super::pace::Pace;
 use super::{Reader, SCRUB_EVERY_NS, SEARCH_NS};
-use crate::agent::rings::commands::{ArchiveNews, ArchiveQuery, ArchiveTask};
+use crate::agent::rings::commands::{ArchiveEvent, ArchiveQuery, ArchiveTask};
 use crate::archive::{Archive, ArchiveError, FoundTime, LogSource, Step};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
@@ -190,7 +190,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     pub(super) fn prepare_archive_for_search(&mut self) {
         self.follow_rules();
         if self.archiving.is_ready {
-            let checked = self.archiving.archive.check_proofs(&mut self.log, LogIndex::ZERO, false);
+            let checked = self.archiving.archive.compare_with_log(&mut self.log, LogIndex::ZERO, false);
             self.check(&checked);
         }
     }
@@ -204,7 +204,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             }
             // After a start, the first step can be later than a trim. A file whose entry is gone by then would be deleted.
             CatalogChange::Removed(_) => {
-                let checked = archive.check_proofs(&mut self.log, LogIndex::ZERO, false);
+                let checked = archive.compare_with_log(&mut self.log, LogIndex::ZERO, false);
                 self.check(&checked);
             }
             _ => {}
@@ -243,14 +243,14 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         match task {
             Some(ArchiveTask::Ask(asker, query)) => {
                 let answer = self.answer(&query);
-                self.send_archive_event(ArchiveNews::Answer(asker, answer));
+                self.send_archive_event(ArchiveEvent::Answer(asker, answer));
             }
             Some(ArchiveTask::Piece(piece)) => self.archiving.take_piece(&piece),
             Some(ArchiveTask::CopyList { peer, end }) => {
                 let copy = self.lists.make_copy(end, &mut self.log, LogIndex(committed));
                 self.check(&copy);
                 if let Ok(Some(copy)) = copy {
-                    self.send_archive_event(ArchiveNews::List(peer, Box::new(copy)));
+                    self.send_archive_event(ArchiveEvent::List(peer, Box::new(copy)));
                 }
             }
             Some(ArchiveTask::List(copy)) => self.add_copied_list(&copy),
@@ -269,7 +269,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         1
     }
 
-    fn send_archive_event(&mut self, event: ArchiveNews) {
+    fn send_archive_event(&mut self, event: ArchiveEvent) {
         let is_sent = self.rings.archive.sender.push(event).is_ok();
         assert!(is_sent, "the ring had a free slot");
     }
@@ -277,11 +277,12 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     fn step_archive(&mut self, committed: LogIndex, start: Offset, now_ns: u64) {
         let Self { log, archiving, .. } = self;
         let first_stored = log.first_offset();
-        let step = archiving.archive.check_proofs(log, committed, archiving.is_caught_up).and_then(|()| {
-            let source =
-                archiving.shrinking_to.is_none().then_some(LogSource { reader: log, committed, start });
-            archiving.archive.step(source, first_stored)
-        });
+        let step =
+            archiving.archive.compare_with_log(log, committed, archiving.is_caught_up).and_then(|()| {
+                let source =
+                    archiving.shrinking_to.is_none().then_some(LogSource { reader: log, committed, start });
+                archiving.archive.step(source, first_stored)
+            });
         self.check(&step);
         let Ok(step) = step else { return };
 
@@ -331,7 +332,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
         archiving.asked = Some(SentRequest { request, retry_ns: now_ns + RETRY_NS });
         let turn = archiving.failed_requests;
-        self.send_archive_event(ArchiveNews::Fetch { request, turn });
+        self.send_archive_event(ArchiveEvent::Fetch { request, turn });
         IDLE_CHECK_NS
     }
 
@@ -358,7 +359,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.counters.archive_damage.set(archive.damage_count());
         self.counters.archive_unknown_files.set(archive.count_unknown_files());
         let has_just_failed = std::mem::take(&mut self.archiving.has_just_failed);
-        self.send_archive_event(ArchiveNews::Report { report, aged, failure, has_just_failed });
+        self.send_archive_event(ArchiveEvent::Report { report, aged, failure, has_just_failed });
     }
 
     /// The error says why the client should try again.

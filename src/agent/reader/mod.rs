@@ -7,7 +7,7 @@
 //! the log.
 
 mod archive;
-mod old_times;
+mod old_clock_steps;
 mod pace;
 mod search;
 mod stored;
@@ -16,14 +16,14 @@ mod waiting;
 use std::sync::Arc;
 
 use self::archive::ArchiveWork;
-use self::old_times::OldTimes;
+use self::old_clock_steps::OldTimes;
 use self::search::{Matches, Search};
 use self::waiting::Searched;
 use super::Agent;
 use super::counter_set::counter_set;
 use super::rings::ReaderRings;
 use super::rings::commands::{
-    self, ArchiveNews, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest,
+    self, ArchiveEvent, CatchUpPurpose, CatchUpReply, ColdReadError, ColdReadReply, ColdReadRequest,
 };
 use super::rings::control::Control;
 use super::service::{ReadEntries, ReadReply, ReadRequest, ReaderServiceRings, Wanted};
@@ -269,7 +269,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
     fn report_wanted_list(&mut self) -> usize {
         let wanted = self.lists.wanted();
         if wanted == self.wanted_list
-            || self.rings.archive.sender.push(ArchiveNews::WantedList(wanted)).is_err()
+            || self.rings.archive.sender.push(ArchiveEvent::WantedList(wanted)).is_err()
         {
             return 0;
         }

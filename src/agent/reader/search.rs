@@ -151,7 +151,7 @@ impl<D: Disk> Search<'_, D> {
     ) -> Result<Option<Offset>, ColdReadError> {
         let rules = self.archive.rules();
         let deleted = entry::Span::new(first, self.log_start);
-        let passable = rules.find_passable(&filter.to_string(), first, passing).clip(deleted);
+        let passable = rules.passable_span(&filter.to_string(), first, passing).clip(deleted);
         let next = match passable.without(rules.lost.iter().copied()).first() {
             Some(intact) if intact.first == first => intact.next,
             Some(intact) => return Ok(Some(intact.first)),

@@ -150,7 +150,7 @@ impl<D: Disk> Search<'_, D> {
             return Ok(());
         };
         scan.next = offset;
-        if let Some(written_ns) = self.archive.find_log_time_ns(offset, written_unix_ns) {
+        if let Some(written_ns) = self.archive.estimate_log_time_ns(offset, written_unix_ns) {
             scan.consumer.result = Waiting::Since { age_ns: log_time_ns.saturating_sub(written_ns).max(1) };
         }
         Ok(())

@@ -621,14 +621,14 @@ pub enum ArchiveTask {
         is_caught_up: bool,
     },
     Ask(ArchiveAsker, ArchiveQuery),
-    /// The answer to [`ArchiveNews::Fetch`].
+    /// The answer to [`ArchiveEvent::Fetch`].
     Piece(Box<Piece>),
     /// A peer wants the topic list that ends at this place.
     CopyList {
         peer: NodeId,
         end: Place,
     },
-    /// The answer to [`ArchiveNews::WantedList`].
+    /// The answer to [`ArchiveEvent::WantedList`].
     List(Box<CopiedList>),
 }
 
@@ -680,7 +680,7 @@ impl From<Option<ClockStep>> for ArchiveAnswer {
 }
 
 /// Reader to batcher.
-pub enum ArchiveNews {
+pub enum ArchiveEvent {
     Report {
         /// `None`: the reader doesn't know yet what the archive has.
         report: Option<ArchiveReport>,

@@ -16,7 +16,7 @@ pub mod wake;
 
 use self::archive_rules::CommittedRules;
 use self::commands::{
-    ArchiveNews, ArchiveTask, BatcherReply, BatcherRequest, CatchUpReply, CatchUpRequest, ColdReadReply,
+    ArchiveEvent, ArchiveTask, BatcherReply, BatcherRequest, CatchUpReply, CatchUpRequest, ColdReadReply,
     ColdReadRequest, ConductorNotice, ConductorRequest, LinkClosed, LinkState, LogCommand, LogEvent,
     NewClient, NewPeer, PeerMessage, SenderCommand, WaitingSearch,
 };
@@ -134,7 +134,7 @@ pub struct BatcherRings {
     pub from_reader: RingReceiver<CatchUpReply>,
     /// Searches for the events that wait for consumers, and their results.
     pub searches: RingPair<WaitingSearch, WaitingSearch>,
-    pub archive: RingPair<ArchiveTask, ArchiveNews>,
+    pub archive: RingPair<ArchiveTask, ArchiveEvent>,
     pub archive_rules: CommittedRules,
     /// Committed entries.
     pub to_delivery: RingSender<DeliveryNotice>,
@@ -172,7 +172,7 @@ pub struct ReaderRings<F> {
     pub to_batcher: RingSender<CatchUpReply>,
     /// The results of searches for the events that wait for consumers, and the requests.
     pub searches: RingPair<WaitingSearch, WaitingSearch>,
-    pub archive: RingPair<ArchiveNews, ArchiveTask>,
+    pub archive: RingPair<ArchiveEvent, ArchiveTask>,
     pub archive_rules: CommittedRules,
     /// Requests for a subscriber's entries.
     pub from_delivery: RingReceiver<ColdReadRequest>,

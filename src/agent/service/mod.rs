@@ -12,12 +12,12 @@
 //! continues.
 
 mod feed;
-mod kept;
 mod machine;
 mod marker;
+mod outputs;
 mod question;
 mod rings;
-mod state;
+mod snapshot;
 
 pub use machine::{AppliedOutputs, Input, Machine, StateMachine, WriteState};
 pub use marker::{Marker, Markers};
@@ -35,8 +35,8 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use self::feed::{Cursor, Feed};
-use self::kept::KeptOutputs;
-use self::state::{Saver, StateReader};
+use self::outputs::KeptOutputs;
+use self::snapshot::{Saver, StateReader};
 use super::rings::backlog::Backlog;
 use super::rings::control::Control;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
@@ -142,7 +142,7 @@ impl Running {
                 self.encode_reply(*request_id, guard_query(|| tables.answer_read(read, *log_time_ns)))
             }
             (Machine::Tables(tables), Question::Version { table, key }) => {
-                Answer::Version(tables.find_version(table, key))
+                Answer::Version(tables.version_of_row(table, key))
             }
             (Machine::Tables(tables), Question::DueRows { until, timestamp_unix_ns }) => {
                 Answer::DueRows(tables.list_due_rows(*until, *timestamp_unix_ns))

@@ -46,7 +46,7 @@ pub fn settings(options: &NodeOptions) -> Result<Settings, Failure> {
 
 /// Describes a likely mistake in the name of a directory. Shells replace `~`, but settings files and variables don't. Files from
 /// Windows have a carriage return before each line end.
-pub fn find_mistake(dir: &Path) -> Option<String> {
+pub fn explain_bad_dir_name(dir: &Path) -> Option<String> {
     let text = dir.to_string_lossy();
     if text.chars().any(char::is_control) {
         return Some(format!("the directory '{}' has a control character in its name", text.escape_debug()));
@@ -78,7 +78,7 @@ fn is_time_of_day(before: &str, after: &str) -> bool {
 
 /// Refuses names of new data directories that come from a mistake.
 pub fn check_new_dir(dir: &Path) -> Result<(), Failure> {
-    match find_mistake(dir) {
+    match explain_bad_dir_name(dir) {
         Some(mistake) if !dir.join(IDENTITY_NAME).exists() => return Err(Failure::usage(mistake)),
         None if could_be_elsewhere(dir) => print_stderr(format_args!(
             "warning: '{}' is below the current directory; if you mean that, begin it with ./",

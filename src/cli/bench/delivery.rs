@@ -43,7 +43,7 @@ impl Reader {
             Some(node) => target.cluster_at(node)?,
             None => target.cluster.clone(),
         };
-        let subscriber = cluster.subscribe_to(StartAt::Latest, &options.mix.list_prompt_topics())?;
+        let subscriber = cluster.subscribe_to(StartAt::Latest, &options.mix.list_undelayed_topics())?;
         check_transport(options.shared_memory, "the subscriber", subscriber.uses_shared_memory())?;
         interrupt.add_waker(subscriber.waker());
         let delivery =

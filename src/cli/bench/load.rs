@@ -127,7 +127,8 @@ fn run_sleeping(
         let threads: Vec<_> =
             generators.into_iter().map(|generator| scope.spawn(|| generator.run())).collect();
         let measured: Result<Vec<_>, _> = threads.into_iter().map(|thread| thread.join()).collect();
-        last_offset.store(find_last_offset(measured.as_deref().unwrap_or_default()), Ordering::Relaxed);
+        last_offset
+            .store(highest_acknowledged_offset(measured.as_deref().unwrap_or_default()), Ordering::Relaxed);
         let delivery = reader.map(|reader| reader.join().map_err(panicked)).transpose()?.transpose()?;
         Ok(Loaded { measured: measured.map_err(panicked)?, delivery })
     })
@@ -158,12 +159,12 @@ fn run_spinning(
 
     let measured: Vec<Measured> = generators.into_iter().map(Generator::finish).collect();
     polled?;
-    let last_offset = AtomicU64::new(find_last_offset(&measured));
+    let last_offset = AtomicU64::new(highest_acknowledged_offset(&measured));
     let delivery = reader.map(|reader| reader.run(plan, true, &last_offset, interrupt)).transpose()?;
     Ok(Loaded { measured, delivery })
 }
 
-fn find_last_offset(measured: &[Measured]) -> u64 {
+fn highest_acknowledged_offset(measured: &[Measured]) -> u64 {
     measured.iter().map(|measured| measured.last_offset).max().unwrap_or(0)
 }
 

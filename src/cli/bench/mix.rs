@@ -68,14 +68,14 @@ impl Mix {
     }
 
     /// The topics of the events that readers get at once. A certificate needs no permission for the others.
-    pub fn list_prompt_topics(&self) -> Vec<&'static str> {
+    pub fn list_undelayed_topics(&self) -> Vec<&'static str> {
         let topics = [(TOPIC, true), (KEPT_TOPIC, self.kept > 0.0), (TABLE, self.rows > 0.0)];
         topics.into_iter().filter(|(_, is_used)| *is_used).map(|(topic, _)| topic).collect()
     }
 
     /// All topics of the load, including that of the timers.
     pub fn list_topics(&self) -> Vec<&'static str> {
-        let mut topics = self.list_prompt_topics();
+        let mut topics = self.list_undelayed_topics();
         topics.extend((self.timers > 0.0).then_some(TIMERS_TOPIC));
         topics
     }

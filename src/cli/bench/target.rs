@@ -93,7 +93,7 @@ impl Target {
             let rule = ArchiveChange::Keep { pattern: KEPT_TOPIC, age_ns: FOREVER_NS, may_delete: false };
             return Ok(self.cluster.change_archive(rule)?);
         }
-        if self.cluster.archive_state()?.find_age_ns(KEPT_TOPIC).is_none() {
+        if self.cluster.archive_state()?.effective_age_ns(KEPT_TOPIC).is_none() {
             return Err(Failure::usage(format!(
                 "--kept needs a rule for its topic; add one with `tercet topic keep {KEPT_TOPIC} --for 1h`"
             )));

@@ -44,7 +44,7 @@ pub fn check(options: &ConfigOptions) -> Outcome {
     let checked = Settings::load_all(&node::sources(&options.node)?)?;
     let Some(settings) = checked.first() else { return Ok(ExitCode::SUCCESS) };
     check_files(&checked)?;
-    if let Some(mistake) = node::find_mistake(&settings.data_dir) {
+    if let Some(mistake) = node::explain_bad_dir_name(&settings.data_dir) {
         output::print_stderr(format!("warning: {mistake}"));
     }
     let file = options.node.config.display();

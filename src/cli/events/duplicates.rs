@@ -25,7 +25,7 @@ use crate::base::units::duration_text;
 use crate::cli::terminal::exit::Failure;
 use crate::client::UNNAMED_PREFIX;
 use crate::entry::{
-    ArchiveRules, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, RowChange, find_target, is_time_attribute,
+    ArchiveRules, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, RowChange, is_time_attribute, target_topic,
 };
 use crate::{Ack, Cluster, Due, DueTime, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
 
@@ -352,7 +352,7 @@ impl Duplicates {
             sequence,
             topic: event.topic.to_owned(),
             hash: 0,
-            role: self.find_role(event.topic, event.attributes.iter().copied()),
+            role: self.role_of_event(event.topic, event.attributes.iter().copied()),
             text: Vec::new(),
             has_timestamp: event.timestamp_unix_ns.is_some(),
             id: id.map(|(_, id)| LineId { bytes: id.to_vec(), body_hash: self.hash_body(event.body) }),
@@ -572,7 +572,7 @@ impl Duplicates {
             if let Some((_, id)) = event.attributes().find(|(name, _)| *name == ID_ATTRIBUTE) {
                 let id_hash = self.hasher.hash_one((event.topic, id));
                 let body_hash = self.hash_body(event.body);
-                let role = self.find_role(event.topic, event.attributes());
+                let role = self.role_of_event(event.topic, event.attributes());
                 search.ids.insert(id_hash, EventWithId { offset: event.offset, body_hash, role });
             }
             if event.producer == self.producer {
@@ -627,7 +627,7 @@ impl Duplicates {
             Some(_) => line.id.as_ref().is_some_and(|id| id.body_hash == self.hash_body(event.body)),
             None => self.hash(event.topic, line.trim(event.body), event.attributes(), timestamp) == line.hash,
         };
-        let role = self.find_role(event.topic, event.attributes());
+        let role = self.role_of_event(event.topic, event.attributes());
         let has_other_role = is_same_topic && line.lacks_role(role, is_same);
         if is_same_topic && is_same && !has_other_role {
             return Ok(Ok(()));
@@ -693,7 +693,11 @@ impl Duplicates {
         sequence + 1 - self.start + before.last().map_or(0, |skipped| skipped.total)
     }
 
-    fn find_role<'e>(&self, topic: &'e str, attributes: impl Iterator<Item = (&'e str, &'e [u8])>) -> Role {
+    fn role_of_event<'e>(
+        &self,
+        topic: &'e str,
+        attributes: impl Iterator<Item = (&'e str, &'e [u8])>,
+    ) -> Role {
         let mut key = None;
         let attributes =
             attributes.filter(|attribute| !is_generated(topic, *attribute)).inspect(|(name, value)| {
@@ -734,7 +738,7 @@ impl Duplicates {
 
 /// Whether the attribute is the generated name of an unnamed timer. Each run generates another name.
 fn is_generated(topic: &str, (name, value): (&str, &[u8])) -> bool {
-    name == KEY_ATTRIBUTE && value.starts_with(UNNAMED_PREFIX.as_bytes()) && find_target(topic).is_some()
+    name == KEY_ATTRIBUTE && value.starts_with(UNNAMED_PREFIX.as_bytes()) && target_topic(topic).is_some()
 }
 
 /// A text as one word of a shell command.

@@ -15,7 +15,7 @@ use super::field::{find_field, to_text};
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
-    check_key, find_target,
+    check_key, target_topic,
 };
 use crate::{Cluster, Due, DueTime, Event, Timing};
 
@@ -225,7 +225,7 @@ impl<'a> InputEvent<'a> {
         };
 
         let mut event = Self { body, due: time.map(Due::from), ..Self::plain(table, &[]) };
-        match (line.event, find_target(table).zip(time)) {
+        match (line.event, target_topic(table).zip(time)) {
             (None, _) => {
                 event.attributes.push((KEY_ATTRIBUTE.to_owned(), key));
                 event.mark_as_put();

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use super::event::InputEvent;
 use super::rows::is_long_overdue;
 use crate::base::units::counted;
-use crate::entry::find_target;
+use crate::entry::target_topic;
 use crate::{Due, DueTime, Row};
 
 /// The place of a timer in an export. Only timers on the same clock have an order.
@@ -57,7 +57,7 @@ impl ImportedTimes {
                 self.last_name.clone_from(name);
                 self.last_rank = rank;
             }
-            _ if find_target(&line.topic).is_some() => self.other_rows += 1,
+            _ if target_topic(&line.topic).is_some() => self.other_rows += 1,
             Some(expiry) => self.expired_rows += u64::from(expiry.time.remaining().is_zero()),
             None => {}
         }

@@ -14,8 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
 use crate::Publisher;
+use crate::base::foreign_formats::{
+    BYTE_ORDER_MARK, ForeignFormat, detect_foreign_format, detect_format_without_objects,
+};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::base::text::{BYTE_ORDER_MARK, ForeignFormat, find_foreign_format, find_format_without_objects};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output;
 
@@ -250,8 +252,8 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
 
         // The format is checked once, before the first line is delivered.
         if !is_format_known && (!lines.is_empty() || too_long || is_end) {
-            let no_objects = || find_format_without_objects(&bytes).filter(|_| rules.needs_objects);
-            if let Some(ending) = find_foreign_format(&bytes)
+            let no_objects = || detect_format_without_objects(&bytes).filter(|_| rules.needs_objects);
+            if let Some(ending) = detect_foreign_format(&bytes)
                 .map(InputEnd::Foreign)
                 .or_else(|| no_objects().map(InputEnd::NoObjects))
             {

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use super::event::InputEvent;
 use super::input::Rules;
-use crate::base::text::BYTE_ORDER_MARK;
+use crate::base::foreign_formats::BYTE_ORDER_MARK;
 use crate::base::units::counted;
 use crate::entry::{ROW_ATTRIBUTE, RowChange};
 

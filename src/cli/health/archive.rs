@@ -60,7 +60,7 @@ impl ArchiveList {
 
     /// A rule's own age, or for a remnant that of the rules that have taken it over.
     pub fn effective_age_ns(&self, rule: &KeepRule) -> u64 {
-        let of_others = || self.state.rules.find_age_ns(&rule.pattern);
+        let of_others = || self.state.rules.effective_age_ns(&rule.pattern);
         rule.is_remnant().then(of_others).flatten().unwrap_or(rule.keeping.age_ns)
     }
 

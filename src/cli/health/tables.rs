@@ -53,7 +53,7 @@ impl TableList {
     pub fn read(cluster: &Cluster) -> Result<Self, Error> {
         let tables = cluster.tables()?;
         let mut owners = BTreeMap::<_, Vec<_>>::new();
-        for owner in cluster.find_states("", "")? {
+        for owner in cluster.list_state_owners("", "")? {
             owners.entry(owner.table).or_default().push(owner.consumer);
         }
         let answers = cluster.clone().with_timeout(ANSWER_TIMEOUT).status().unwrap_or_default();

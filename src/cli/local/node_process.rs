@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Returns a function that appends lines to a log file. Errors are ignored.
 pub fn append_to(log: &Path) -> impl FnMut(&str) + Send + use<> {
@@ -81,7 +81,7 @@ impl NodeProcess {
             if end.is_some() || Instant::now() >= deadline {
                 return Err(end);
             }
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -133,7 +133,7 @@ impl NodeProcess {
             if let Some(status) = self.take_exit_status() {
                 return Some(status);
             }
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.kill();
         None

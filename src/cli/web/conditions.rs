@@ -35,7 +35,7 @@ impl Conditions {
     }
 
     /// The row's offset if only one offset can pass, so that nobody has to read the row. `Some(None)`: the key must have no row.
-    pub fn find_only_version(&self) -> Option<Option<u64>> {
+    pub fn only_passing_version(&self) -> Option<Option<u64>> {
         match (&self.if_match, &self.if_none_match) {
             (Some(Tags::Offsets(offsets)), None) if offsets.len() == 1 => Some(Some(offsets[0])),
             (None, Some(Tags::Any)) => Some(None),

@@ -23,7 +23,7 @@ use crate::cli::events::place::{Bookmark, parse_end_time};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output::print_stderr;
 use crate::client::WindowEnd;
-use crate::entry::find_foreign_wildcard;
+use crate::entry::explain_foreign_wildcard;
 use crate::http::{Exchange, Stream};
 use crate::node::raise_file_limit;
 use crate::{Cluster, LogEnd, Position, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until};
@@ -174,7 +174,7 @@ pub fn read(
     streams: &Streams,
 ) -> Result<(), WebError> {
     let selection = Selection::take(&mut parameters)?;
-    if let Some(mistake) = selection.topics.iter().find_map(|topic| find_foreign_wildcard(topic)) {
+    if let Some(mistake) = selection.topics.iter().find_map(|topic| explain_foreign_wildcard(topic)) {
         add_warning(exchange, &mistake);
     }
     let from = parameters.take("from");

@@ -114,7 +114,7 @@ pub fn search(
     }
     let mut warnings = Vec::new();
     let until = Until { log_end: LogEnd::OfAnyNode, ..Until::default() };
-    let log_end = cluster.find_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
+    let log_end = cluster.resolve_read_end(&until, &mut warnings)?.committed_last().unwrap_or(0) + 1;
     if let Some(ReadFrom::Time(time)) = before {
         warnings.extend(cluster.explain_clock_step(time));
     }

@@ -202,7 +202,7 @@ fn write(
 
     // A delete that requires a missing row sends nothing, so only the read below can check its condition.
     if let Some(version) =
-        conditions.find_only_version().filter(|version| version.is_some() || value.is_some())
+        conditions.only_passing_version().filter(|version| version.is_some() || value.is_some())
     {
         return write_if(table, key, value, version);
     }

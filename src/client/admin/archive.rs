@@ -34,12 +34,12 @@ impl ArchiveState {
     }
 
     /// How long the events of a kept topic stay at least. A rule never deletes them earlier than the log does.
-    pub fn find_age_ns(&self, topic: &str) -> Option<u64> {
+    pub fn effective_age_ns(&self, topic: &str) -> Option<u64> {
         let of_log_ns = match self.retention_bytes {
             Some(_) => 0,
             None => self.retention_age_ns.unwrap_or(FOREVER_NS),
         };
-        self.rules.find_age_ns(topic).map(|age_ns| age_ns.max(of_log_ns))
+        self.rules.effective_age_ns(topic).map(|age_ns| age_ns.max(of_log_ns))
     }
 }
 
@@ -80,7 +80,7 @@ pub(in super::super) fn none_if_too_old<T>(answer: Result<T, Error>) -> Result<O
 impl Admin {
     /// `None`: the leader is too old to say.
     #[cfg(feature = "cli")]
-    pub(in super::super) fn find_permissions(
+    pub(in super::super) fn fetch_permissions(
         &mut self,
         topic: &str,
     ) -> Result<Option<TopicPermissions>, Error> {

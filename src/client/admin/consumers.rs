@@ -234,7 +234,7 @@ impl Cluster {
     /// leave out new events. The leader decides, because other nodes can be behind.
     pub(in super::super) fn check_offset(&self, offset: u64, reader: Reader<'_>) -> Result<u64, Error> {
         let asked = offset.max(1);
-        let first_offset = self.find_intact(reader, asked)?;
+        let first_offset = self.fetch_intact_start(reader, asked)?;
         let last_offset = self.last_offset()?.unwrap_or(0);
         if asked < first_offset {
             Err(Error::Trimmed { asked, first_offset })
@@ -246,7 +246,7 @@ impl Cluster {
     }
 
     /// The first offset from this one on at which a reader can start who passes nothing.
-    pub(in super::super) fn find_intact(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
+    pub(in super::super) fn fetch_intact_start(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
         match Admin::new(self)?.fetch_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)? {
             Some(answer) => Ok(answer.intact_from.0),
             None => Ok(self.first_offset_for(reader)?.max(offset)),
@@ -255,7 +255,7 @@ impl Cluster {
 
     /// The consumers and partitions that may read a topic, with their positions. With a leader of release 0.4, these are all.
     #[cfg(feature = "cli")]
-    pub(crate) fn find_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
+    pub(crate) fn list_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
         let mut admin = Admin::new(self)?;
         let mut all: Vec<ConsumerStatus> = Vec::new();
         loop {

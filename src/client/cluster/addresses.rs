@@ -146,7 +146,7 @@ impl KnownAddresses {
         self.read(|known| known.starts.clone())
     }
 
-    pub(in super::super) fn note_met(&self, starts: &Starts, has_foreign_address: bool) {
+    pub(in super::super) fn note_seen_processes(&self, starts: &Starts, has_foreign_address: bool) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         known.has_foreign_address |= has_foreign_address;
         let processes = starts.processes();
@@ -161,7 +161,7 @@ impl KnownAddresses {
     }
 
     /// Whether the clients know processes of their cluster, but this message names none of them.
-    pub(in super::super) fn is_stranger(&self, new: &Starts) -> bool {
+    pub(in super::super) fn has_only_unknown_processes(&self, new: &Starts) -> bool {
         self.read(|known| {
             !known.seen_processes.is_empty()
                 && !new.processes().iter().any(|it| known.seen_processes.contains(it))
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn stranger_has_no_common_process() {
-        for (one, other, is_stranger) in [
+        for (one, other, has_only_unknown_processes) in [
             (starts(&[10, 20]), starts(&[20, 30]), false),
             (starts(&[10, 20]), starts(&[21, 30]), true),
             (starts(&[10, 20]), starts(&[]), true),
@@ -235,8 +235,12 @@ mod tests {
         ] {
             for (listed, new) in [(&one, &other), (&other, &one)] {
                 let known = KnownAddresses::default();
-                known.note_met(listed, false);
-                assert_eq!(known.is_stranger(new), is_stranger, "{listed:?} and {new:?}");
+                known.note_seen_processes(listed, false);
+                assert_eq!(
+                    known.has_only_unknown_processes(new),
+                    has_only_unknown_processes,
+                    "{listed:?} and {new:?}"
+                );
             }
         }
     }

@@ -344,7 +344,7 @@ impl Cluster {
                 age_text(validity.end.duration_since(now).unwrap_or_default())
             ));
         }
-        credentials.find_risks().iter().for_each(warn);
+        credentials.list_risks().iter().for_each(warn);
         self.certificate_name = credentials.client().map(str::to_owned);
         self.credentials = Some(files);
         Ok(self.leave_pool())

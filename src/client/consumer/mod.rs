@@ -16,7 +16,6 @@
 //! ```
 
 mod advances;
-mod attempts;
 mod background;
 mod batch;
 mod begin;
@@ -30,6 +29,7 @@ mod pending;
 mod readers;
 mod reports;
 mod requests;
+mod retry_policy;
 mod run;
 pub(super) mod standby;
 mod takeover;

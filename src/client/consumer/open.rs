@@ -22,7 +22,7 @@ use crate::client::read::{Read, ReadFrom, explain_skip};
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
-use crate::entry::{PARTITIONS, Passing, find_target, partition_name, validate_topic};
+use crate::entry::{PARTITIONS, Passing, partition_name, target_topic, validate_topic};
 
 impl Cluster {
     /// Opens a consumer: a reader whose position the cluster stores. A new one starts at `start`, a known one continues where it
@@ -238,7 +238,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     // Before that offset, the consumer gets only the kept tables.
     let first_complete = position.offset.max(list[FRONT].passing().before.0);
     if start == Some(ReadFrom::At(StartAt::Earliest)) && first_complete > 1 {
-        let is_hidden = |other: &str| find_target(other).is_some() && !filter.names_timers(other);
+        let is_hidden = |other: &str| target_topic(other).is_some() && !filter.names_timers(other);
         cluster
             .warn_of_deleted_rows(name, |other| other != table && filter.matches(other) && !is_hidden(other));
     }

@@ -76,7 +76,7 @@ impl Outputs {
         Self { system: Some(system), ..self }
     }
 
-    fn find_unix_ns(&self) -> u64 {
+    fn default_timestamp_unix_ns(&self) -> u64 {
         let of_clock = || self.system.as_ref().map(|system| system.unix_ns());
         self.written_unix_ns.or_else(of_clock).expect("a service has a time, and a consumer a clock")
     }
@@ -160,7 +160,7 @@ impl Outputs {
         let writer = Arc::clone(&self.writer);
         let offset = self.event;
         let number = self.count;
-        let now_unix_ns = self.find_unix_ns();
+        let now_unix_ns = self.default_timestamp_unix_ns();
         let unnamed = || format!("{writer}-{offset}-{number}");
         let added = timing.apply(event, &writer, now_unix_ns, unnamed, |event| self.add(event, true));
         self.note_error(added)
@@ -219,11 +219,11 @@ impl Outputs {
     /// * The table is not the consumer's state, or the key is not valid. The attempt has then failed.
     /// * The cluster doesn't answer. Then the attempt stores nothing and doesn't count, and its end returns this error again.
     pub fn get(&mut self, table: &str, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
-        let value = self.find_value(table, key.as_ref());
+        let value = self.read_value(table, key.as_ref());
         self.note_error(value)
     }
 
-    fn find_value(&self, table: &str, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+    fn read_value(&self, table: &str, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let Some(own) = self.state.as_ref().filter(|own| own.table() == table) else {
             let advice = match self.position {
                 Some(_) => "open the consumer with this table as its state",
@@ -281,7 +281,7 @@ impl Outputs {
         if self.position.is_some() {
             self.unmark_last();
         }
-        let time = event.timestamp_unix_ns.or_else(|| Some(self.find_unix_ns()));
+        let time = event.timestamp_unix_ns.or_else(|| Some(self.default_timestamp_unix_ns()));
         let event = Event { timestamp_unix_ns: time, ..event };
         let position = self.position.as_ref().map(|position| (POSITION, position.as_bytes()));
         let given = event.attributes.iter().copied().filter(|(name, _)| *name != POSITION);

@@ -10,7 +10,7 @@
 //! With a single reader, a partition that is far behind would hold up all others. So [`Partitions::plan`] gives such partitions to a
 //! second reader until they have caught up. This file only keeps the numbers; `readers.rs` moves the subscriptions.
 
-use super::attempts::MARKS_MAX;
+use super::retry_policy::MARKS_MAX;
 use crate::base::ids::Offset;
 use crate::entry::partitions_in;
 use crate::protocol::client::ConsumerOpened;

@@ -70,7 +70,7 @@ impl TopicCounter {
     }
 
     /// The kept events that the leader's archive lacks, as far as it has reported them.
-    pub fn find_archive_gaps(&mut self) -> Result<Vec<Span>, Error> {
+    pub fn fetch_archive_gaps(&mut self) -> Result<Vec<Span>, Error> {
         let members = none_if_too_old(self.control.archive_state())?.unwrap_or_default().members;
         let leader = self.control.links().leader();
         let own = members.into_iter().find(|member| Some(member.node) == leader);
@@ -93,7 +93,7 @@ impl TopicCounter {
 
     /// Fails unless the counts include this topic. Each node has its own clients file, so only the nodes that count can say.
     pub fn check_counted(&mut self, cluster: &Cluster, topic: &str) -> Result<(), Error> {
-        let permissions = self.control.find_permissions(topic)?;
+        let permissions = self.control.fetch_permissions(topic)?;
         self.note_links();
         let Some(control) = self.control_link.filter(|_| !self.has_reconnected) else {
             return Err(Error::NotReady {

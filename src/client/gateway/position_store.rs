@@ -87,8 +87,8 @@ impl PositionStore {
     }
 
     /// `None`: the leader is too old to say.
-    pub fn find_permissions(&mut self, topic: &str) -> Result<Option<TopicPermissions>, Error> {
-        self.control.find_permissions(topic)
+    pub fn fetch_permissions(&mut self, topic: &str) -> Result<Option<TopicPermissions>, Error> {
+        self.control.fetch_permissions(topic)
     }
 
     pub fn delete(&mut self, name: &str) -> Result<(), Error> {

@@ -75,9 +75,14 @@ impl Links {
     }
 
     /// Warns of a node that names no known process. `Some`: the reason to close the connection.
-    pub(super) fn check_for_stranger(&self, new: LinkRef, accept: &ClientHelloAccept<'_>) -> Option<String> {
+    pub(super) fn check_for_unknown_processes(
+        &self,
+        new: LinkRef,
+        accept: &ClientHelloAccept<'_>,
+    ) -> Option<String> {
         let link = &self.links[new.slot];
-        if self.addresses.is_stranger(&link.starts) && !self.is_at_trusted_address(new, accept) {
+        if self.addresses.has_only_unknown_processes(&link.starts) && !self.is_at_trusted_address(new, accept)
+        {
             // The node may just have started, and the client doesn't need it yet.
             if accept.leader_id.is_none() && self.ready().next().is_some() {
                 return Some("it knows no leader".to_owned());
@@ -89,7 +94,7 @@ impl Links {
             ));
         }
         let is_own_address = accept.members.iter().any(|member| link.has_address(member.address));
-        self.addresses.note_met(&link.starts, self.is_chosen(new) && !is_own_address);
+        self.addresses.note_seen_processes(&link.starts, self.is_chosen(new) && !is_own_address);
         None
     }
 

@@ -107,7 +107,8 @@ impl Links {
                 return self.refuse(link.slot, Error::WrongCluster { server, text });
             }
             self.cluster_id = Some(accept.cluster_id);
-            if let Some(reason) = self.check_for_copy(link).or_else(|| self.check_for_stranger(link, accept))
+            if let Some(reason) =
+                self.check_for_copy(link).or_else(|| self.check_for_unknown_processes(link, accept))
             {
                 return Ok(Some(reason));
             }

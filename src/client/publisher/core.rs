@@ -203,7 +203,7 @@ impl Core {
     }
 
     /// Whether a copy of an unacknowledged event may be in the log, or on its way.
-    pub(super) const fn is_in_doubt(&self) -> bool {
+    pub(super) const fn may_have_written(&self) -> bool {
         self.was_interrupted || (self.outbox.awaiting_ack() > 0 && !self.was_refused)
     }
 
@@ -327,7 +327,7 @@ impl Requests for Core {
 
     fn rewind(&mut self) {
         self.may_reopen &= self.outbox.awaiting_ack() == 0;
-        self.was_interrupted = self.is_in_doubt();
+        self.was_interrupted = self.may_have_written();
         self.open_request = None;
         self.missing_features = 0;
         self.outbox.rewind();

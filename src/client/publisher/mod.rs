@@ -417,8 +417,8 @@ impl Publisher {
         let error = match waited {
             Ok(()) if offset.is_some() || is_conflict => return Ok(offset),
             Ok(()) => forgotten(),
-            Err(Error::IdentityExpired { .. }) if core.is_in_doubt() => forgotten(),
-            Err(reason) if core.is_in_doubt() => Error::UnknownResult { reason: Box::new(reason) },
+            Err(Error::IdentityExpired { .. }) if core.may_have_written() => forgotten(),
+            Err(reason) if core.may_have_written() => Error::UnknownResult { reason: Box::new(reason) },
             Err(reason) => reason,
         };
         engine.close();

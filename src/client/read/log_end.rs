@@ -24,7 +24,7 @@ fn waits_for_cluster(status: &NodeStatus) -> bool {
 
 impl Cluster {
     /// The last committed offset, or zero. Without a leader, it asks the listed nodes, and adds a warning.
-    pub(super) fn find_log_end(&self, warnings: &mut Vec<String>) -> Result<u64, Error> {
+    pub(super) fn fetch_log_end(&self, warnings: &mut Vec<String>) -> Result<u64, Error> {
         match self.clone().with_timeout(LEADER_TIMEOUT).last_offset() {
             Err(error) if error.is_temporary() => {}
             found => return found.map(Option::unwrap_or_default),

@@ -162,7 +162,7 @@ impl Cluster {
         let filter = Filter::parse(read.filters)?;
         let mut warnings = Vec::new();
         // Before the subscription, because the end is the last event at the time of this call.
-        let end = self.find_read_end(&read.until, &mut warnings)?;
+        let end = self.resolve_read_end(&read.until, &mut warnings)?;
         let mut reading = self.open_start(&filter, read.from, read.is_strict)?;
         if let (ReadFrom::At(StartAt::Offset(offset)), Some(last)) = (read.from, end.committed_last())
             && offset > last + 1
@@ -175,12 +175,12 @@ impl Cluster {
     }
 
     /// The end of [`open_read`](Self::open_read). A consumer has none of its own, so its caller checks this one.
-    pub(crate) fn find_read_end(&self, until: &Until, warnings: &mut Vec<String>) -> Result<End, Error> {
+    pub(crate) fn resolve_read_end(&self, until: &Until, warnings: &mut Vec<String>) -> Result<End, Error> {
         let mut end = End::NEVER;
         match until.log_end {
             LogEnd::Follow => {}
             LogEnd::OfLeader => end.limit_to_committed(self.last_offset()?.unwrap_or(0)),
-            LogEnd::OfAnyNode => end.limit_to_committed(self.find_log_end(warnings)?),
+            LogEnd::OfAnyNode => end.limit_to_committed(self.fetch_log_end(warnings)?),
         }
         until.offset.into_iter().for_each(|offset| end.limit_to_offset(offset));
         if let Some(time) = until.time {
@@ -201,7 +201,7 @@ impl Cluster {
             ReadFrom::At(start) => {
                 let subscriber = open(start, None)?;
                 let warning = match start {
-                    StartAt::Earliest => self.find_earliest_warning(&subscriber),
+                    StartAt::Earliest => self.explain_earliest_start(&subscriber),
                     StartAt::Latest => explain_stale_latest(&subscriber),
                     StartAt::Offset(_) | StartAt::Position(_) => None,
                 };

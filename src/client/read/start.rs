@@ -74,7 +74,7 @@ pub(super) fn explain_unfiltered(start: u64, stored: &Stored) -> Option<String> 
 
 impl Cluster {
     /// What the user should know about a subscriber that has just started at the earliest event.
-    pub(super) fn find_earliest_warning(&self, subscriber: &Subscriber) -> Option<String> {
+    pub(super) fn explain_earliest_start(&self, subscriber: &Subscriber) -> Option<String> {
         let start = subscriber.position().offset;
         let filter = subscriber.filter();
         match subscriber.stored() {

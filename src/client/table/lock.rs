@@ -207,7 +207,7 @@ impl Holder {
         }
         let reason = match lease.is_held().then(|| self.write(true)) {
             Some(Ok(Written::Stored)) if lease.extend(self.until_ns()) => return Some(Duration::ZERO),
-            Some(Err(error)) if is_passing(&error) && lease.is_held() => return Some(RETRY),
+            Some(Err(error)) if is_retryable(&error) && lease.is_held() => return Some(RETRY),
             Some(Err(error)) => error.to_string(),
             Some(Ok(Written::Taken(_) | Written::Free)) => "its row was deleted or replaced".to_owned(),
             _ => "it was not renewed in time".to_owned(),
@@ -247,7 +247,7 @@ impl Holder {
 }
 
 /// Whether a later attempt can succeed.
-fn is_passing(error: &Error) -> bool {
+fn is_retryable(error: &Error) -> bool {
     error.is_temporary() || matches!(error, Error::UnknownResult { reason } if reason.is_temporary())
 }
 
@@ -358,7 +358,7 @@ impl Table {
                     );
                     return Err(Error::NotReady { text });
                 }
-                Err(error) if !is_passing(&error) || !has_answer || left().is_zero() => return Err(error),
+                Err(error) if !is_retryable(&error) || !has_answer || left().is_zero() => return Err(error),
                 Err(error) if !has_warned => {
                     has_warned = true;
                     warn(format_args!("warning: {error}; still waiting for {name}"));

@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     /// The names of consumers and the tables with their states. An empty argument stands for any.
-    pub(crate) fn find_states(&self, consumer: &str, table: &str) -> Result<Vec<Owner>, Error> {
+    pub(crate) fn list_state_owners(&self, consumer: &str, table: &str) -> Result<Vec<Owner>, Error> {
         let (owners, _) = RowReader::new(self)?.list_owners(table, consumer)?;
         Ok(owners.items)
     }

@@ -109,7 +109,7 @@ impl State {
         let mut reader = RowReader::new(cluster)?;
         // Otherwise the first event would show that the client may not read it, or that a node is too old.
         let has_rows = reader.has_rows(table)?;
-        let owners = cluster.find_states("", table)?;
+        let owners = cluster.list_state_owners("", table)?;
         if let Some(other) =
             owners.iter().map(|owner| owner.consumer.as_str()).find(|other| *other != consumer)
         {

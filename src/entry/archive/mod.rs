@@ -134,13 +134,13 @@ impl ArchiveRules {
     }
 
     /// The longest age of the rules that cover this topic or pattern.
-    pub fn find_age_ns(&self, pattern: &str) -> Option<u64> {
+    pub fn effective_age_ns(&self, pattern: &str) -> Option<u64> {
         self.rules.iter().filter(|rule| rule.covers(pattern)).map(|rule| rule.keeping.age_ns).max()
     }
 
     /// The age for which all topics of a filter are kept, or zero.
-    pub fn find_filter_age_ns(&self, filter: &str) -> u64 {
-        split_filter(filter).map(|part| self.find_age_ns(part).unwrap_or(0)).min().unwrap_or(0)
+    pub fn filter_age_ns(&self, filter: &str) -> u64 {
+        split_filter(filter).map(|part| self.effective_age_ns(part).unwrap_or(0)).min().unwrap_or(0)
     }
 
     /// The shortest age of the rules that keep events before this offset.
@@ -148,13 +148,15 @@ impl ArchiveRules {
         let reaching = self.rules.iter().filter(|rule| rule.keeping.first_offset < next);
         // A wider rule can only make an age longer.
         reaching.fold(FOREVER_NS, |shortest_ns, rule| match rule.keeping.age_ns < shortest_ns {
-            true => self.find_age_ns(&rule.pattern).map_or(shortest_ns, |age_ns| age_ns.min(shortest_ns)),
+            true => {
+                self.effective_age_ns(&rule.pattern).map_or(shortest_ns, |age_ns| age_ns.min(shortest_ns))
+            }
             false => shortest_ns,
         })
     }
 
     /// From this offset on, a file that was written under the rules of this index can lack events that are kept now.
-    pub fn find_incomplete(&self, written: LogIndex) -> Offset {
+    pub fn incomplete_from(&self, written: LogIndex) -> Offset {
         self.first_offset_of(|rule| rule.keeping.since > written)
     }
 
@@ -229,7 +231,7 @@ impl ArchiveRules {
         for rule in &mut released.rules {
             rule.raised = LogIndex::ZERO;
             if rule.is_remnant() {
-                rule.keeping.age_ns = self.find_age_ns(&rule.pattern).unwrap_or(REMNANT_NS);
+                rule.keeping.age_ns = self.effective_age_ns(&rule.pattern).unwrap_or(REMNANT_NS);
             }
         }
 
@@ -351,7 +353,7 @@ mod tests {
         ] {
             assert_eq!(rules().keeps_filter_from(filter), first, "{filter}");
         }
-        assert_eq!([29, 30, 40].map(|index| rules().find_incomplete(LogIndex(index)).0), [30, 40, NEVER.0]);
+        assert_eq!([29, 30, 40].map(|index| rules().incomplete_from(LogIndex(index)).0), [30, 40, NEVER.0]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::{ArchiveRules, KeepRule, NEVER, Span, split_filter};
 use crate::base::checksum::crc32;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::layout::layout;
-use crate::entry::find_target;
+use crate::entry::target_topic;
 
 layout! {
     /// The missing events that a reader passes.
@@ -61,12 +61,12 @@ impl ArchiveRules {
             return true;
         }
         // The rows of timers are erased with the events of their topic.
-        let topic_crcs = [topic, find_target(topic).unwrap_or(topic)].map(|topic| crc32(topic.as_bytes()));
+        let topic_crcs = [topic, target_topic(topic).unwrap_or(topic)].map(|topic| crc32(topic.as_bytes()));
         self.erasures.iter().any(|erasure| offset < erasure.before && topic_crcs.contains(&erasure.topic_crc))
     }
 
     /// The first offset from this one on that the rules cover, and that was not given up.
-    pub fn find_archived(&self, offset: Offset) -> Offset {
+    pub fn first_archived_from(&self, offset: Offset) -> Offset {
         let pass = |first, lost: &Span| if lost.contains(first) { lost.next } else { first };
         self.lost.iter().fold(offset.max(self.first_offset()), pass)
     }
@@ -86,7 +86,7 @@ impl ArchiveRules {
     }
 
     /// The part from `offset` on in which a reader of this filter may pass the missing events. It can be empty.
-    pub fn find_passable(&self, filter: &str, offset: Offset, passing: Passing) -> Span {
+    pub fn passable_span(&self, filter: &str, offset: Offset, passing: Passing) -> Span {
         let nothing = Span::new(offset, offset);
         let is_later = |index: LogIndex| index > passing.rules_index;
         let history = self.history_or_worst_case();
@@ -153,7 +153,7 @@ mod tests {
         let mut rules = with_history();
         let passing = Passing { before: LOG_START, rules_index: rules.index };
         rules.rules[0].raised = LogIndex(60);
-        let end = |filter| rules.find_passable(filter, Offset(25), passing).next.0;
+        let end = |filter| rules.passable_span(filter, Offset(25), passing).next.0;
         assert_eq!(["orders.* prices", "orders.* prices.*"].map(end), [100, 25]);
     }
 
@@ -161,7 +161,7 @@ mod tests {
     fn pitfall_78_reader_passes_only_what_was_missing_at_its_start() {
         const FILTER: &str = "fills orders.new prices";
         let passing = with_history().find_stored(FILTER, Offset::ZERO, LOG_START).passing;
-        let end = |rules: &ArchiveRules, offset| rules.find_passable(FILTER, Offset(offset), passing).next.0;
+        let end = |rules: &ArchiveRules, offset| rules.passable_span(FILTER, Offset(offset), passing).next.0;
         let later = LogIndex(60);
         let mut rules = ArchiveRules { index: later, ..with_history() };
         assert_eq!([9, 10, 99, 100].map(|offset| end(&rules, offset)), [9, 100, 100, 100]);

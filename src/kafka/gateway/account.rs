@@ -16,8 +16,8 @@ use super::allowed::AllowedTopics;
 use super::created::CreatedTopics;
 use super::ends::Ends;
 use super::facts::KnownFacts;
-use super::log::warn;
 use super::reset_guard::ResetGuard;
+use super::warnings::warn;
 use crate::base::checksum::hash64;
 use crate::client::{Cluster, Error, PositionStore, TopicPermissions};
 use crate::kafka::wire::Code;
@@ -109,7 +109,7 @@ impl Account {
         }
         let is_enough =
             |it: TopicPermissions| it.may_publish || (it.may_read && needs == Needs::ReadOrPublish);
-        Ok(self.with_store(topic, |store| store.find_permissions(topic))?.map(is_enough))
+        Ok(self.with_store(topic, |store| store.fetch_permissions(topic))?.map(is_enough))
     }
 
     /// Runs `work` with this account. If the nodes refuse that, and the login may use the topic, runs it with the gateway's account.

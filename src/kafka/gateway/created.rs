@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::log::{shown, warn};
+use super::warnings::{shown, warn};
 use crate::client::{Cluster, Error, Table};
 use crate::kafka::wire::is_valid_topic;
 

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use super::created::has_no_tables;
-use super::log::{shown, warn};
+use super::warnings::{shown, warn};
 use crate::client::{Cluster, Error, Row};
 
 /// Kafka allows no topic with this name, so Kafka clients don't see the table. The value of a row is the start as a decimal number.

@@ -17,8 +17,8 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::allowed::AllowedTopics;
 use super::deletions::{self, Deletions};
-use super::log::warn;
 use super::reset_guard::ResetGuard;
+use super::warnings::warn;
 use super::watermarks::{ArchiveCount, HighWatermarks};
 use crate::base::ids::Offset;
 use crate::client::{Cluster, Error, Read, ReadFrom, StartAt, TopicCounter};
@@ -193,7 +193,7 @@ impl Ends {
         // A limited client gets the rules without their erasures.
         let may_be_gone = self.cluster.certificate_name.is_some()
             || watermarks.rules.may_erase_from(topic, last)
-            || watermarks.rules.find_archived(last) > last;
+            || watermarks.rules.first_archived_from(last) > last;
         drop(watermarks);
         if !may_be_gone {
             return Ok(true);
@@ -263,7 +263,7 @@ impl Ends {
 
     /// Reads the table of deleted topics again if the count has shown a change. So readers seldom wait for the tables.
     fn update_deletions(&self, updater: &mut Updater) -> Result<(), Error> {
-        if self.watermarks().has_old_deletions {
+        if self.watermarks().has_stale_deletions {
             updater.are_deletions_refused = match Deletions::read(&self.cluster) {
                 Ok(deletions) => {
                     self.watermarks.write().deletions = Arc::new(deletions);
@@ -272,7 +272,7 @@ impl Ends {
                 Err(Error::Refused { .. }) => true,
                 Err(error) => return Err(error),
             };
-            self.watermarks.write().has_old_deletions = false;
+            self.watermarks.write().has_stale_deletions = false;
         }
 
         if !updater.are_deletions_refused {
@@ -364,7 +364,7 @@ fn count_archived(cluster: &Cluster, counter: &mut TopicCounter, spans: Vec<Span
         return count;
     }
     let began = cluster.now();
-    let counted = counter.find_archive_gaps().and_then(|gaps| {
+    let counted = counter.fetch_archive_gaps().and_then(|gaps| {
         for intact in spans.iter().flat_map(|span| span.without(gaps.iter().copied())) {
             count.last_offsets.extend(counter.count_archived("", intact)?);
             count.uncounted = count.uncounted.iter().flat_map(|span| span.without([intact])).collect();

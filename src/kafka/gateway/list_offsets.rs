@@ -6,7 +6,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::account::{Account, TIMEOUT, read_error};
-use super::log::{shown, warn};
+use super::warnings::{shown, warn};
 use crate::base::clock::NS_PER_MS;
 use crate::client::{Error, Read, ReadFrom, Reading, StartAt};
 use crate::entry::Passing;

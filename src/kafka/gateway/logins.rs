@@ -16,8 +16,8 @@ use sha2::{Digest, Sha256};
 
 use super::BadOptions;
 use super::account::Account;
-use super::log::{shown, warn};
 use super::reset_guard::ResetGuard;
+use super::warnings::{shown, warn};
 use crate::base::files::read_regular_file;
 use crate::client::Cluster;
 use crate::net::CredentialFiles;

@@ -21,20 +21,20 @@ mod facts;
 mod fetch;
 mod group;
 mod list_offsets;
-mod log;
 mod logins;
 mod offsets;
 mod pauses;
 mod positions;
 mod produce;
 mod producers;
-mod recent;
+mod recent_batches;
 mod repeats;
 mod reset_guard;
 mod server;
 #[cfg(feature = "internals")]
 mod session;
 mod topics;
+mod warnings;
 mod watermarks;
 
 use std::path::PathBuf;
@@ -203,7 +203,7 @@ impl Gateway {
     }
 
     /// Whether a connection that was accepted at this time can have requests that its client has given up.
-    fn is_from_the_past(&self, accepted: Duration) -> bool {
+    fn predates_pause(&self, accepted: Duration) -> bool {
         self.notice_pause(self.cluster.now());
         self.pauses.is_before_end(accepted)
     }
@@ -239,11 +239,13 @@ impl Gateway {
     fn check_created_topics(&self) {
         for account in self.accounts() {
             if let Err(refusal) = topics::store_again(self, &account) {
-                log::warn(format_args!("some created topics still exist only at this gateway: {refusal}"));
+                warnings::warn(format_args!(
+                    "some created topics still exist only at this gateway: {refusal}"
+                ));
             }
             let checked = topics::warn_of_unkept_topics(self, &account);
             if let Some(error) = checked.err().filter(|error| !created::is_lasting(error)) {
-                log::warn(format_args!("cannot check that the created topics are kept: {error}"));
+                warnings::warn(format_args!("cannot check that the created topics are kept: {error}"));
             }
         }
     }

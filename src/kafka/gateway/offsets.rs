@@ -14,9 +14,9 @@ use parking_lot::MutexGuard;
 use super::account::{Account, TIMEOUT, group_error};
 use super::coordinator::{ActiveGroup, SharedPositions};
 use super::facts::SETTINGS_AGE_MAX;
-use super::log::{shown, warn};
-use super::pauses::PATIENCE;
+use super::pauses::CLIENT_TIMEOUT_MIN;
 use super::positions::{GroupName, Positions};
+use super::warnings::{shown, warn};
 use super::{Gateway, topics};
 use crate::client::{Error, PositionStore};
 use crate::kafka::wire::response::{GroupDescription, GroupOffsets, ListedGroup};
@@ -104,7 +104,7 @@ impl Groups<'_> {
 
         // The client may have committed a later offset at another gateway meanwhile.
         let check_age = || match self.account.cluster.now() - received {
-            waited if waited >= PATIENCE => Err(Error::NoProgress { waiting: 1, waited }),
+            waited if waited >= CLIENT_TIMEOUT_MIN => Err(Error::NoProgress { waiting: 1, waited }),
             _ => Ok(()),
         };
         self.change(name, |store| {
@@ -204,7 +204,7 @@ impl Groups<'_> {
         for partition in &asked {
             let end = ends.watermarks().end(&partition.topic);
             let offset = match &mut positions {
-                Some(positions) => positions.hand_out(partition, end),
+                Some(positions) => positions.report_offset(partition, end),
                 None => listed.get(partition).and_then(|it| it.position).map(|position| position.min(end)),
             };
             if let Some(offset) = offset {

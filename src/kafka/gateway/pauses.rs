@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 /// No client gives up a request sooner, unless its timeouts are far below the defaults.
-pub const PATIENCE: Duration = Duration::from_secs(2);
+pub const CLIENT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The kernel has completed connections during the pause. They are accepted within this time.
 const BACKLOG_TIME: Duration = Duration::from_millis(250);
 
@@ -35,7 +35,7 @@ impl Pauses {
     /// The length of a pause that has just ended. Only the first thread that wakes gets it.
     pub fn take_pause(&self, now: Duration) -> Option<Duration> {
         let mut times = self.0.lock();
-        let pause = Some(now.saturating_sub(times.running)).filter(|pause| *pause >= PATIENCE)?;
+        let pause = Some(now.saturating_sub(times.running)).filter(|pause| *pause >= CLIENT_TIMEOUT_MIN)?;
         *times = Times { running: now, trusted_from: now + BACKLOG_TIME };
         Some(pause)
     }
@@ -48,7 +48,7 @@ impl Pauses {
 
 #[cfg(test)]
 mod tests {
-    use super::{BACKLOG_TIME, Duration, PATIENCE, Pauses};
+    use super::{BACKLOG_TIME, CLIENT_TIMEOUT_MIN, Duration, Pauses};
 
     #[test]
     fn pitfall_73_pause_ends_all_earlier_connections() {
@@ -56,8 +56,8 @@ mod tests {
         let second = Duration::from_secs(1);
         assert_eq!((pauses.take_pause(second), pauses.is_before_end(Duration::ZERO)), (None, false));
         pauses.note_running(second);
-        let end = second + PATIENCE;
-        assert_eq!([0; 2].map(|_| pauses.take_pause(end)), [Some(PATIENCE), None]);
+        let end = second + CLIENT_TIMEOUT_MIN;
+        assert_eq!([0; 2].map(|_| pauses.take_pause(end)), [Some(CLIENT_TIMEOUT_MIN), None]);
         assert_eq!([second, end, end + BACKLOG_TIME].map(|it| pauses.is_before_end(it)), [true, true, false]);
     }
 }

@@ -142,7 +142,7 @@ impl Positions {
     }
 
     /// Returns the offset at which the members continue, and notes that they were told so.
-    pub fn hand_out(&mut self, partition: &PartitionId, topic_end: u64) -> Option<u64> {
+    pub fn report_offset(&mut self, partition: &PartitionId, topic_end: u64) -> Option<u64> {
         if !self.opened.contains_key(partition) && self.missing.len() < MISSING_MAX {
             self.missing.insert(partition.clone());
         }

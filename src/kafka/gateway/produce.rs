@@ -13,9 +13,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::account::{Account, TIMEOUT};
-use super::log::{shown, warn};
 use super::producers::{Producer, ProducerKey, with_event};
 use super::repeats::KnownSequences;
+use super::warnings::{shown, warn};
 use super::{Gateway, count, topics};
 use crate::base::budget::Share;
 use crate::client::{Client, Error, Permit};
@@ -161,7 +161,7 @@ impl<'a> Publishing<'a> {
     }
 
     fn check_pause(&self) -> Result<(), PublishError> {
-        if self.gateway.is_from_the_past(self.accepted) { Err(PublishError::Paused) } else { Ok(()) }
+        if self.gateway.predates_pause(self.accepted) { Err(PublishError::Paused) } else { Ok(()) }
     }
 
     fn check<'b>(

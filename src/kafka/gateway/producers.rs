@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 
 use super::account::Account;
 use super::facts::SETTINGS_AGE_MAX;
-use super::log::warn;
-use super::recent::{ClosedProducers, Recent};
+use super::recent_batches::{ClosedProducers, Recent};
+use super::warnings::warn;
 use super::{Gateway, count};
 use crate::base::checksum::hash64;
 use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
@@ -139,7 +139,7 @@ impl Producer {
 
     /// Converts a sequence of Kafka to the cluster's sequence.
     pub fn sequence_of(&self, sequence: u32) -> u64 {
-        find_sequence(sequence.wrapping_sub(self.base), self.next_sequence)
+        unwrap_sequence(sequence.wrapping_sub(self.base), self.next_sequence)
     }
 }
 
@@ -289,7 +289,7 @@ fn shorten(mut name: String) -> String {
 }
 
 /// Kafka's sequences wrap, but the cluster's begin at 1 and never do. Of all that match, this takes the sequence nearest to `next`.
-fn find_sequence(sequence: u32, next: u64) -> u64 {
+fn unwrap_sequence(sequence: u32, next: u64) -> u64 {
     let ahead = (u64::from(sequence) + 1).wrapping_sub(next) % SEQUENCES;
     let is_earlier = ahead > SEQUENCES / 2 && next + ahead > SEQUENCES;
     if is_earlier { next + ahead - SEQUENCES } else { next + ahead }
@@ -317,7 +317,7 @@ impl Producers {
     }
 
     /// Deletes idle producers of all gateways if `producers.max` is nearly full. Call this several times a second.
-    pub fn make_room(&self, gateway: &Gateway) {
+    pub fn delete_idle_if_nearly_full(&self, gateway: &Gateway) {
         let started = gateway.cluster.now();
         let mut next_search = self.next_search.lock();
         if started < *next_search {
@@ -391,7 +391,7 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Code, Known, ProducerStamp, SEQUENCES, Start, choose, find_sequence, shorten};
+    use super::{Code, Known, ProducerStamp, SEQUENCES, Start, choose, shorten, unwrap_sequence};
     use crate::base::prng::Prng;
     use crate::entry::validate_name;
 
@@ -401,10 +401,10 @@ mod tests {
         for _ in 0..10_000 {
             let next = (prng.below(4) * SEQUENCES + prng.below(2000)).saturating_sub(1000).max(1);
             let ours = (next + prng.below(4000)).saturating_sub(2000).max(1);
-            assert_eq!(find_sequence(((ours - 1) % SEQUENCES) as u32, next), ours, "near {next}");
+            assert_eq!(unwrap_sequence(((ours - 1) % SEQUENCES) as u32, next), ours, "near {next}");
         }
-        assert_eq!(find_sequence(0, SEQUENCES + 1), SEQUENCES + 1);
-        assert_eq!(find_sequence(i32::MAX as u32, 5), SEQUENCES, "nothing comes before the first event");
+        assert_eq!(unwrap_sequence(0, SEQUENCES + 1), SEQUENCES + 1);
+        assert_eq!(unwrap_sequence(i32::MAX as u32, 5), SEQUENCES, "nothing comes before the first event");
     }
 
     #[test]

@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::account::{Account, Needs, unless_refused};
-use super::log::warn;
 use super::producers::{Producer, with_event};
-use super::recent::Difference;
+use super::recent_batches::Difference;
+use super::warnings::warn;
 use super::{Gateway, count};
 use crate::client::{Cluster, Error, StartAt, StoredEvent};
 use crate::kafka::wire::{Record, Records};
@@ -126,14 +126,14 @@ impl Search<'_> {
                 continue;
             }
             let Some((_, record)) = records.find(|(sequence, _)| *sequence == event.sequence) else { break };
-            largest = largest.max(find_difference(&event, &record));
+            largest = largest.max(compare_with_record(&event, &record));
             missing -= 1;
         }
         Ok((missing == 0 || largest > Difference::None).then_some(largest))
     }
 }
 
-fn find_difference(event: &StoredEvent<'_>, record: &Record<'_>) -> Difference {
+fn compare_with_record(event: &StoredEvent<'_>, record: &Record<'_>) -> Difference {
     let attributes = event.attributes().map(|(name, value)| (name.into(), value));
     if event.body != record.value.unwrap_or_default() || !record.attributes().eq(attributes) {
         Difference::Records

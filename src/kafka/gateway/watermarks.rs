@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::deletions::{self, Deletions};
-use super::log::{shown, warn};
+use super::warnings::{shown, warn};
 use crate::base::ids::{LogIndex, Offset};
 use crate::client::{CountedPart, Error};
 use crate::entry::{ArchiveRules, NEVER, Span};
@@ -44,7 +44,7 @@ pub struct HighWatermarks {
     archive_failure: Option<Error>,
     pub deletions: Arc<Deletions>,
     /// The counted events may have changed `deletions`.
-    pub has_old_deletions: bool,
+    pub has_stale_deletions: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +71,7 @@ impl HighWatermarks {
 
     /// The offset after the topic's last event, and at least its start.
     pub fn end(&self, topic: &str) -> u64 {
-        let is_counted = self.find_uncounted(topic).is_none() && self.knows(topic);
+        let is_counted = self.uncounted_span(topic).is_none() && self.knows(topic);
         let known_end = self.start(topic).max(self.last_offset(topic) + 1);
         if is_counted { known_end } else { known_end.max(self.log_start) }
     }
@@ -87,7 +87,7 @@ impl HighWatermarks {
     }
 
     /// A span in which the topic can have later events than the table knows.
-    fn find_uncounted(&self, topic: &str) -> Option<Span> {
+    fn uncounted_span(&self, topic: &str) -> Option<Span> {
         let last = *self.uncounted.last()?;
         (last.next.0 > self.start(topic).max(self.last_offset(topic) + 1)).then_some(last)
     }
@@ -139,7 +139,7 @@ impl HighWatermarks {
         if self.has_counted_events(topic) {
             return Ok(true);
         }
-        let text = match self.find_uncounted(topic) {
+        let text = match self.uncounted_span(topic) {
             Some(span) => explain_uncounted(span),
             None if self.knows(topic) => return Ok(false),
             None => "this topic isn't counted yet; try again".to_owned(),
@@ -213,9 +213,9 @@ impl HighWatermarks {
             let skipped = Span::new(Offset(self.log_end.max(1)), Offset(part.first_offset));
             self.uncounted.extend((!skipped.is_empty()).then_some(skipped));
             self.first_counted = part.first_offset;
-            self.has_old_deletions = true;
+            self.has_stale_deletions = true;
         }
-        self.has_old_deletions |= part.last_offsets.iter().any(|(topic, _)| topic == deletions::TABLE);
+        self.has_stale_deletions |= part.last_offsets.iter().any(|(topic, _)| topic == deletions::TABLE);
         self.log_end = part.next_offset;
         self.add_topics(part.last_offsets);
     }

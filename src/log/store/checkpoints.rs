@@ -1,4 +1,4 @@
-//! Writes checkpoints, step by step as [`retention`](crate::log::retention) describes, and installs those of a leader.
+//! Writes checkpoints, step by step as [`retention`](crate::log::checkpoint_writer) describes, and installs those of a leader.
 //!
 //! A finished checkpoint also trims the segments that neither checkpoint needs. So on a full disk, only a checkpoint may be able to free
 //! space. It then gets the space of spare files, of the reserve, and at last of the older checkpoint.
@@ -11,11 +11,11 @@ use super::LogStore;
 use crate::base::ids::LogIndex;
 use crate::entry::LogBase;
 use crate::log::checkpoint::{CheckpointRequest, choose_piece_bytes};
+use crate::log::checkpoint_writer::{CheckpointFile, Draft, Stage};
 use crate::log::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use crate::log::error::LogError;
 use crate::log::layout::{SegmentHeader, segment_name};
 use crate::log::replaced::ReplacedLog;
-use crate::log::retention::{CheckpointFile, Draft, Stage};
 use crate::log::scanner::Tail;
 use crate::raft::TermRuns;
 

@@ -22,6 +22,7 @@ use std::vec::Drain;
 
 pub use self::idle::IdleWork;
 pub use self::open::Recovered;
+use super::checkpoint_writer::Checkpoints;
 use super::disk::{Disk, DiskErrorKind};
 use super::disk_progress::DiskProgress;
 use super::end_record::EndRecord;
@@ -32,7 +33,6 @@ use super::hard_state::{NUMBERS_PER_WRITE, StoredHardState};
 use super::layout::ENTRIES_POSITION;
 use super::purge::Purge;
 use super::reserve::{Borrower, ReservePlan};
-use super::retention::Checkpoints;
 use super::segment::{CatalogChange, SegmentStart};
 use super::segments::Segments;
 use super::spares::Spares;

@@ -18,19 +18,19 @@ use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::entry::{EntryView, LogStart};
 use crate::log::LogOptions;
 use crate::log::checkpoint_files::{CHECKPOINT_FREE, CHECKPOINT_TEMPORARY};
+use crate::log::checkpoint_writer::Checkpoints;
 use crate::log::disk::{Disk, DiskFile};
 use crate::log::end_record::EndRecord;
 use crate::log::ends::{Ends, FirstEvent};
 use crate::log::error::LogError;
 use crate::log::files::Files;
-use crate::log::hard_state::{HardStateFile, StoredHardState, doubt_cache};
+use crate::log::hard_state::{HardStateFile, StoredHardState, note_possible_cache_loss};
 use crate::log::identity::Identity;
 use crate::log::layout::{
     ENTRIES_POSITION, HARD_STATE_NAME, LOCK_NAME, REPAIR_NAME, SPARE_NAME, parse_segment_name, segment_name,
 };
 use crate::log::purge::Purge;
 use crate::log::recovery::{Depth, EntriesOnly, LogDirectory, RecoveryReport, RecoveryVisitor, Survey};
-use crate::log::retention::Checkpoints;
 use crate::log::scanner::{Scanner, Tail};
 use crate::log::segment::{Live, SegmentStart};
 use crate::log::segments::Segments;
@@ -125,7 +125,7 @@ impl<D: Disk> LogStore<D> {
         let hard_state = data_dir.join(HARD_STATE_NAME);
         name_next_segment(&log_directory)?;
         let survey = log_directory.survey(depth, visitor);
-        let survey = survey.inspect_err(|error| doubt_cache(&disk, &hard_state, error))?;
+        let survey = survey.inspect_err(|error| note_possible_cache_loss(&disk, &hard_state, error))?;
         let group_dir = log_directory.group_dir;
         let directory = disk.open_dir(&group_dir)?;
         directory.sync()?;
@@ -240,7 +240,7 @@ fn to_recovered<D: Disk>(
     Recovered {
         log_start: survey.checkpoints.newest.as_ref().map_or(LogStart::START, |newest| newest.log_start),
         lacks_checkpoint_copy: survey.checkpoints.lacks_copy(),
-        segment_starts: find_segment_starts(survey),
+        segment_starts: read_segment_starts(survey),
         identity,
         hard_state: stored.clone(),
         runs: survey.runs.clone(),
@@ -272,7 +272,7 @@ fn find_first_event<F: DiskFile>(live: &Live<F>) -> Option<FirstEvent> {
 }
 
 /// The start of each segment except the first. A segment without entries gets the last log time.
-fn find_segment_starts<F: DiskFile>(survey: &Survey<F>) -> Vec<SegmentStart> {
+fn read_segment_starts<F: DiskFile>(survey: &Survey<F>) -> Vec<SegmentStart> {
     let mut starts = Vec::new();
     for pair in survey.live.windows(2) {
         let before = pair[0].segment.published();

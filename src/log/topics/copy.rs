@@ -18,7 +18,7 @@ impl<D: Disk> TopicLists<D> {
         self.wanted
     }
 
-    pub(super) fn find_wanted(&self) -> Option<Place> {
+    pub(super) fn choose_wanted(&self) -> Option<Place> {
         let log_start = *self.starts.first().filter(|_| self.is_loaded)?;
         let deleted = &self.valid[..self.valid.partition_point(|list| list.first_index < log_start.index)];
         let used_bytes: u64 =
@@ -42,7 +42,7 @@ impl<D: Disk> TopicLists<D> {
         self.obsolete.retain(|list| *list != header);
         self.write(start, end, rows)?;
         assert_eq!(self.valid.first(), Some(&header), "a copy is older than all other lists");
-        self.wanted = self.find_wanted();
+        self.wanted = self.choose_wanted();
         Ok(true)
     }
 

@@ -289,7 +289,7 @@ impl<D: Disk> TopicLists<D> {
             if fits { self.valid.push(list) } else { self.obsolete.push(list) }
         }
         self.valid.reverse();
-        self.wanted = self.find_wanted();
+        self.wanted = self.choose_wanted();
         self.has_work = true;
     }
 

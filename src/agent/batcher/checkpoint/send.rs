@@ -45,7 +45,7 @@ impl<C: Clock> Batcher<C> {
         let incarnation = self.members.accepted(peer);
         let failures = self.peers[slot].checkpoint.failures(incarnation, self.retention.log_start().index);
         let is_too_slow = failures >= ATTEMPTS_MAX;
-        let needed = self.find_needed(Some(peer));
+        let needed = self.needed_log_start(Some(peer));
         let kept = self.protected_log_start();
         let find_start =
             |needed| self.retention.log_start_for_peer(needed, kept, &self.cx.log, self.cx.now_ns);

@@ -62,7 +62,7 @@ impl<C: Clock> Publishing<C> {
                 return cx.answer(reply_to.connection, &ServerMessage::ConsumerOpened(opened));
             }
             None if is_reset => Some((RequestErrorCode::UnknownConsumer, "no consumer has this name")),
-            known => match self.find_namesake(name).filter(|_| known.is_none()) {
+            known => match self.describe_name_conflict(name).filter(|_| known.is_none()) {
                 Some(text) => Some((RequestErrorCode::OtherKindOfName, text)),
                 None => self.obstacle(cx).map(|text| (RequestErrorCode::NotReady, text)),
             },
@@ -74,7 +74,7 @@ impl<C: Clock> Publishing<C> {
     }
 
     /// A name is either shared or not. Returns the text for the client if the other kind exists.
-    fn find_namesake(&self, name: &str) -> Option<&'static str> {
+    fn describe_name_conflict(&self, name: &str) -> Option<&'static str> {
         let exists = |name: &str| self.producers.find(name).is_some_and(|known| known.consumer.is_some());
         match split_partition(name) {
             Some(parts) => {
@@ -218,7 +218,7 @@ impl<C: Clock> Publishing<C> {
         let PublishFrame { producer_id: id, epoch, last_sequence, ref events, received_ns, rows, .. } =
             frame.outputs;
         if rows.are_valid()
-            && let Some(Refusal { code, text }) = cx.find_refusal_of_rows(events).cloned()
+            && let Some(Refusal { code, text }) = cx.refusal_of_rows(events).cloned()
         {
             self.programs.note_refusal(reply_to.connection, cx.now_ns);
             let is_full = code == PublishErrorCode::TablesFull;

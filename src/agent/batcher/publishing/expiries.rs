@@ -14,7 +14,7 @@ use crate::base::ids::{Epoch, Offset, Sequence};
 use crate::base::service::ServiceKind;
 use crate::entry::{
     ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events,
-    consumer_of, delayed_attributes, find_target, set_sequences,
+    consumer_of, delayed_attributes, set_sequences, target_topic,
 };
 use crate::tables::Expiry;
 
@@ -128,7 +128,7 @@ impl<C: Clock> Publishing<C> {
     }
 
     /// The events of the frame that put a row with a due time.
-    pub fn find_timed_rows<'a>(&self, frame: &'a PublishFrame) -> Vec<(EventView<'a>, RowChange<'a>)> {
+    pub fn list_timed_rows<'a>(&self, frame: &'a PublishFrame) -> Vec<(EventView<'a>, RowChange<'a>)> {
         let producer = self.producers.name_of(frame.producer_id).unwrap_or_default();
         let rows = checked_events(&frame.events).filter_map(|event| Some((event, event.row()?)));
         rows.filter(|(_, row)| row.time_of(producer).is_some()).collect()
@@ -136,7 +136,7 @@ impl<C: Clock> Publishing<C> {
 
     /// Why this row can't have a due time.
     pub fn check_timed_row(&mut self, event: &EventView<'_>, row: &RowChange<'_>) -> Result<(), String> {
-        if find_target(row.table)
+        if target_topic(row.table)
             .is_some_and(|topic| RowChange::find(topic, delayed_attributes(event.attributes), &[]).is_some())
         {
             return Err("a row can't be delayed; delay an event whose consumer writes the row".to_owned());

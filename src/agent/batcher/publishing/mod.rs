@@ -329,7 +329,7 @@ impl<C: Clock> Publishing<C> {
         end: usize,
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
-        if let Some(refusal) = cx.find_refusal_of_rows(event.encoded) {
+        if let Some(refusal) = cx.refusal_of_rows(event.encoded) {
             return Err(refusal.code);
         }
         let following = if cx.refusal_of_puts.is_some() { &[] } else { &frame.events[end..] };

@@ -216,7 +216,7 @@ impl Retention {
     }
 
     /// The events that the log has, and that the settings don't keep.
-    pub fn find_expired(&self, log_time_ns: u64) -> Span {
+    pub fn expired_span(&self, log_time_ns: u64) -> Span {
         let start =
             self.last_unneeded(log_time_ns).map_or(self.log_start, |mark| self.marks[mark.at].log_start);
         Span::new(self.log_start.offset, start.offset)
@@ -280,7 +280,7 @@ impl Retention {
 
     /// Where the leader is to trim the log now, and why. Members and consumers still need `needed` and what follows. The
     /// entry and the event `kept` stay, whatever the settings say.
-    pub fn find_trim(
+    pub fn plan_trim(
         &self,
         needed: LogStart,
         kept: LogStart,

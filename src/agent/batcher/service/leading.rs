@@ -129,7 +129,7 @@ impl Services {
     }
 
     fn pace_save(&mut self, other: Option<LogClaim>, view: &View<'_>) {
-        let claim = self.find_claim(view);
+        let claim = self.log_claim(view);
         if let (Some(claim), Some(save)) = (claim, self.local.as_mut().and_then(|local| local.save.as_mut()))
         {
             save.allowed_growth = Space::measure(claim, other, view).choose_growth();
@@ -166,7 +166,7 @@ impl Services {
         }
         self.saves.request = None;
         let Some(stored) = view.stored() else { return };
-        let Some(claim) = self.find_claim(view) else { return };
+        let Some(claim) = self.log_claim(view) else { return };
         let space = Space::measure(claim, other, view);
         let Some(reason) = self.find_reason_to_save(&stored, &space, view) else { return };
         if self.estimate_state_bytes().is_some() && space.would_fill_majority() {
@@ -283,7 +283,7 @@ impl Services {
     }
 
     /// The voters at which this service is worse than here.
-    pub fn find_worse_nodes(&self, view: &View<'_>) -> Vec<NodeId> {
+    pub fn list_worse_nodes(&self, view: &View<'_>) -> Vec<NodeId> {
         let works = |node: &NodeId| self.working_successors(view).any(|(other, _)| other == *node);
         let members = view.cx.raft.membership().members();
         members.filter(|node| self.report.condition.is_working() && !works(node)).collect()

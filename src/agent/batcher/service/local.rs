@@ -332,7 +332,7 @@ impl Services {
     }
 
     /// Why these tables take no puts now. If they don't know their size, they could grow without a limit.
-    pub fn find_refusal_of_puts(&self, view: &View<'_>) -> Option<Refusal<PublishErrorCode>> {
+    pub fn decide_refusal_of_puts(&self, view: &View<'_>) -> Option<Refusal<PublishErrorCode>> {
         let local = self.local.as_ref()?;
         let bytes_max = view.cx.settings.limits.tables_bytes_max;
         let ProgressView { phase, next_index, .. } = local.rings.progress.get();

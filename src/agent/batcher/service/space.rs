@@ -29,7 +29,7 @@ pub(super) struct Space {
 
 impl Services {
     /// `None`: the cluster has no such service.
-    pub fn find_claim(&self, view: &View<'_>) -> Option<LogClaim> {
+    pub fn log_claim(&self, view: &View<'_>) -> Option<LogClaim> {
         let saved = view.stored()?.saved;
         Some(LogClaim {
             first: saved.next_index,

@@ -131,7 +131,7 @@ impl<C: Clock> Batcher<C> {
     /// Sends this node's clock, its retention settings, its disk space and whether it has subscribers to all peers.
     fn send_periodic_reports(&mut self) {
         let unix_ns = self.publishing.clock().unix_ns();
-        self.cx.disk_space = find_disk_space(&self.cx.registry);
+        self.cx.disk_space = read_disk_space(&self.cx.registry);
         for slot in 0..self.peers.len() {
             let command = SenderCommand::Report(Report::ClockTime { unix_ns });
             self.peers.send_if_supported(slot, FEATURE_CLOCK_TIME, command, &self.cx);
@@ -255,7 +255,7 @@ impl<C: Clock> Batcher<C> {
 }
 
 /// The node's supervisor measures the disk, because that call can hang.
-fn find_disk_space(counters: &Counters) -> Option<DiskSpace> {
+fn read_disk_space(counters: &Counters) -> Option<DiskSpace> {
     counters.value(names::DISK_SIZE_BYTES).filter(|bytes| *bytes > 0)?;
     let segment_bytes = counters.value(names::SEGMENT_BYTES)?;
     let new = counters.value(names::DISK_FREE_BYTES)?.checked_div(segment_bytes)?;

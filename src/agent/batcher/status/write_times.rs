@@ -66,7 +66,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// As leader: finds the same event, once no other one can take its place.
-    pub(in super::super) fn find_window_end(&mut self, reply_to: ReplyTo, unix_ns: u64) {
+    pub(in super::super) fn await_window_end(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         let ReplyTo { connection, request_id } = reply_to;
         if !self.cx.raft.is_leader() {
             return self.cx.reply(BatcherReply::NotLeader { connection });

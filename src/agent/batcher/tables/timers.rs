@@ -33,7 +33,7 @@ const CLOCK_AGE_NS_MAX: u64 = 3 * NS_PER_S;
 const QUIET_NS_MAX: u64 = 10 * NS_PER_S;
 
 /// The latest time that at least `quorum` of these clocks have reached.
-fn find_majority_time(mut clocks_ns: Vec<u64>, quorum: usize) -> Option<u64> {
+fn majority_time_ns(mut clocks_ns: Vec<u64>, quorum: usize) -> Option<u64> {
     clocks_ns.sort_unstable();
     clocks_ns.into_iter().nth_back(quorum - 1)
 }
@@ -60,7 +60,7 @@ impl<C: Clock> Batcher<C> {
         let membership = self.cx.raft.membership();
         let clocks_ns =
             membership.voters().iter().filter_map(|node| self.read_wall_clock(*node).or(missing_ns));
-        find_majority_time(clocks_ns.collect(), membership.quorum())
+        majority_time_ns(clocks_ns.collect(), membership.quorum())
     }
 
     /// Call this before the requests of publishers, which could take all capacity.
@@ -131,7 +131,7 @@ impl<C: Clock> Batcher<C> {
         }
         // A delay counts from its entry, and the request may have arrived during a pause after this turn began.
         self.cx.now_ns = self.publishing.clock().now_ns().max(self.cx.now_ns);
-        let rows = self.publishing.find_timed_rows(frame);
+        let rows = self.publishing.list_timed_rows(frame);
         let old_version = self.members.obstacle_to("timers", TIMES_SINCE, &self.peers, &self.cx);
         let invalid = rows.iter().find_map(|(event, row)| self.publishing.check_timed_row(event, row).err());
         let invalid = invalid.map(|text| Refusal { code: RequestErrorCode::NotAllowed, text });
@@ -141,11 +141,11 @@ impl<C: Clock> Batcher<C> {
 
 #[cfg(test)]
 mod tests {
-    use super::find_majority_time;
+    use super::majority_time_ns;
 
     #[test]
     fn one_wrong_clock_decides_nothing() {
         let clocks: [&[u64]; 4] = [&[900, 10, 11], &[0, 11, 10], &[900, 10], &[900]];
-        assert_eq!(clocks.map(|it| find_majority_time(it.to_vec(), 2)), [Some(11), Some(10), Some(10), None]);
+        assert_eq!(clocks.map(|it| majority_time_ns(it.to_vec(), 2)), [Some(11), Some(10), Some(10), None]);
     }
 }

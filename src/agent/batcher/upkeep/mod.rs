@@ -3,13 +3,13 @@
 //! The archive reports at least once a second, and each report starts this work. A cluster that has never had rules has no reports.
 //!
 //! The log is trimmed only after it is archived, and the archive needs space for that. So a full disk would never free itself. `space.rs`
-//! plans a reserve against that, and `handover.rs` chooses a successor for a leader that can't archive. This file collects their inputs,
+//! plans a reserve against that, and `archive_transfer.rs` chooses a successor for a leader that can't archive. This file collects their inputs,
 //! and acts: it sends commands to the log writer, requests a transfer of leadership, or lets publishers wait.
 
-mod handover;
+mod archive_transfer;
 mod space;
 
-use self::handover::{Handover, VoterArchive};
+use self::archive_transfer::{ArchiveTransfer, VoterArchive};
 use self::space::{Needs, Space, VoterDisks};
 use super::Batcher;
 use crate::agent::counter_set::counter_set;
@@ -41,7 +41,7 @@ struct ExtraTrim {
 
 pub(super) struct Upkeep {
     space: Space,
-    handover: Handover,
+    handover: ArchiveTransfer,
     /// The last request that the log writer has got.
     purge: PurgeRequest,
     extra_trim: Option<ExtraTrim>,
@@ -55,7 +55,7 @@ impl Upkeep {
     pub(super) fn new(counters: &Counters) -> Self {
         Self {
             space: Space::default(),
-            handover: Handover::default(),
+            handover: ArchiveTransfer::default(),
             purge: PurgeRequest::default(),
             extra_trim: None,
             segment_bytes: None,
@@ -151,7 +151,7 @@ impl<C: Clock> Batcher<C> {
         let Some(own) = self.report_of(self.cx.settings.node_id) else {
             return;
         };
-        let expired = self.find_expired();
+        let expired = self.expired_span();
         let is_log_full = self.disk_watch.is_full();
         // A trim is an entry, so it frees no space in a full log.
         let can_allow_trim = !is_log_full && own.find_gap(expired.first) < expired.next;
@@ -175,15 +175,15 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The events that the log has, and that the retention settings don't keep.
-    fn find_expired(&self) -> Span {
-        self.retention.find_expired(self.cx.log.log_time_ns(self.cx.now_ns))
+    fn expired_span(&self) -> Span {
+        self.retention.expired_span(self.cx.log.log_time_ns(self.cx.now_ns))
     }
 
     /// As leader: whether the log needs an entry, so that the members end their segments and archive them. A member's segment can end
     /// later than the leader's, because it has learned the settings later.
     pub(super) fn needs_time_for_trim(&self) -> bool {
         self.retention.is_quiet(&self.cx.log, self.cx.now_ns)
-            && self.find_archive_bound() < self.find_expired().next
+            && self.archive_trim_bound() < self.expired_span().next
     }
 
     /// The log writer has lost a part of its reserve, or has all of it again. The leader must know that at once.

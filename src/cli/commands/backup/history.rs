@@ -14,7 +14,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, Sieve, visit_runs};
+use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, KeepFilter, visit_runs};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
@@ -68,7 +68,7 @@ struct LogSummary {
 
 fn read_log(dir: &Path, rules: &ArchiveRules) -> LogSummary {
     let forgotten = rules.history_or_worst_case().forgotten;
-    let mut keep_filter = Sieve::new(Arc::new(rules.clone()));
+    let mut keep_filter = KeepFilter::new(Arc::new(rules.clone()));
     let mut first = None;
     let mut next = Offset::ZERO;
     let mut last = None;
@@ -125,7 +125,7 @@ enum Difference {
 
 /// Reads the cluster's archive where the end of the backup is complete. The only kept event there must be `end.last`.
 fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Result<Option<Difference>, Error> {
-    let mut keep_filter = Sieve::new(Arc::new(state.rules.clone()));
+    let mut keep_filter = KeepFilter::new(Arc::new(state.rules.clone()));
     let common_gaps = find_common_gaps(state);
     let mut newest = state.rules.clone();
     let mut next = Offset(1);

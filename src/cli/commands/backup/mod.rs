@@ -29,7 +29,7 @@ use self::update::OldBackup;
 use crate::Cluster;
 use crate::base::ids::{LogIndex, Offset};
 use crate::cli::args::connect::{self, TlsOptions};
-use crate::cli::args::node::{NodeOptions, check_new_dir, find_mistake};
+use crate::cli::args::node::{NodeOptions, check_new_dir, explain_bad_dir_name};
 use crate::cli::args::parse_timeout;
 use crate::cli::events::place::parse_time;
 use crate::cli::health::checksum_text;
@@ -351,7 +351,7 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let until = options.until.or(index).unwrap_or(Until::End);
     let policy =
         ArchivePolicy { accepts_loss: options.accept_loss, uses_rules_at_point: options.rules_at_point };
-    if let Some(mistake) = find_mistake(&options.input).filter(|_| !options.input.exists()) {
+    if let Some(mistake) = explain_bad_dir_name(&options.input).filter(|_| !options.input.exists()) {
         return Err(Failure::usage(mistake));
     }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::files::{delete_backup, lock, move_durably};
-use crate::archive::{ARCHIVE_NAME, FileName, Marks, Sieve};
+use crate::archive::{ARCHIVE_NAME, FileName, KeepFilter, Marks};
 use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output::print_stderr;
@@ -24,7 +24,7 @@ use crate::entry::{ArchiveRules, Erasure, STOPS_MAX, Stop};
 use crate::log::layout::{IDENTITY_NAME, group_dir};
 use crate::log::{self, Disk, LogError, RealDisk};
 use crate::node::{
-    ArchiveNeeds, EventSummary, KeptEvent, NodeFailure, find_kept_from, find_shortened, list_names,
+    ArchiveNeeds, EventSummary, KeptEvent, NodeFailure, find_shortened, first_kept_offset, list_names,
     log_options, read_first_stored, visit_stored,
 };
 
@@ -86,13 +86,13 @@ fn read_last_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
 }
 
 /// The events up to this entry are in a previous backup. An unreadable backup doesn't count.
-fn find_end_of_previous(dir: &Path) -> LogIndex {
+fn read_end_of_previous(dir: &Path) -> LogIndex {
     let newest = list_numbers(dir).ok().and_then(|mut numbers| numbers.pop());
     newest.and_then(|number| read_last_index(&dir.join(format!("{PREFIX}{number}"))).ok()).unwrap_or_default()
 }
 
 /// With `--prune`, the user has accepted the changes of the rules up to this entry.
-fn find_pruned(dir: &Path) -> LogIndex {
+fn read_pruned_index(dir: &Path) -> LogIndex {
     let text = fs::read_to_string(dir.join(PRUNED_NAME)).unwrap_or_default();
     LogIndex(text.trim().parse().unwrap_or(0))
 }
@@ -132,7 +132,7 @@ impl Removals {
         let new_losses: Vec<_> =
             new.lost.iter().flat_map(|lost| lost.without(old.lost.iter().copied())).collect();
         let raised = old.rules.iter().filter_map(|rule| {
-            Some(find_kept_from(new, &rule.pattern)).filter(|first| *first > rule.keeping.first_offset)
+            Some(first_kept_offset(new, &rule.pattern)).filter(|first| *first > rule.keeping.first_offset)
         });
         // These rules have kept events that are only in the log of the previous backup.
         let added = Vec::from_iter(new.rules.iter().filter(|rule| rule.keeping.since > old.index));
@@ -148,7 +148,7 @@ impl Removals {
 
         // These changes remove no event from `end` on, so the backup is read only up to there.
         let ends = raised.chain(added.iter().map(|rule| rule.keeping.first_offset));
-        let ends = ends.chain(stops.iter().map(|stop| find_kept_from(new, &stop.pattern)));
+        let ends = ends.chain(stops.iter().map(|stop| first_kept_offset(new, &stop.pattern)));
         let Some(end) = ends.chain(new_losses.iter().map(|lost| lost.next)).max() else {
             return Ok(removals);
         };
@@ -156,10 +156,10 @@ impl Removals {
         let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
         let is_given_up = |offset: Offset| new_losses.iter().any(|lost| lost.contains(offset));
         let is_young = |kept: &KeptEvent<'_>| {
-            let age_ns = old.find_age_ns(kept.event.topic).unwrap_or(0);
+            let age_ns = old.effective_age_ns(kept.event.topic).unwrap_or(0);
             now_ns.saturating_sub(kept.written_unix_ns) < age_ns - age_ns / AGE_TOLERANCE_PARTS
         };
-        let mut old_keep_filter = Sieve::new(Arc::clone(&old));
+        let mut old_keep_filter = KeepFilter::new(Arc::clone(&old));
         visit_stored(&RealDisk, previous, &old, end, |stored| {
             let KeptEvent { offset, event, .. } = stored;
             let is_removed = *offset < new.keeps_topic_from(event.topic) || is_given_up(*offset);
@@ -201,10 +201,10 @@ pub(super) fn must_keep(previous: &Path, dir: &Path) -> bool {
     }
 
     // The remaining removals come from an earlier change. An older previous backup may have these events already.
-    if removals.last_before_change <= find_end_of_previous(dir) {
+    if removals.last_before_change <= read_end_of_previous(dir) {
         return false;
     }
-    let is_accepted = removals.last_before_change <= find_pruned(dir);
+    let is_accepted = removals.last_before_change <= read_pruned_index(dir);
     if is_accepted {
         print_stderr(format_args!("the current rules don't keep {}", removals.events));
     }
@@ -224,7 +224,7 @@ fn find_erased(previous: &Path, dir: &Path) -> Result<EventSummary, NodeFailure>
     let new_log_start = read_first_stored(&RealDisk, dir)?;
     let may_match = |erasure: &&Erasure| erasure.since > old.index || erasure.before > old_log_start;
     if let Some(end) = new.erasures.iter().filter(may_match).map(|erasure| erasure.before).max() {
-        let keep_filter = Sieve::new(new);
+        let keep_filter = KeepFilter::new(new);
         visit_stored(&RealDisk, previous, &old, end.min(new_log_start), |stored| {
             if keep_filter.is_erased(stored.offset, &stored.event) {
                 erased.add(stored);

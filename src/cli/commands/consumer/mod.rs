@@ -136,7 +136,7 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
 
 /// The table with the consumer's state. It is only a hint, and older nodes have no states, so errors are ignored.
 fn find_state_table(cluster: &Cluster, name: &str) -> Option<String> {
-    let states = cluster.clone().with_timeout(ANSWER_TIMEOUT).find_states(consumer_of(name), "");
+    let states = cluster.clone().with_timeout(ANSWER_TIMEOUT).list_state_owners(consumer_of(name), "");
     states.ok()?.pop().map(|owner| owner.table)
 }
 

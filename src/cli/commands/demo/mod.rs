@@ -4,8 +4,8 @@
 //! Then it kills and restarts the leader under load. At the end it compares the nodes' logs with each other and with the
 //! acknowledgements.
 
+mod checks;
 mod load;
-mod proof;
 mod report;
 mod steps;
 
@@ -48,16 +48,16 @@ pub fn run(options: &DemoOptions) -> Outcome {
     Demo::start(dir.path(), options.load, &interrupt, &mut report).and_then(Demo::run)?;
 
     let elapsed = begun.elapsed();
-    report.add_number("elapsed_s", elapsed.as_secs_f64());
+    report.add_json_field("elapsed_s", elapsed.as_secs_f64());
     if options.keep {
-        report.add_number("kept", dir.path().display().to_string());
+        report.add_json_field("kept", dir.path().display().to_string());
     }
     if options.json {
         output::print_json(&report.to_json())?;
     } else {
         output::print_stdout(report.to_text(elapsed))?;
     }
-    let broken = report.failed_proofs();
+    let broken = report.failed_checks();
     if broken.is_empty() {
         Ok(ExitCode::SUCCESS)
     } else {

@@ -31,12 +31,12 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn add_proof(&mut self, name: &'static str, has_passed: bool, text: String) {
+    pub fn add_check(&mut self, name: &'static str, has_passed: bool, text: String) {
         self.checks.push(Check { name, text, has_passed });
     }
 
     /// Adds a field to the JSON output.
-    pub fn add_number(&mut self, name: &str, value: impl Into<Value>) {
+    pub fn add_json_field(&mut self, name: &str, value: impl Into<Value>) {
         self.json_fields.insert(name.to_owned(), value.into());
     }
 
@@ -44,7 +44,7 @@ impl Report {
         self.latencies.push(LatencyRow { label, latency: summary });
     }
 
-    pub fn failed_proofs(&self) -> Vec<&'static str> {
+    pub fn failed_checks(&self) -> Vec<&'static str> {
         self.checks.iter().filter(|check| !check.has_passed).map(|check| check.name).collect()
     }
 
@@ -70,7 +70,7 @@ impl Report {
             .collect();
 
         let mut object = self.json_fields.clone();
-        object.insert("ok".to_owned(), json!(self.failed_proofs().is_empty()));
+        object.insert("ok".to_owned(), json!(self.failed_checks().is_empty()));
         object.insert("proofs".to_owned(), Value::Object(checks));
         object.insert("latency".to_owned(), Value::Object(latencies));
         Value::Object(object)
@@ -103,7 +103,7 @@ impl Report {
         let _ = writeln!(out, "\n{}", output::table(&rows).trim_end());
         let _ = writeln!(out, "(latency from the scheduled send time to the acknowledgement)\n");
         let verdict =
-            if self.failed_proofs().is_empty() { "all checks passed" } else { "SOME CHECKS FAILED" };
+            if self.failed_checks().is_empty() { "all checks passed" } else { "SOME CHECKS FAILED" };
         let _ = writeln!(out, "{verdict}, {:.1} s", elapsed.as_secs_f64());
         out
     }
@@ -116,12 +116,12 @@ mod tests {
     #[test]
     fn one_failed_check_fails_the_report() {
         let mut report = Report::default();
-        report.add_proof("one", true, "first".to_owned());
+        report.add_check("one", true, "first".to_owned());
         assert!(report.to_text(Duration::ZERO).contains("✓ first"));
         assert_eq!(report.to_json()["ok"], true);
-        report.add_proof("two", false, "second".to_owned());
-        report.add_number("outage_ms", 12.5);
-        assert_eq!(report.failed_proofs(), ["two"]);
+        report.add_check("two", false, "second".to_owned());
+        report.add_json_field("outage_ms", 12.5);
+        assert_eq!(report.failed_checks(), ["two"]);
         let json = report.to_json();
         assert_eq!((&json["ok"], &json["proofs"]["one"]), (&false.into(), &true.into()));
         assert_eq!(json["outage_ms"], 12.5);

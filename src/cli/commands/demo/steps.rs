@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use super::checks;
 use super::load::{self, LoadResult};
-use super::proof;
 use super::report::Report;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::cli::events::duplicates::Duplicates;
@@ -69,8 +69,8 @@ impl<'a> Demo<'a> {
         print_step(1, "starting three nodes");
         let cluster = NodeProcesses::start_quiet("demo", dir, Sources::default())?;
         let servers = cluster.addresses();
-        report.add_number("startup_ms", ms(begun.elapsed()));
-        report.add_number("durability", Durability::Disk.as_str());
+        report.add_json_field("startup_ms", ms(begun.elapsed()));
+        report.add_json_field("durability", Durability::Disk.as_str());
         let load = load::Plan { rate: RATE, size: SIZE, duration: load_for };
         Ok(Self { cluster, servers, load, interrupt, report, step: 1 })
     }
@@ -121,8 +121,8 @@ impl<'a> Demo<'a> {
         self.begin_step("publishing a week of real earthquakes")?;
         let lines = EARTHQUAKES.split_inclusive(|byte| *byte == b'\n').count() as u64;
         let tally = self.publish()?;
-        self.report.add_number("published", tally.to_json());
-        self.report.add_proof(
+        self.report.add_json_field("published", tally.to_json());
+        self.report.add_check(
             "published",
             tally.acknowledged == lines && tally.duplicates == 0,
             format!(
@@ -139,13 +139,13 @@ impl<'a> Demo<'a> {
         let mut identical = 0;
         for server in self.servers.clone() {
             let mut read = Vec::with_capacity(EARTHQUAKES.len());
-            proof::read_events(server, QUAKES_TOPIC, end, self.interrupt, |event| {
+            checks::read_events(server, QUAKES_TOPIC, end, self.interrupt, |event| {
                 read.extend_from_slice(event.body);
                 read.push(b'\n');
             })?;
             identical += u16::from(read == EARTHQUAKES);
         }
-        self.report.add_proof(
+        self.report.add_check(
             "read_back_identical",
             identical == NODES,
             format!("events read from {identical} of {NODES} nodes are identical to the input"),
@@ -156,10 +156,10 @@ impl<'a> Demo<'a> {
     fn publish_again(&mut self, end: u64) -> Result<(), Failure> {
         self.begin_step("publishing the same events again")?;
         let tally = self.publish()?;
-        let statuses = proof::wait_until_equal(&self.servers, end, self.interrupt)?;
+        let statuses = checks::wait_until_equal(&self.servers, end, self.interrupt)?;
         let unmoved = statuses.iter().all(|status| status.last_offset == Some(end));
-        self.report.add_number("published_again", tally.to_json());
-        self.report.add_proof(
+        self.report.add_json_field("published_again", tally.to_json());
+        self.report.add_check(
             "published_again_adds_nothing",
             tally.duplicates == tally.published && tally.acknowledged == tally.published && unmoved,
             format!(
@@ -221,14 +221,14 @@ impl<'a> Demo<'a> {
         self.begin_step("comparing the three logs")?;
         let last = load_result.offsets.iter().flatten().copied().max().unwrap_or(0);
         let begun = Instant::now();
-        let statuses = proof::wait_until_equal(&self.servers, last, self.interrupt)?;
+        let statuses = checks::wait_until_equal(&self.servers, last, self.interrupt)?;
         let sums = |status: &NodeStatus| (status.log_checksum, status.producers_checksum);
         let equal = statuses.iter().all(|status| sums(status) == sums(&statuses[0]));
         let first = &statuses[0];
-        self.report.add_number("caught_up_ms", ms(begun.elapsed()));
-        self.report.add_number("log_checksum", checksum_text(first.log_checksum));
-        self.report.add_number("log_checksum_index", first.log_checksum_index);
-        self.report.add_number("producers_checksum", checksum_text(first.producers_checksum));
+        self.report.add_json_field("caught_up_ms", ms(begun.elapsed()));
+        self.report.add_json_field("log_checksum", checksum_text(first.log_checksum));
+        self.report.add_json_field("log_checksum_index", first.log_checksum_index);
+        self.report.add_json_field("producers_checksum", checksum_text(first.producers_checksum));
         let text = format!(
             "all three logs are identical: checksum {} over {} entries, producers checksum {}",
             checksum_text(first.log_checksum),
@@ -239,7 +239,7 @@ impl<'a> Demo<'a> {
             let each = |status: &NodeStatus| format!("node {}: {:?}", status.node_id, sums(status));
             format!("the logs differ: {}", statuses.iter().map(each).collect::<Vec<_>>().join(", "))
         };
-        self.report.add_proof("logs_identical", equal, if equal { text } else { differ() });
+        self.report.add_check("logs_identical", equal, if equal { text } else { differ() });
         Ok(statuses)
     }
 
@@ -253,7 +253,7 @@ impl<'a> Demo<'a> {
         let mut faults = Vec::new();
         for server in self.servers.clone() {
             let mut comparison = Comparison::new(&load_result.offsets, self.load.size);
-            proof::read_events(server, load::TOPIC, end, self.interrupt, |event| {
+            checks::read_events(server, load::TOPIC, end, self.interrupt, |event| {
                 comparison.check_event(event.offset, event.sequence, event.body);
             })?;
             faults.push(comparison.finish());
@@ -267,9 +267,9 @@ impl<'a> Demo<'a> {
         for (name, count) in
             [("lost", lost), ("doubled", doubled), ("misplaced", misplaced), ("damaged", damaged)]
         {
-            self.report.add_number(name, count);
+            self.report.add_json_field(name, count);
         }
-        self.report.add_proof(
+        self.report.add_check(
             "acknowledged_stand_once_in_order",
             faults.iter().all(|faults| faults.sum() == 0),
             format!(
@@ -285,17 +285,17 @@ impl<'a> Demo<'a> {
         let acknowledged = load_result.acknowledged();
         let outage = load_result.gaps.longest(kill.at, Duration::MAX);
         let slowest = Duration::from_nanos(load_result.all.max_ns());
-        self.report.add_number("rate_per_s", self.load.rate);
-        self.report.add_number("size", self.load.size);
-        self.report.add_number("sent", sent);
-        self.report.add_number("acknowledged", acknowledged);
-        self.report.add_number("killed_node", kill.victim.0);
-        self.report.add_number("outage_ms", ms(outage));
-        self.report.add_number("slowest_event_ms", ms(slowest));
-        self.report.add_number("restart_ms", ms(kill.restart));
+        self.report.add_json_field("rate_per_s", self.load.rate);
+        self.report.add_json_field("size", self.load.size);
+        self.report.add_json_field("sent", sent);
+        self.report.add_json_field("acknowledged", acknowledged);
+        self.report.add_json_field("killed_node", kill.victim.0);
+        self.report.add_json_field("outage_ms", ms(outage));
+        self.report.add_json_field("slowest_event_ms", ms(slowest));
+        self.report.add_json_field("restart_ms", ms(kill.restart));
         self.report.add_latency("before the kill", load_result.before.summary());
         self.report.add_latency("whole load", load_result.all.summary());
-        self.report.add_proof(
+        self.report.add_check(
             "load_acknowledged",
             acknowledged == sent,
             format!(
@@ -315,8 +315,8 @@ impl<'a> Demo<'a> {
         self.begin_step("stopping the nodes and verifying their files")?;
         let begun = Instant::now();
         let clean = self.cluster.stop(STEP_TIMEOUT);
-        self.report.add_number("stop_ms", ms(begun.elapsed()));
-        self.report.add_proof(
+        self.report.add_json_field("stop_ms", ms(begun.elapsed()));
+        self.report.add_check(
             "stopped_cleanly",
             clean,
             format!("all nodes stopped cleanly in {:.0} ms", ms(begun.elapsed())),
@@ -349,7 +349,7 @@ impl<'a> Demo<'a> {
                 Err(error) => found.push(format!("; {}", error.into_failure(&node.data_dir).line)),
             }
         }
-        self.report.add_proof(
+        self.report.add_check(
             "files_verified",
             good == NODES,
             format!(

@@ -24,8 +24,8 @@ use rustix::process::{self, Pid, WaitOptions, WaitStatus};
 use super::arrivals::{Arrivals, Recipient, Sent, WAIT_NS};
 use super::messages::{CommandEnded, Order, receive, send};
 use super::processes::{
-    GUARD_NAME, describe, end_descendants, find_descendants, find_group, has_children, is_idle, is_stopped,
-    is_zombie, kill_descendants, list_children, send_to_all, stop_job, terminate_descendants,
+    GUARD_NAME, describe, end_descendants, find_descendants, has_children, is_idle, is_stopped, is_zombie,
+    kill_descendants, list_children, process_group_of, send_to_all, stop_job, terminate_descendants,
 };
 use super::signals::{self, KEYBOARD_SIGNALS, STOP_SIGNALS};
 use super::spawn::start;
@@ -89,7 +89,7 @@ struct Guard {
 }
 
 pub fn run(options: &GuardOptions) -> Outcome {
-    let own_signals = signals::receive_each(signals::list_passed())?;
+    let own_signals = signals::receive_each(signals::list_forwarded())?;
     rustix::thread::set_name(GUARD_NAME).map_err(io::Error::from)?;
     let holder = open_socket(options.descriptor)?;
     let (sender, notifications) = channel();
@@ -107,7 +107,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
         }
     };
 
-    let group = find_group(process::getpid());
+    let group = process_group_of(process::getpid());
     let program = options.command[0].display();
     let started =
         start(&options.command).map_err(|error| Failure::usage(format!("cannot run {program}: {error}")))?;
@@ -241,7 +241,7 @@ impl Guard {
 
     fn note_signal(&mut self, number: c_int, recipient: Recipient) {
         // The group of a command that has just ended is not known.
-        if let Some(group) = self.command.map(find_group).filter(|group| *group >= 0) {
+        if let Some(group) = self.command.map(process_group_of).filter(|group| *group >= 0) {
             self.has_command_left_group = group != self.group;
         }
         self.arrivals.note(number, recipient, boot_ns());
@@ -296,8 +296,10 @@ impl Guard {
     /// because it may have paused its workers.
     fn wake_after(&self, number: c_int) {
         if STOP_SIGNALS.contains(&number) && self.command.is_some_and(is_stopped) {
-            let job =
-                find_descendants().into_iter().map(|it| it.pid).filter(|pid| find_group(*pid) == self.group);
+            let job = find_descendants()
+                .into_iter()
+                .map(|it| it.pid)
+                .filter(|pid| process_group_of(*pid) == self.group);
             send_to_all(Vec::from_iter(job.chain(self.command)).iter(), libc::SIGCONT);
         }
     }
@@ -323,7 +325,7 @@ impl Guard {
         let is_cleaning_up = |pid| {
             last_stop.is_some_and(|sent| {
                 let has_signal =
-                    interrupted.contains(&pid) || (sent.is_for_group && find_group(pid) == group);
+                    interrupted.contains(&pid) || (sent.is_for_group && process_group_of(pid) == group);
                 has_signal && !is_ignored_by(pid, sent.number)
             })
         };

@@ -179,7 +179,7 @@ fn wait_for_guard(mut guard: Child, ended: Option<CommandEnded>) -> Result<Endin
         (Some(ended), _) if status.success() => Ok(Ending::Command(ExitStatus::from_raw(ended.status))),
         (_, None) => Ok(Ending::Guard(to_exit_code(status))),
         // The guard handles these signals before it starts the command. So a signal for the whole group came even earlier.
-        (_, Some(number)) if signals::list_passed().contains(&number) => Ok(Ending::Command(status)),
+        (_, Some(number)) if signals::list_forwarded().contains(&number) => Ok(Ending::Command(status)),
         (_, Some(_)) => {
             let line = match kill_descendants() {
                 Ok(()) => format!("the command is killed, because its guard has ended with {status}"),

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A killed process needs time to free its memory.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A search can miss a process whose parent ends meanwhile.
-const VAIN_SEARCHES_MAX: usize = 20;
+const SEARCHES_WITHOUT_KILL_MAX: usize = 20;
 
 pub struct Process {
     pub pid: Pid,
@@ -185,7 +185,8 @@ pub fn kill_descendants() -> Result<(), Survivors> {
         let killed = descendants.iter().filter(|it| send_signal(it.pid, libc::SIGKILL)).count();
         searches_without_kill += usize::from(killed == 0);
         std::thread::sleep(POLL_INTERVAL);
-        let is_hopeless = searches_without_kill >= VAIN_SEARCHES_MAX || started.elapsed() > KILL_TIMEOUT;
+        let is_hopeless =
+            searches_without_kill >= SEARCHES_WITHOUT_KILL_MAX || started.elapsed() > KILL_TIMEOUT;
         if is_hopeless && has_children() {
             return Err(Survivors { processes: descendants });
         }
@@ -206,13 +207,13 @@ pub fn has_children() -> bool {
 /// Stops and returns the command and the descendants that share its process group. The guard of a nested `tercet lock` has another
 /// group, so its command is left out.
 pub fn stop_job(command: Pid) -> Vec<Pid> {
-    let group = find_group(command);
+    let group = process_group_of(command);
     send_signal(command, libc::SIGSTOP);
-    [vec![command], stop_below(command, |pid| find_group(pid) == group)].concat()
+    [vec![command], stop_below(command, |pid| process_group_of(pid) == group)].concat()
 }
 
 /// Zero: the process group belongs to another PID namespace.
-pub fn find_group(pid: Pid) -> libc::pid_t {
+pub fn process_group_of(pid: Pid) -> libc::pid_t {
     // SAFETY: the call takes no memory.
     unsafe { libc::getpgid(pid.as_raw_nonzero().get()) }
 }

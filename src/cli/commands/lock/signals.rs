@@ -24,7 +24,7 @@ pub const STOP_SIGNALS: [c_int; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 pub const KEYBOARD_SIGNALS: [c_int; 2] = [SIGINT, SIGQUIT];
 
 /// The signals that would end a process, except those that report its own faults.
-pub fn list_passed() -> Vec<c_int> {
+pub fn list_forwarded() -> Vec<c_int> {
     let mut signals = vec![SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGIO, SIGPWR, libc::SIGXCPU];
     signals.extend(STOP_SIGNALS);
     signals.extend(libc::SIGRTMIN()..=libc::SIGRTMAX());
@@ -80,7 +80,7 @@ impl Received {
     pub fn pass_on(guard: UnixStream) -> io::Result<Self> {
         warn_of_write_signals()?;
         let received = Self::default();
-        let passed = list_passed();
+        let passed = list_forwarded();
         let (of_keyboard, others): (Vec<c_int>, _) =
             passed.iter().partition(|it| KEYBOARD_SIGNALS.contains(it));
         let mut of_keyboard = SignalsInfo::<WithOrigin>::new(of_keyboard)?;

@@ -43,7 +43,7 @@ pub fn start(words: &[OsString]) -> io::Result<Started> {
     // `spawn` returns only when the command runs, and the guard must have left the session before. So another thread does that.
     let leaving = std::thread::spawn(move || leave_session(&to_command));
     let mut command = Command::new(&words[0]);
-    let handled = signals::list_passed();
+    let handled = signals::list_forwarded();
     // SAFETY: the closure only makes system calls, and allocates nothing.
     unsafe { command.pre_exec(move || fork_command(&to_guard, signals_out.as_raw_fd(), &handled)) };
     let parent = Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?);

@@ -16,7 +16,7 @@ use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
 use crate::log::layout::group_dir;
 use crate::log::{RealDisk, read_checkpoints, read_configuration};
-use crate::node::{ArchiveNeeds, NodeFailure, find_damage, find_gaps, visit_archive};
+use crate::node::{ArchiveNeeds, NodeFailure, find_damage, gaps_before, visit_archive};
 
 pub(super) struct Checked {
     files: u64,
@@ -58,7 +58,7 @@ impl Checked {
             files,
             bytes,
             damage,
-            gaps: find_gaps(&archive, needs.log_start(LogIndex(COUNTER_MAX))),
+            gaps: gaps_before(&archive, needs.log_start(LogIndex(COUNTER_MAX))),
         }))
     }
 
@@ -120,6 +120,6 @@ pub(super) fn export(
     warn_of_losses(&archive.rules().lost, span);
     visit_archive(&mut archive, span, take)?;
     check_gaps(&Vec::from_iter(
-        find_gaps(&archive, span.next).into_iter().filter(|gap| gap.next > span.first),
+        gaps_before(&archive, span.next).into_iter().filter(|gap| gap.next > span.first),
     ))
 }

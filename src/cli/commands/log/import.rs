@@ -21,7 +21,8 @@ use crate::entry::Span;
 use crate::log::layout::LOCK_NAME;
 use crate::log::{Disk, RealDisk, read_checkpoints, read_entries};
 use crate::node::{
-    self, ArchiveNeeds, Lineage, NO_NODE, NodeFailure, find_backup, find_gaps, log_options, read_first_stored,
+    self, ArchiveNeeds, Lineage, NO_NODE, NodeFailure, find_backup, gaps_before, log_options,
+    read_first_stored,
 };
 
 #[derive(Args)]
@@ -71,7 +72,7 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
         "imported the kept events of {}\n",
         counted(count, "offset", "offsets")
     ))?;
-    match find_gaps(&archive, needs.first_stored).first() {
+    match gaps_before(&archive, needs.first_stored).first() {
         None => Ok(ExitCode::SUCCESS),
         Some(Span { first, next }) => {
             let what =

@@ -11,7 +11,7 @@ use clap::Args;
 
 use self::notify::ServiceManager;
 use crate::Node;
-use crate::cli::args::node::{NodeOptions, find_mistake, settings};
+use crate::cli::args::node::{NodeOptions, explain_bad_dir_name, settings};
 use crate::cli::terminal::exit::Outcome;
 use crate::cli::terminal::interrupt::{exit_at_second, node_signals};
 use crate::cli::terminal::log_lines;
@@ -50,7 +50,7 @@ pub fn run<D: Disk + Clone + 'static>(
     }
     let settings = settings(&options.node)?;
     log_lines::set_format(settings.log_format, settings.node_id);
-    if let Some(mistake) = find_mistake(&settings.data_dir) {
+    if let Some(mistake) = explain_bad_dir_name(&settings.data_dir) {
         tracing::warn!("{mistake}");
     }
 

@@ -37,7 +37,7 @@ impl Source {
         };
 
         let mut warnings = Vec::new();
-        let end = cluster.find_read_end(&until, &mut warnings)?;
+        let end = cluster.resolve_read_end(&until, &mut warnings)?;
         print_warnings(&warnings);
         let ignored = options.from.as_ref().filter(|_| cluster.consumer_status(name).is_ok());
         let consumer = cluster.open_consumer(name, options.share, &read)?;

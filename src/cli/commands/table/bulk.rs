@@ -22,7 +22,7 @@ use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::client::check_table_name;
-use crate::entry::{LATER_PREFIX, find_target};
+use crate::entry::{LATER_PREFIX, target_topic};
 use crate::{Cluster, Table};
 
 /// `export` prints its lines in pieces of about this size.
@@ -66,7 +66,7 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
         let line = format!("the table '{name}' has no such rows; `tercet table list` shows all tables");
         return Err(Failure::new(FAILED, line));
     }
-    if find_target(name).is_some() {
+    if target_topic(name).is_some() {
         sort_timers(&mut rows);
         output::print_stderr(MOVING_TIMERS);
     }
@@ -88,7 +88,7 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
 fn open_rows(options: &ImportOptions) -> Result<Box<dyn Read + Send>, Failure> {
     let ImportOptions { table, input, .. } = options;
     check_table_name(table)?;
-    match (find_target(table), options.timers) {
+    match (target_topic(table), options.timers) {
         (Some(topic), false) => Err(Failure::usage(format!(
             "'{table}' has the timers of '{topic}', so each imported one would fire here and in the original; to move them, add --timers"
         ))),

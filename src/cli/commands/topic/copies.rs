@@ -23,8 +23,8 @@ use crate::cli::terminal::output::print_stderr;
 use crate::client::ArchiveState;
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX,
-    LETTER_OFFSET_ATTRIBUTE, NEVER, RowChange, Span, TIMERS_PRODUCER, check_key, consumer_of,
-    find_key_of_timer, find_target, partition_of, split_partition, validate_topic,
+    LETTER_OFFSET_ATTRIBUTE, NEVER, RowChange, Span, TIMERS_PRODUCER, check_key, consumer_of, key_of_timer,
+    partition_of, split_partition, target_topic, validate_topic,
 };
 use crate::metrics::names;
 use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -122,7 +122,7 @@ fn parse_offset(digits: &[u8]) -> Option<u64> {
 }
 
 /// The dead letter from which `consumer retry` has published this event.
-fn find_letter(event: &StoredEvent<'_>) -> Option<u64> {
+fn source_letter_of(event: &StoredEvent<'_>) -> Option<u64> {
     event.attributes.get(DEAD_LETTER_ATTRIBUTE).and_then(parse_offset)
 }
 
@@ -153,7 +153,7 @@ struct CandidateLetter {
 
 /// The stored events that an erasure would delete.
 #[derive(Default)]
-pub struct Doomed {
+pub struct EventsToErase {
     pub count: u64,
     /// The earliest and the latest time at which such an event was written.
     pub first_unix_ns: u64,
@@ -179,7 +179,7 @@ fn find_timer_of_offset(
     cluster: &Cluster,
     table: &str,
     offset: u64,
-    to_erase: &mut Doomed,
+    to_erase: &mut EventsToErase,
 ) -> Result<(), Error> {
     let mut rows = BTreeSet::new();
     let mut wanted_row = offset;
@@ -201,7 +201,12 @@ fn find_timer_of_offset(
 }
 
 /// A timer gets a further row each time that it is moved. Adds those with the name and the body of this row.
-fn find_moved_rows(cluster: &Cluster, table: &str, own_row: u64, to_erase: &mut Doomed) -> Result<(), Error> {
+fn add_moved_rows(
+    cluster: &Cluster,
+    table: &str,
+    own_row: u64,
+    to_erase: &mut EventsToErase,
+) -> Result<(), Error> {
     let row = Target { topic: table, erased: Erased::Offset(Offset(own_row)) };
     let Some(Content { key: name, body }) = row.find_event(cluster, to_content)? else { return Ok(()) };
     let mut moved = Vec::new();
@@ -298,8 +303,8 @@ impl Target<'_> {
     }
 
     /// Counts the target's stored events from the offset `first` on.
-    pub fn find_events(&self, cluster: &Cluster, first: Offset) -> Result<Doomed, Error> {
-        let mut to_erase = Doomed::default();
+    pub fn find_events(&self, cluster: &Cluster, first: Offset) -> Result<EventsToErase, Error> {
+        let mut to_erase = EventsToErase::default();
         match self.count_events(cluster, first, &mut to_erase) {
             Err(error @ (Error::Trimmed { .. } | Error::ReadFailed { .. } | Error::NoProgress { .. })) => {
                 to_erase.unreadable = Some(error);
@@ -309,7 +314,12 @@ impl Target<'_> {
         Ok(to_erase)
     }
 
-    fn count_events(&self, cluster: &Cluster, first: Offset, to_erase: &mut Doomed) -> Result<(), Error> {
+    fn count_events(
+        &self,
+        cluster: &Cluster,
+        first: Offset,
+        to_erase: &mut EventsToErase,
+    ) -> Result<(), Error> {
         let Span { first: own_first, next } = self.span();
         visit_stored(cluster, self.topic, Span::new(first.max(own_first), next), |event| {
             if self.is_event(event) {
@@ -322,14 +332,14 @@ impl Target<'_> {
             Some(offset) => {
                 find_timer_of_offset(cluster, &table, offset, to_erase)?;
                 match to_erase.timer_rows.first().copied() {
-                    Some(row) => find_moved_rows(cluster, &table, row, to_erase)?,
+                    Some(row) => add_moved_rows(cluster, &table, row, to_erase)?,
                     None => self.find_similar_rows(cluster, &table, to_erase)?,
                 }
             }
             None => visit_stored(cluster, &table, WHOLE_LOG, |row| {
                 // Without a key, the delete of a timer that has fired contains nothing of the event.
                 let is_empty = row.producer == TIMERS_PRODUCER && matches!(self.erased, Erased::All);
-                if !is_empty && self.matches(find_key_of_timer(row.attributes), None) {
+                if !is_empty && self.matches(key_of_timer(row.attributes), None) {
                     to_erase.timer_rows.push(row.offset);
                 }
             })?,
@@ -338,7 +348,12 @@ impl Target<'_> {
     }
 
     /// Only the delete of a timer links its event to its row. If that is deleted or erased, the body is the only hint.
-    fn find_similar_rows(&self, cluster: &Cluster, table: &str, to_erase: &mut Doomed) -> Result<(), Error> {
+    fn find_similar_rows(
+        &self,
+        cluster: &Cluster,
+        table: &str,
+        to_erase: &mut EventsToErase,
+    ) -> Result<(), Error> {
         let delayed_body =
             |event: &StoredEvent<'_>| (event.producer == TIMERS_PRODUCER).then(|| event.body.to_vec());
         to_erase.unlinked_body = self.find_event(cluster, delayed_body)?.flatten();
@@ -355,7 +370,7 @@ impl Target<'_> {
         &self,
         cluster: &Cluster,
         late: Span,
-        to_erase: &mut Doomed,
+        to_erase: &mut EventsToErase,
     ) -> Result<u64, Error> {
         let first = to_erase.last_offsets.values().map(|last| last + 1).fold(late.first.0, u64::max);
         let counted = to_erase.count;
@@ -370,7 +385,7 @@ impl Target<'_> {
     }
 
     /// The names of the timers that will publish such an event.
-    pub fn find_timers(&self, cluster: &Cluster, to_erase: &Doomed) -> Result<Vec<String>, Error> {
+    pub fn find_timers(&self, cluster: &Cluster, to_erase: &EventsToErase) -> Result<Vec<String>, Error> {
         let can_have_timers = self.timer_table().is_some() && !self.topic.starts_with(LATER_PREFIX);
         if !can_have_timers {
             return Ok(Vec::new());
@@ -386,9 +401,9 @@ impl Target<'_> {
     pub fn find_dead_letters(
         &self,
         cluster: &Cluster,
-        to_erase: &Doomed,
+        to_erase: &EventsToErase,
     ) -> Result<BTreeMap<String, Vec<u64>>, Error> {
-        let retried_from = self.find_event(cluster, find_letter)?.flatten();
+        let retried_from = self.find_event(cluster, source_letter_of)?.flatten();
         // Other consumers can have letters of the same original, and retention may have deleted all that links them.
         let retried = retried_from.and(self.find_event(cluster, to_content)?);
         let has_same_original = |letter: &StoredEvent<'_>| {
@@ -405,7 +420,7 @@ impl Target<'_> {
                     || self.is_in_letter(letter, to_erase)
                 {
                     candidates.insert(letter.offset, CandidateLetter { topic: topic.clone(), earlier: None });
-                } else if let Some(earlier) = find_letter(letter).filter(|_| topic != self.topic) {
+                } else if let Some(earlier) = source_letter_of(letter).filter(|_| topic != self.topic) {
                     candidates.insert(
                         letter.offset,
                         CandidateLetter { topic: topic.clone(), earlier: Some(earlier) },
@@ -428,7 +443,7 @@ impl Target<'_> {
 
     /// The dead letter of a dead letter names several events, each by its topic and then its offset. A consumer of a table of
     /// timers can also give up the row in which the event waits.
-    fn is_in_letter(&self, letter: &StoredEvent<'_>, to_erase: &Doomed) -> bool {
+    fn is_in_letter(&self, letter: &StoredEvent<'_>, to_erase: &EventsToErase) -> bool {
         let error = letter.attributes.get("tercet.error").unwrap_or_default();
         let dropped_key = self.long_key().filter(|_| error.starts_with(b"[attributes that did not fit"));
         let key = letter.attributes.get(KEY_ATTRIBUTE).or(dropped_key);
@@ -437,7 +452,7 @@ impl Target<'_> {
             let offset =
                 find_attribute(letter.attributes().skip(at), LETTER_OFFSET_ATTRIBUTE).and_then(parse_offset);
             if topic.strip_prefix(LATER_PREFIX.as_bytes()) == Some(self.topic.as_bytes()) {
-                let key = find_key_of_timer(letter.attributes).or(dropped_key);
+                let key = key_of_timer(letter.attributes).or(dropped_key);
                 return self.matches(key, offset)
                     || offset.is_some_and(|row| to_erase.timer_rows.contains(&row))
                     || to_erase.unlinked_body.as_deref() == Some(letter.body);
@@ -460,14 +475,14 @@ impl Target<'_> {
         // The event or its dead letter may be gone. So either one shows the copies.
         let erased = self.find_event(cluster, |event| NamedEvent {
             content: to_content(event),
-            is_copy: find_letter(event).is_some(),
+            is_copy: source_letter_of(event).is_some(),
         })?;
         // Copies follow their original.
         let is_original = matches!(erased, Some(NamedEvent { is_copy: false, .. }));
         let span = if is_original { Span::new(self.span().first, NEVER) } else { WHOLE_LOG };
         let untraced_after = self.erased_offset().filter(|_| erased.is_none());
         visit_stored(cluster, self.topic, span, |event| {
-            let letter = find_letter(event);
+            let letter = source_letter_of(event);
             let is_linked = letter.is_some_and(|letter| letters.values().flatten().any(|it| *it == letter));
             let is_equal = erased.as_ref().is_some_and(|NamedEvent { content, is_copy }| {
                 (*is_copy || letter.is_some()) && *content == to_content(event)
@@ -499,12 +514,12 @@ impl Target<'_> {
 
 /// The consumers of a topic that have not reached this offset.
 pub fn find_consumers_before(cluster: &Cluster, topic: &str, end: Offset) -> Result<BTreeSet<String>, Error> {
-    let consumers = cluster.find_consumers_of(topic)?.into_iter();
+    let consumers = cluster.list_consumers_of(topic)?.into_iter();
     let behind = consumers.filter(|consumer| consumer.position.is_some_and(|position| position < end.0));
     Ok(behind.map(|consumer| consumer_of(&consumer.name).to_owned()).collect())
 }
 
-impl Doomed {
+impl EventsToErase {
     fn add(&mut self, event: &StoredEvent<'_>) {
         if self.count == 0 || event.written_unix_ns < self.first_unix_ns {
             self.first_unix_ns = event.written_unix_ns;
@@ -523,7 +538,7 @@ impl Doomed {
 
     /// Timers and dead letters are themselves copies, and their events are in other topics.
     pub fn explain_other_topics(&self, topic: &str) -> Option<String> {
-        if let Some(target) = find_target(topic) {
+        if let Some(target) = target_topic(topic) {
             let mut text =
                 format!("events that these timers have published stay until you erase them in '{target}'");
             if !self.published.is_empty() {
@@ -562,7 +577,7 @@ impl Doomed {
         if self.count == 0 && self.unreadable.is_none() {
             return Ok(names);
         }
-        for consumer in cluster.find_consumers_of(topic)? {
+        for consumer in cluster.list_consumers_of(topic)? {
             let last = match split_partition(&consumer.name) {
                 // Any event that the command could not read may be erased.
                 _ if self.unreadable.is_some() => cluster.last_offset()?,

@@ -20,8 +20,8 @@ use clap::Args;
 use serde_json::json;
 
 use super::copies::{
-    Doomed, Retried, Target, find_consumers_before, is_cluster_old, list_all, list_names, warn_if_limited,
-    warn_if_undecided,
+    EventsToErase, Retried, Target, find_consumers_before, is_cluster_old, list_all, list_names,
+    warn_if_limited, warn_if_undecided,
 };
 use crate::archive::{Erased, incomplete};
 use crate::base::ids::Offset;
@@ -105,7 +105,7 @@ fn quote(name: impl AsRef<str>) -> String {
 }
 
 impl Rows {
-    fn find(cluster: &Cluster, target: Target<'_>, to_erase: &Doomed) -> Self {
+    fn find(cluster: &Cluster, target: Target<'_>, to_erase: &EventsToErase) -> Self {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
         let timers = target.find_timers(cluster, to_erase);
         let has_table_row = target.has_table_row(cluster);
@@ -136,7 +136,7 @@ impl Rows {
 }
 
 impl Affected {
-    fn find(cluster: &Cluster, target: Target<'_>, to_erase: &Doomed) -> Self {
+    fn find(cluster: &Cluster, target: Target<'_>, to_erase: &EventsToErase) -> Self {
         let cluster = &cluster.clone().with_timeout(SEARCH_TIMEOUT.min(cluster.timeout));
         let dead_letters = default_with_warning(
             "dead letters with such an event",
@@ -164,7 +164,13 @@ impl Affected {
     }
 
     /// An erasure takes all events up to its own place in the log, also those that were written after they were counted.
-    fn add_late_events(&mut self, cluster: &Cluster, target: Target<'_>, late: Span, to_erase: &mut Doomed) {
+    fn add_late_events(
+        &mut self,
+        cluster: &Cluster,
+        target: Target<'_>,
+        late: Span,
+        to_erase: &mut EventsToErase,
+    ) {
         let what = "the events that were written while this command ran, which are erased too";
         let count = default_with_warning(what, target.count_late_events(cluster, late, to_erase));
         if count > 0 {
@@ -253,7 +259,7 @@ impl Target<'_> {
     fn erase(
         &self,
         cluster: &Cluster,
-        to_erase: &Doomed,
+        to_erase: &EventsToErase,
         affected: &mut Affected,
     ) -> Result<ArchiveState, Error> {
         // The nodes find a timer's row by its key, but not by the offset of its event. This erasure comes first, so it ends first.
@@ -349,7 +355,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
     }
 
     // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
-    let may_have_copies = earlier.is_some() || !find_holders(&state, None).is_empty();
+    let may_have_copies = earlier.is_some() || !list_nodes_with_copies(&state, None).is_empty();
     if *yes && (to_erase.may_exist() || may_have_copies) {
         let erased = target.erase(cluster, &to_erase, &mut affected);
         state = erased.inspect_err(|error| warn_if_undecided(error, &to_erase.describe(topic)))?;
@@ -406,7 +412,7 @@ fn report(
     options: &EraseOptions,
     state: &ArchiveState,
     target: Target<'_>,
-    to_erase: &Doomed,
+    to_erase: &EventsToErase,
     affected: &Affected,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
@@ -417,7 +423,7 @@ fn report(
         has_earlier_row || erasure.map_or(Ok(false), |erasure| is_incomplete(cluster, state, &erasure))?;
     let holders = match is_incomplete || affected.rows.may_exist() {
         true => Vec::from_iter(state.members.iter().map(|member| member.node.0)),
-        false => find_holders(state, erasure),
+        false => list_nodes_with_copies(state, erasure),
     };
     if let Some(erasure) = erasure.filter(|_| holders.is_empty() && options.offset.is_none()) {
         note_later_deletions(&erasure, state);
@@ -486,7 +492,7 @@ fn note_later_deletions(erasure: &Erasure, state: &ArchiveState) {
 }
 
 /// The members that may have a copy. A member that has not reported counts.
-fn find_holders(state: &ArchiveState, erasure: Option<Erasure>) -> Vec<u16> {
+fn list_nodes_with_copies(state: &ArchiveState, erasure: Option<Erasure>) -> Vec<u16> {
     let is_clean = |report: &ArchiveReport, erasure: &Erasure| {
         report.first_stored >= erasure.before && report.clean_index >= erasure.since
     };

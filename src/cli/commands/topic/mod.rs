@@ -75,7 +75,7 @@ fn list(
         rows[0].extend(["KEPT FOR", "ARCHIVED"].map(str::to_owned));
         for (row, topic) in rows[1..].iter_mut().zip(&topics) {
             let kept = state
-                .find_age_ns(&topic.name)
+                .effective_age_ns(&topic.name)
                 .map(|age_ns| [keep::describe_age(age_ns), show_bytes(topic.archived_bytes)]);
             row.extend(kept.unwrap_or_else(|| ["-"; 2].map(str::to_owned)));
         }

@@ -103,7 +103,7 @@ impl Deleted {
         let takes_over = !is_cluster_old(cluster, state);
         let has_events =
             |other: &&KeepRule| takes_over || other.keeping.first_offset <= rule.keeping.first_offset;
-        let find_new_age_ns = |topic: &str| {
+        let new_age_ns_of = |topic: &str| {
             let others =
                 state.rules.rules.iter().filter(|other| other.pattern != rule.pattern && !other.is_remnant());
             others
@@ -117,7 +117,7 @@ impl Deleted {
         let mut by_age: BTreeMap<u64, BTreeMap<String, TopicRow>> = BTreeMap::new();
         for topic in cluster.topics(filter)?.into_iter().filter(|topic| rule.matches(&topic.name)) {
             let row = to_row(&topic);
-            by_age.entry(find_new_age_ns(&topic.name)).or_default().insert(topic.name, row);
+            by_age.entry(new_age_ns_of(&topic.name)).or_default().insert(topic.name, row);
         }
 
         // Topics with the age 0 have no rule left, and lose all events. Topics with a shorter age lose their older events.

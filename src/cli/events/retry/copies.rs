@@ -34,7 +34,7 @@ pub(super) struct Copies {
 
 impl Copies {
     /// If the search has missed a copy with one of these sequences, its letter precedes the returned offset. Zero: no copy is missing.
-    pub(super) fn find_doubt(&self, sequences: std::ops::Range<u64>) -> u64 {
+    pub(super) fn doubt_before_for(&self, sequences: std::ops::Range<u64>) -> u64 {
         let last_missing = sequences.rev().find(|sequence| !self.by_sequence.contains_key(sequence));
         let Some(missing) = last_missing else { return 0 };
         // The missing copy precedes the next copy, and a letter always precedes its copy.

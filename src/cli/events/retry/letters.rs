@@ -12,7 +12,7 @@ use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, find_key_of_timer, find_target, validate_topic,
+    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, key_of_timer, target_topic, validate_topic,
 };
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 
@@ -80,7 +80,7 @@ impl Letters {
     }
 
     /// Reads the letters that were written since the last read.
-    pub(super) fn read_on(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+    pub(super) fn read_newer(&mut self, cluster: &Cluster) -> Result<(), Failure> {
         let last = cluster.last_offset()?.unwrap_or(0);
         if last >= self.offsets.end {
             let subscriber = cluster.subscribe(StartAt::Offset(self.offsets.end), &self.topic)?;
@@ -112,9 +112,8 @@ impl Letters {
         let event_offset = Offset(event.min(offset));
         let mut is_event_erased = erasures.is_erased(topic, event_offset, key)?;
         // The row of a timer is erased with its delayed event.
-        if let Some(target) = find_target(topic).filter(|_| is_event_erased == Some(false)) {
-            is_event_erased =
-                erasures.is_erased(target, event_offset, find_key_of_timer(letter.attributes))?;
+        if let Some(target) = target_topic(topic).filter(|_| is_event_erased == Some(false)) {
+            is_event_erased = erasures.is_erased(target, event_offset, key_of_timer(letter.attributes))?;
         }
 
         let found = Letter {

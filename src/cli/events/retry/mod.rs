@@ -81,7 +81,7 @@ fn publish(cluster: &Cluster, name: &str, letters: &mut Letters) -> Result<Retri
     let producer = format!("{name}{RETRY_SUFFIX}");
     let mut publisher = cluster.publisher(&producer)?;
     // An earlier command may have published newer letters until now.
-    letters.read_on(cluster)?;
+    letters.read_newer(cluster)?;
     let result = publish_missing(cluster, &producer, &mut publisher, letters);
     publisher.abandon();
     result.map_err(|failure| {
@@ -97,7 +97,7 @@ fn publish_missing(
     letters: &Letters,
 ) -> Result<Retried, Failure> {
     let mut record = Record::read(cluster, producer, publisher)?;
-    let mut progress = find_progress(cluster, &mut record, letters, publisher.next_sequence())?;
+    let mut progress = compute_progress(cluster, &mut record, letters, publisher.next_sequence())?;
     let (before, mut missing): (Vec<_>, Vec<_>) =
         letters.choose().into_iter().partition(|letter| progress.published.contains(&letter.event));
 
@@ -133,14 +133,14 @@ fn publish_missing(
 }
 
 /// What the producer has published before `next_sequence`.
-fn find_progress(
+fn compute_progress(
     cluster: &Cluster,
     record: &mut Record<'_>,
     letters: &Letters,
     next_sequence: u64,
 ) -> Result<Progress, Failure> {
     if record.explains(next_sequence) {
-        return Ok(record.find_progress(letters, None));
+        return Ok(record.compute_progress(letters, None));
     }
     let search = |topics: &str| copies::search(cluster, record.producer(), next_sequence, letters, topics);
     let copies = match search(&letters::cover_topics(letters.all())) {
@@ -152,7 +152,7 @@ fn find_progress(
         }
         copies => copies?,
     };
-    Ok(record.find_progress(letters, Some(&copies)))
+    Ok(record.compute_progress(letters, Some(&copies)))
 }
 
 /// Publishes exactly these letters, in their order, because the record has promised their sequences.

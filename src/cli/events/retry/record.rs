@@ -241,7 +241,7 @@ impl<'a> Record<'a> {
     }
 
     /// Computes what earlier commands have published. This needs the copies, unless the record [explains](Self::explains) all sequences.
-    pub(super) fn find_progress(&self, letters: &Letters, copies: Option<&Copies>) -> Progress {
+    pub(super) fn compute_progress(&self, letters: &Letters, copies: Option<&Copies>) -> Progress {
         let mut progress = Progress::default();
         for fact in &self.facts {
             match *fact {
@@ -265,11 +265,11 @@ impl<'a> Record<'a> {
             progress.add_deleted_letters(state.batch, letters);
         }
         if let Some(state) = self.latest_state().filter(|state| !self.has_all_facts(*state)) {
-            progress.add_doubt(copies.find_doubt(1..state.sequence));
+            progress.add_doubt(copies.doubt_before_for(1..state.sequence));
         }
         let first_unexplained =
             self.latest_state().map_or(1, |state| progress.add_batch(state, letters, copies));
-        progress.add_doubt(copies.find_doubt(first_unexplained..copies.next_sequence));
+        progress.add_doubt(copies.doubt_before_for(first_unexplained..copies.next_sequence));
         progress
     }
 
@@ -289,7 +289,7 @@ impl<'a> Record<'a> {
         let mut facts = BTreeSet::new();
         let mut link = CHAIN_END;
         // A command changes the first series most often, and no other fact links to that one.
-        for letters in find_done(letters, progress).into_iter().rev() {
+        for letters in list_done_batches(letters, progress).into_iter().rev() {
             let done = Fact::Done { letters, link };
             link = done.checksum();
             facts.insert(done);
@@ -391,14 +391,14 @@ impl Progress {
         let certain = sent.saturating_sub(gone);
         self.published.extend(stored.iter().take(certain).map(|letter| letter.event));
         if let Some(last_possible) = stored.iter().take(sent).skip(certain).next_back() {
-            self.add_doubt(copies.find_doubt(sequences.clone()).min(last_possible.offset + 1));
+            self.add_doubt(copies.doubt_before_for(sequences.clone()).min(last_possible.offset + 1));
         }
         sequences.end
     }
 }
 
 /// Each series of letters whose events are published.
-fn find_done(letters: &Letters, progress: &Progress) -> Vec<Batch> {
+fn list_done_batches(letters: &Letters, progress: &Progress) -> Vec<Batch> {
     let is_done = |letter: &Letter| progress.published.contains(&letter.event);
     let all: Vec<_> = letters.within(letters.offsets.clone()).collect();
     let series = all.chunk_by(|one, next| is_done(one) == is_done(next));
@@ -461,7 +461,7 @@ mod tests {
         let facts = facts.iter().copied().collect();
         let record =
             Record { cluster: &cluster, producer: "", producer_id: 1, epoch: 9, facts, refusal: None };
-        let progress = record.find_progress(&Letters { by_offset, ..Letters::default() }, Some(&copies));
+        let progress = record.compute_progress(&Letters { by_offset, ..Letters::default() }, Some(&copies));
         (progress.published.into_iter().collect(), progress.doubt_before)
     }
 

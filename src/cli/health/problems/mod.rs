@@ -162,7 +162,7 @@ impl<'a> ClusterView<'a> {
     fn check(&self, (server, answer): &Row) -> Vec<Problem> {
         let (node_id, findings) = match answer {
             Ok(status) => (Some(status.node_id), self.check_node(status)),
-            Err(error) => (None, vec![explain_silence(error)]),
+            Err(error) => (None, vec![explain_missing_answer(error)]),
         };
         let problem = |Finding { note, advice, playbook }| Problem {
             server: server.clone(),
@@ -179,7 +179,7 @@ impl<'a> ClusterView<'a> {
             return vec![exclusion];
         }
         let mut found = Vec::new();
-        found.extend(self.check_twin(status));
+        found.extend(self.check_duplicate_process(status));
         found.extend(check_disk(status));
         found.extend(check_security(status));
         found.extend(check_service(status, &self.answers));
@@ -245,7 +245,7 @@ impl<'a> ClusterView<'a> {
         }
 
         let leads_alone = status.role == NodeRole::Leader && status.peers.is_empty();
-        if leads_alone && self.leader != Some(status) && self.check_twin(status).is_none() {
+        if leads_alone && self.leader != Some(status) && self.check_duplicate_process(status).is_none() {
             let advice = format!(
                 "If it belongs to the cluster of the others, stop it, and keep its data directory. Format another one with `tercet \
                  format --join`, start the node with it, and run `tercet member replace --servers LIST --node {id}`"
@@ -269,7 +269,7 @@ impl<'a> ClusterView<'a> {
         })
     }
 
-    fn check_twin(&self, status: &NodeStatus) -> Option<Finding> {
+    fn check_duplicate_process(&self, status: &NodeStatus) -> Option<Finding> {
         let process = |node: &NodeStatus| counter(node, names::PROCESS_NONCE);
         self.answers
             .iter()
@@ -600,7 +600,7 @@ fn describe_dial_error(code: u64) -> &'static str {
 }
 
 /// Why a node did not answer.
-fn explain_silence(error: &Error) -> Finding {
+fn explain_missing_answer(error: &Error) -> Finding {
     let died = "a-node-died.md";
     let advice = "Check whether its process is paused or overloaded, or its machine down";
     let no_answer = || finding("no answer", advice, died);

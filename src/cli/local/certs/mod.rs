@@ -16,7 +16,7 @@ use rcgen::KeyPair;
 use self::issue::{Certificate, create_ca, create_key, is_complete, issue};
 pub use self::issue::{DAY, Holder};
 use crate::base::pem::separate_sections;
-use crate::cli::args::node::find_mistake;
+use crate::cli::args::node::explain_bad_dir_name;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output;
 
@@ -41,7 +41,7 @@ pub fn create(
     lifetime: Duration,
     renew: bool,
 ) -> Result<Vec<CertificateFile>, Failure> {
-    if let Some(mistake) = find_mistake(dir) {
+    if let Some(mistake) = explain_bad_dir_name(dir) {
         return Err(Failure::usage(mistake));
     }
     fs::create_dir_all(dir)

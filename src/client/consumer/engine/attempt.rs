@@ -11,11 +11,11 @@ use std::time::Duration;
 use super::{Engine, Mode, REPEATED_EVENTS_MAX, Takeover};
 use crate::base::ids::Offset;
 use crate::client::consumer::advances::Advances;
-use crate::client::consumer::attempts::{Attempts, Care};
 use crate::client::consumer::leader_queue::Deadline;
 use crate::client::consumer::outputs::{Outputs, is_dead_letter_topic};
 use crate::client::consumer::partitions::{Failure, Progress, State};
 use crate::client::consumer::readers::{Found, Readers};
+use crate::client::consumer::retry_policy::{Attempts, CrashCounting};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::subscriber::{KeptEvent, StoredEvent};
@@ -229,7 +229,7 @@ impl Engine {
 
     /// How this event is counted if it kills the program. Only the first events after an opening can have killed the last program,
     /// because the stored position is never much older.
-    pub(super) fn crash_counting(&self, partition: usize, offset: Offset) -> Care {
+    pub(super) fn crash_counting(&self, partition: usize, offset: Offset) -> CrashCounting {
         let size = self
             .size
             .filter(|size| self.done_since_opening.saturating_sub(REPEATED_EVENTS_MAX) < size.events_max);
@@ -237,17 +237,19 @@ impl Engine {
             let inherited = self.partitions.inherited(partition, offset, self.leader.last_turn_ns())?;
             Some(self.policy.with_count(inherited).crash_counting(size.wait.is_some()))
         };
-        size.and_then(crash_counting).unwrap_or(Care::None)
+        size.and_then(crash_counting).unwrap_or(CrashCounting::None)
     }
 
     /// Whether the event needs an attempt of its own.
     fn is_suspect(&self, Found { partition, offset, .. }: Found) -> bool {
         match (self.crash_counting(partition, offset), self.attempts(partition)) {
-            (Care::Mark(mark), attempts) => {
+            (CrashCounting::Mark(mark), attempts) => {
                 attempts.count() >= mark || self.partitions.failure(partition).is_some()
             }
-            (Care::None, attempts) => attempts.count() > 0 || self.partitions.failure(partition).is_some(),
-            (Care::OneByOne, _) => true,
+            (CrashCounting::None, attempts) => {
+                attempts.count() > 0 || self.partitions.failure(partition).is_some()
+            }
+            (CrashCounting::OneByOne, _) => true,
         }
     }
 
@@ -280,8 +282,12 @@ impl Engine {
         let requested = self.partitions.requested(partition);
         let with_this_attempt = || Progress { position: offset, attempts: attempts.next() };
         match self.crash_counting(partition, offset) {
-            Care::OneByOne if requested != with_this_attempt() => self.store(partition, attempts.next()),
-            Care::Mark(mark) if requested.attempts < mark || !self.partitions.is_marked(partition) => {
+            CrashCounting::OneByOne if requested != with_this_attempt() => {
+                self.store(partition, attempts.next())
+            }
+            CrashCounting::Mark(mark)
+                if requested.attempts < mark || !self.partitions.is_marked(partition) =>
+            {
                 let open = self.partitions.all_in(State::Open);
                 self.store_each(open);
                 // A `flush` removes the marks. If the next one is lost, the next program begins nearer to the bad event.

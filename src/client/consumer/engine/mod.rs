@@ -7,7 +7,7 @@
 //! The files of this folder all change the one [`Engine`], under the lock of `background.rs`.
 
 mod attempt;
-mod find;
+mod next_event;
 mod opening;
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use self::attempt::Held;
 pub(super) use self::attempt::Size;
-use super::attempts::{Attempts, Care, Search};
 use super::leader_queue::{Deadline, LeaderQueue};
 use super::outputs::Outputs;
 use super::partitions::{CrashWindow, Partitions, Progress, State};
 use super::pending::{PendingPosition, describe_early_end};
 use super::readers::Readers;
 use super::reports::Reports;
+use super::retry_policy::{Attempts, CrashCounting, Search};
 use super::worker::{ChangeCounts, Worker};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
@@ -439,8 +439,8 @@ impl Engine {
     /// The attempts to store while the program works.
     fn marked_attempts(&self, partition: usize) -> u32 {
         match self.crash_counting(partition, self.partitions.position(partition)) {
-            Care::Mark(mark) => self.partitions.attempts(partition).max(mark),
-            Care::None | Care::OneByOne => self.partitions.attempts(partition),
+            CrashCounting::Mark(mark) => self.partitions.attempts(partition).max(mark),
+            CrashCounting::None | CrashCounting::OneByOne => self.partitions.attempts(partition),
         }
     }
 

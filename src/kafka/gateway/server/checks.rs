@@ -7,14 +7,14 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use crate::kafka::gateway::brokers::Brokers;
-use crate::kafka::gateway::pauses::PATIENCE;
+use crate::kafka::gateway::pauses::CLIENT_TIMEOUT_MIN;
 use crate::kafka::wire::{Api, Header};
 
 /// The client id of the checks. They need no TLS, because the certificate of another gateway can have any CA.
 pub const CHECK_CLIENT_ID: &str = "tercet-gateway";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A gateway that loses its clients to another one must have paused long enough to notice that.
-const CHECK_TIMEOUT: Duration = PATIENCE.saturating_add(Duration::from_millis(500));
+const CHECK_TIMEOUT: Duration = CLIENT_TIMEOUT_MIN.saturating_add(Duration::from_millis(500));
 const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// Checks another gateway for ever.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::socket::ListenCert;
-use super::log::warn;
+use super::warnings::warn;
 use super::{BadOptions, Gateway};
 use crate::http::HttpServer;
 
@@ -66,7 +66,9 @@ pub fn serve(
         server.repeat("kafka-tick", TICK_INTERVAL, |it| it.gateway.note_running(it.gateway.cluster.now()))?;
         server.repeat("kafka-tidy", MAINTENANCE_INTERVAL, Server::maintain)?;
         if gateway.allows_publish {
-            server.repeat("kafka-names", TICK_INTERVAL, |it| it.gateway.producers.make_room(&it.gateway))?;
+            server.repeat("kafka-names", TICK_INTERVAL, |it| {
+                it.gateway.producers.delete_idle_if_nearly_full(&it.gateway)
+            })?;
         }
         server.repeat("kafka-advance", ADVANCE_INTERVAL, move |it| {
             it.gateway.advance_groups();

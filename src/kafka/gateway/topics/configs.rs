@@ -14,7 +14,7 @@ use crate::entry::FOREVER_NS;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::{TopicSettings, is_changelog};
-use crate::kafka::gateway::log::{shown, warn};
+use crate::kafka::gateway::warnings::{shown, warn};
 use crate::kafka::wire::response::{Config, Configs};
 use crate::kafka::wire::{Code, ConfigChanges, ConfigQuery, Operation, Refusal};
 
@@ -56,7 +56,7 @@ fn fixed(name: &'static str, value: impl Into<String>) -> Config {
 fn describe_topic(gateway: &Gateway, account: &Account, topic: &str) -> Configs {
     let lookup = Lookup::new(account, &[topic])?;
     lookup.check_known(gateway, topic, is_changelog(topic))?;
-    let settings = lookup.find_created(topic)?.unwrap_or_default().settings;
+    let settings = lookup.read_created(topic)?.unwrap_or_default().settings;
     let mut all = list_configs(&settings, Retention::read(account, topic)?);
     for config in all.iter_mut().filter(|config| CHANGEABLE.contains(&config.name)) {
         config.is_read_only = !gateway.allows_keep;
@@ -69,8 +69,10 @@ fn list_configs(settings: &TopicSettings, retention: Retention) -> Vec<Config> {
     let retention = retention.now();
     // An operator can have stopped its rule, or turned on retention.
     let applies = settings::check(settings).is_ok() && (retention.meets(settings) || !retention.is_known);
-    let mut all =
-        vec![fixed(CLEANUP_POLICY, if applies { settings::find_policy(settings) } else { DEFAULT_POLICY })];
+    let mut all = vec![fixed(
+        CLEANUP_POLICY,
+        if applies { settings::cleanup_policy(settings) } else { DEFAULT_POLICY },
+    )];
     all.extend(TOPIC_CONFIGS.map(|(name, value)| fixed(name, value)));
     if retention.is_known {
         let to_text = |limit: Option<u64>| limit.map_or_else(|| "-1".to_owned(), |limit| limit.to_string());
@@ -115,7 +117,7 @@ fn alter_topic(
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
     lookup.check_known(gateway, topic, is_changelog(topic))?;
-    let mut old = lookup.find_created(topic)?.unwrap_or_default();
+    let mut old = lookup.read_created(topic)?.unwrap_or_default();
     let retention = Retention::read(account, topic)?;
     // A change begins with what DescribeConfigs shows. Otherwise it would bring back a rule that an operator has shortened.
     if retention.is_known && !retention.now().meets(&old.settings) {
@@ -128,7 +130,7 @@ fn alter_topic(
     let new = settings::apply(&old.settings, request)?;
     check_ignored(request, &old.settings, retention)?;
     check_not_shortened(topic, &old.settings, &new, retention)?;
-    let wanted_ns = settings::find_wanted_age_ns(&new);
+    let wanted_ns = settings::wanted_age_ns(&new);
     match wanted_ns {
         Some(age_ns) if !is_repartition(topic) => {
             Keep { topic, age_ns, is_creation: false, only_validates }.apply(account)?;
@@ -168,7 +170,7 @@ fn has_effect(name: &str, value: &str, retention: Retention) -> bool {
 
 /// `retention` is the retention after the request.
 pub(super) fn warn_of_unmet_settings(topic: &str, settings: &TopicSettings, retention: Retention) {
-    if let Some(age_ns) = settings::find_wanted_age_ns(settings) {
+    if let Some(age_ns) = settings::wanted_age_ns(settings) {
         retention.warn_if_longer(topic, age_ns);
     }
     let ignored = settings.iter().filter(|(name, value)| !has_effect(name, value, retention));
@@ -200,15 +202,15 @@ fn check_not_shortened(
     new: &TopicSettings,
     retention: Retention,
 ) -> Result<(), Refusal> {
-    let old_ns = settings::find_wanted_age_ns(old);
-    let needs_shorter_rule = match settings::find_wanted_age_ns(new) {
+    let old_ns = settings::wanted_age_ns(old);
+    let needs_shorter_rule = match settings::wanted_age_ns(new) {
         Some(new_ns) => old_ns.is_none_or(|old_ns| new_ns < old_ns) && Some(new_ns) < retention.rule_ns,
         None => old_ns.is_some() && retention.needs_rule(),
     };
     if needs_shorter_rule {
         return Err(Code::PolicyViolation.because("a client never shortens a rule; use `tercet topic keep`"));
     }
-    if retention.rule_ns.is_some() && settings::find_wanted_age_ns(new).is_none() {
+    if retention.rule_ns.is_some() && settings::wanted_age_ns(new).is_none() {
         warn(format_args!(
             "the rule for the topic '{topic}' stays, although its settings ask for none; see `tercet topic keep`"
         ));

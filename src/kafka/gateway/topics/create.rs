@@ -13,7 +13,7 @@ use crate::client::Error;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::{self, TopicSettings, Unstored, unless_lasting};
-use crate::kafka::gateway::log::warn;
+use crate::kafka::gateway::warnings::warn;
 use crate::kafka::wire::response::TopicResult;
 use crate::kafka::wire::{Code, NewTopic, Refusal};
 
@@ -45,7 +45,7 @@ fn create_one(
     let topic = new.name;
     let settings: TopicSettings =
         new.configs.iter().map(|&(name, value)| (name.into(), value.into())).collect();
-    let wanted_ns = settings::find_wanted_age_ns(&settings);
+    let wanted_ns = settings::wanted_age_ns(&settings);
     let exists = || Code::TopicAlreadyExists.because("the topic exists already");
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
@@ -161,7 +161,7 @@ fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, 
 /// For a request for metadata.
 pub(super) fn add_automatically(account: &Account, lookup: Lookup<'_>, topic: &str) -> Result<(), Refusal> {
     let is_new = add(account, topic, TopicSettings::new())?;
-    if is_new && lookup.find_deletion(topic).is_some() {
+    if is_new && lookup.last_deletion(topic).is_some() {
         warn(format_args!(
             "a request for metadata has created the deleted topic '{topic}' again, without settings; if it needs a rule, use `tercet topic keep`"
         ));

@@ -15,8 +15,8 @@ use crate::entry::LATER_PREFIX;
 use crate::kafka::gateway::account::Account;
 use crate::kafka::gateway::deletions::Deletion;
 use crate::kafka::gateway::ends::AGE_MAX;
-use crate::kafka::gateway::log::warn;
 use crate::kafka::gateway::positions::GroupName;
+use crate::kafka::gateway::warnings::warn;
 use crate::kafka::gateway::{Gateway, producers};
 use crate::kafka::wire::response::TopicResult;
 use crate::kafka::wire::{Code, Refusal};
@@ -29,7 +29,7 @@ pub fn delete<'r>(
     accepted: Duration,
 ) -> Vec<TopicResult<'r>> {
     // The client may have repeated its request at another gateway, and filled a new topic.
-    let check_age = || match gateway.is_from_the_past(accepted) {
+    let check_age = || match gateway.predates_pause(accepted) {
         true => Err(Error::NotReady { text: "this gateway has paused; try again".to_owned() }),
         false => Ok(()),
     };
@@ -73,12 +73,12 @@ fn delete_one(
     account.check_administrator()?;
     let _changing = gateway.lock_topics()?;
     let lookup = Lookup::new(account, &[topic])?;
-    let created = lookup.find_created(topic)?;
+    let created = lookup.read_created(topic)?;
     if created.is_none() && list_positions(account, topic)?.is_empty() && lookup.exists(topic)? != Some(true)
     {
         return Err(unknown_topic());
     }
-    let remaining = find_remaining_rows(account, topic)?;
+    let remaining = describe_remaining_rows(account, topic)?;
     // They send their open batches again. Only the second copy may be in the new topic.
     delete_producers(account, topic, check_age)?;
     let start = account.cluster.last_offset()?.unwrap_or(0) + 1;
@@ -102,7 +102,7 @@ fn delete_one(
 }
 
 /// Describes what Tercet's own clients have stored for this topic, beside its events.
-fn find_remaining_rows(account: &Account, topic: &str) -> Result<Vec<&'static str>, Error> {
+fn describe_remaining_rows(account: &Account, topic: &str) -> Result<Vec<&'static str>, Error> {
     let describe = |table: &TableStatus| match table.name.strip_prefix(LATER_PREFIX) {
         Some(target) => (target == topic).then_some("delayed events, which will appear in it; cancel them"),
         None => (table.name == topic).then_some("the rows of its table; use `tercet table` to delete them"),
@@ -111,7 +111,7 @@ fn find_remaining_rows(account: &Account, topic: &str) -> Result<Vec<&'static st
 }
 
 /// The prefixes of the accounts that can have this producer or consumer: `kafka/`, or `CERTIFICATE/kafka/`.
-fn find_prefixes(name: &str) -> impl Iterator<Item = &str> {
+fn account_prefixes(name: &str) -> impl Iterator<Item = &str> {
     let prefixes = name.match_indices('/').take(2).map(|(at, _)| &name[..=at]);
     prefixes.filter(|prefix| *prefix == "kafka/" || prefix.ends_with("/kafka/"))
 }
@@ -121,7 +121,7 @@ fn list_positions(account: &Account, topic: &str) -> Result<Vec<ConsumerStatus>,
     let mut consumers = account.with_store(topic, |store| store.list(""))?;
     consumers.retain(|ConsumerStatus { name, .. }| {
         let find_partition = |prefix| GroupName::of_consumer(prefix, name)?.partition_of(name);
-        find_prefixes(name).filter_map(find_partition).any(|partition| partition.topic == topic)
+        account_prefixes(name).filter_map(find_partition).any(|partition| partition.topic == topic)
     });
     Ok(consumers)
 }
@@ -135,7 +135,7 @@ fn delete_producers(
     for producer in account.cluster.producers()? {
         let name = &producer.name;
         if producer.is_anonymous
-            && find_prefixes(name).any(|prefix| producers::is_of_topic(prefix, name, topic))
+            && account_prefixes(name).any(|prefix| producers::is_of_topic(prefix, name, topic))
         {
             check_age()?;
             match account.cluster.delete_producer(name) {

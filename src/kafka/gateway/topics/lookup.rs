@@ -11,7 +11,7 @@ use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::{Created, unless_lasting};
 use crate::kafka::gateway::deletions::Deletion;
-use crate::kafka::gateway::log::warn;
+use crate::kafka::gateway::warnings::warn;
 use crate::kafka::wire::{Code, Refusal};
 
 /// An account whose high watermarks were updated for this request.
@@ -39,13 +39,13 @@ impl<'a> Lookup<'a> {
         Ok(lookup)
     }
 
-    pub fn find_deletion(self, topic: &str) -> Option<Deletion> {
+    pub fn last_deletion(self, topic: &str) -> Option<Deletion> {
         self.counting?.ends.watermarks().deletions.find(topic)
     }
 
     /// Zero: the topic was never deleted.
     pub fn deletion_start(self, topic: &str) -> u64 {
-        self.find_deletion(topic).map_or(0, |deletion| deletion.start)
+        self.last_deletion(topic).map_or(0, |deletion| deletion.start)
     }
 
     /// A new rule includes all events that the log or a wider rule still has.
@@ -105,7 +105,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// `None`: no client has created the topic, or the login may not know that.
-    pub fn find_created(self, topic: &str) -> Result<Option<Created>, Error> {
+    pub fn read_created(self, topic: &str) -> Result<Option<Created>, Error> {
         let stored =
             self.account.with_rights(topic, Needs::ReadOrPublish, |acting| acting.created.read(topic));
         let unstored = || {
@@ -118,7 +118,7 @@ impl<'a> Lookup<'a> {
     /// `None`: the login may not know whether it has events.
     pub fn exists(self, topic: &str) -> Result<Option<bool>, Error> {
         let has_events = self.may_read_any() && self.account.ends.has_counted_events(topic)?;
-        if has_events || self.find_created(topic)?.is_some() {
+        if has_events || self.read_created(topic)?.is_some() {
             return Ok(Some(true));
         }
         let exists = unless_refused(self.account.with_rights(topic, Needs::Publish, |acting| {
@@ -139,7 +139,7 @@ impl<'a> Lookup<'a> {
 
     /// Fails for a name that a request can't use unless it creates the topic. With `must_exist`, that applies without any option.
     pub fn check_known(self, gateway: &Gateway, topic: &str, must_exist: bool) -> Result<(), Refusal> {
-        let was_deleted = gateway.allows_delete && self.find_deletion(topic).is_some();
+        let was_deleted = gateway.allows_delete && self.last_deletion(topic).is_some();
         if !(must_exist || was_deleted || gateway.has_strict_topics) {
             return Ok(());
         }

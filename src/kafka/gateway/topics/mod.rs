@@ -25,7 +25,7 @@ pub use self::unkept::warn_of_unkept_topics;
 use super::Gateway;
 use super::account::{Account, TIMEOUT};
 use super::created::{is_changelog, is_state};
-use super::log::{shown, warn};
+use super::warnings::{shown, warn};
 use crate::client::Error;
 use crate::kafka::wire::response::{Metadata, TopicLeader};
 use crate::kafka::wire::{Code, Refusal, is_valid_topic};
@@ -149,7 +149,7 @@ fn check_names(
             (true, _) if account.cluster.now() >= deadline => {
                 Err(Code::RequestTimedOut.because("the request has too many new topics; repeat it"))
             }
-            (true, true) if look_up()?.find_created(topic)?.is_some() => Ok(()),
+            (true, true) if look_up()?.read_created(topic)?.is_some() => Ok(()),
             (true, true) if create::may_create(account, topic)? => {
                 create::add_automatically(account, look_up()?, topic)
             }
@@ -178,7 +178,7 @@ pub fn is_deleted(gateway: &Gateway, account: &Account, topic: &str) -> Result<b
         }
         drop(watermarks);
         let lookup = Lookup::new(account, &[topic])?;
-        return Ok(lookup.find_deletion(topic).is_some() && lookup.exists(topic)? == Some(false));
+        return Ok(lookup.last_deletion(topic).is_some() && lookup.exists(topic)? == Some(false));
     }
     warn(
         "clients can still write to deleted topics; give this gateway a --tls-cert that may read all topics",

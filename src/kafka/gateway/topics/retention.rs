@@ -12,7 +12,7 @@ use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::TopicSettings;
 use crate::kafka::gateway::facts::Facts;
-use crate::kafka::gateway::log::warn;
+use crate::kafka::gateway::warnings::warn;
 
 /// The topics of one request share a status of the nodes.
 const FACTS_AGE_MAX: Duration = Duration::from_millis(100);
@@ -56,7 +56,7 @@ impl Retention {
             account.warn_of_unreadable(topic, "it can't check whether a rule keeps that topic")?;
         }
         if let Some(state) = state.flatten() {
-            retention.rule_ns = state.rules.find_age_ns(topic);
+            retention.rule_ns = state.rules.effective_age_ns(topic);
             retention.log_now = LogLimits {
                 age_ns: state.retention_age_ns.unwrap_or(FOREVER_NS),
                 bytes: state.retention_bytes,
@@ -107,7 +107,7 @@ impl Retention {
     }
 
     pub fn meets(self, settings: &TopicSettings) -> bool {
-        settings::find_wanted_age_ns(settings).is_none_or(|age_ns| self.keeps_for(age_ns))
+        settings::wanted_age_ns(settings).is_none_or(|age_ns| self.keeps_for(age_ns))
     }
 
     pub fn keeps_for(self, age_ns: u64) -> bool {

@@ -11,7 +11,7 @@ use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::account::{Account, Needs};
 use crate::kafka::gateway::created::has_no_conflict;
 use crate::kafka::gateway::deletions::Deletion;
-use crate::kafka::gateway::log::{shown, warn};
+use crate::kafka::gateway::warnings::{shown, warn};
 
 /// Unlike the table of topics, no login needs to write it.
 const TABLE: &str = "kafka/rules";
@@ -23,7 +23,7 @@ fn identify(rules: &ArchiveRules, topic: &str) -> Option<String> {
 }
 
 /// The offset of the topic's row, if that describes this rule.
-fn find_own(account: &Account, topic: &str, identity: &str) -> Result<Option<u64>, Error> {
+fn read_own_row_offset(account: &Account, topic: &str, identity: &str) -> Result<Option<u64>, Error> {
     let row = account.cluster.table(TABLE)?.get(topic)?;
     Ok(row.filter(|row| row.value == identity.as_bytes()).map(|row| row.offset))
 }
@@ -45,7 +45,7 @@ impl Keep<'_> {
     fn apply_as(self, acting: &Account) -> Result<(), Error> {
         let Self { topic, age_ns, .. } = self;
         let rules = read_rules(acting)?;
-        if rules.find_age_ns(topic) >= Some(age_ns) {
+        if rules.effective_age_ns(topic) >= Some(age_ns) {
             return Ok(());
         }
         acting.check_administrator()?;
@@ -53,14 +53,16 @@ impl Keep<'_> {
             return Ok(());
         }
         let is_own = match identify(&rules, topic) {
-            Some(identity) => find_own(acting, topic, &identity)?.is_some(),
+            Some(identity) => read_own_row_offset(acting, topic, &identity)?.is_some(),
             None => self.is_creation,
         };
         assert!(age_ns > 0, "a request to keep a topic never stops its rule");
         let change = ArchiveChange::Keep { pattern: topic, age_ns, may_delete: false };
         match acting.cluster.change_archive(change) {
             // Another gateway or an operator was faster.
-            Err(Error::BadName(_)) if read_rules(acting)?.find_age_ns(topic) >= Some(age_ns) => return Ok(()),
+            Err(Error::BadName(_)) if read_rules(acting)?.effective_age_ns(topic) >= Some(age_ns) => {
+                return Ok(());
+            }
             changed => changed?,
         }
         let age = if age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(age_ns) };
@@ -77,7 +79,7 @@ impl Keep<'_> {
 
     fn note_as_own(self, acting: &Account) -> Result<(), Error> {
         let rules = read_rules(acting)?;
-        let is_unchanged = rules.find_age_ns(self.topic) == Some(self.age_ns);
+        let is_unchanged = rules.effective_age_ns(self.topic) == Some(self.age_ns);
         match identify(&rules, self.topic).filter(|_| is_unchanged) {
             Some(identity) => acting.cluster.table(TABLE)?.put(self.topic, identity).map(drop),
             None => Ok(()),

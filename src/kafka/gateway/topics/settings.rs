@@ -11,17 +11,17 @@ pub const RETENTION_MS: &str = "retention.ms";
 pub const DEFAULT_POLICY: &str = "delete";
 const AGE_MS_MIN: u64 = 1000;
 
-pub fn find_policy(settings: &TopicSettings) -> &str {
+pub fn cleanup_policy(settings: &TopicSettings) -> &str {
     settings.get(CLEANUP_POLICY).map_or(DEFAULT_POLICY, String::as_str)
 }
 
 pub fn is_compacted(settings: &TopicSettings) -> bool {
-    find_policy(settings).contains("compact")
+    cleanup_policy(settings).contains("compact")
 }
 
 /// A setting that is not understood would lose records in silence.
 pub fn check(settings: &TopicSettings) -> Result<(), Refusal> {
-    if !find_policy(settings).split(',').all(|policy| matches!(policy.trim(), "compact" | "delete")) {
+    if !cleanup_policy(settings).split(',').all(|policy| matches!(policy.trim(), "compact" | "delete")) {
         return Err(Code::InvalidConfig.because("bad cleanup.policy; use compact, delete, or both"));
     }
     if settings.get(RETENTION_MS).is_some_and(|ms| !ms.parse().is_ok_and(|ms: i64| ms >= -1)) {
@@ -39,10 +39,10 @@ pub fn check_size(settings: &TopicSettings) -> Result<(), Refusal> {
 }
 
 /// How long these settings keep records. Compaction is met by keeping all records, which includes the last record of each key.
-pub fn find_wanted_age_ns(settings: &TopicSettings) -> Option<u64> {
+pub fn wanted_age_ns(settings: &TopicSettings) -> Option<u64> {
     let age_ms = settings.get(RETENTION_MS).and_then(|ms| ms.parse::<i64>().ok());
     match age_ms.map(u64::try_from) {
-        Some(Ok(age_ms)) if find_policy(settings).contains("delete") => {
+        Some(Ok(age_ms)) if cleanup_policy(settings).contains("delete") => {
             Some(age_ms.max(AGE_MS_MIN).saturating_mul(NS_PER_MS))
         }
         _ => (age_ms.is_some() || is_compacted(settings)).then_some(FOREVER_NS),
@@ -61,7 +61,7 @@ pub fn apply(old: &TopicSettings, request: &ConfigChanges<'_>) -> Result<TopicSe
             Operation::Set => new.insert(name.to_owned(), value.to_owned()),
             Operation::Delete => new.remove(name),
             Operation::Append | Operation::Subtract if name == CLEANUP_POLICY => {
-                new.insert(name.to_owned(), change_list(find_policy(&new), operation, value))
+                new.insert(name.to_owned(), change_list(cleanup_policy(&new), operation, value))
             }
             _ => return Err(Code::InvalidConfig.because("only cleanup.policy is a list; use SET or DELETE")),
         };

@@ -15,7 +15,7 @@ use crate::kafka::gateway::account::{Account, unless_refused};
 use crate::kafka::gateway::created::{TopicSettings, is_lasting, is_state};
 use crate::kafka::gateway::deletions::Deletions;
 use crate::kafka::gateway::facts::{Facts, SETTINGS_AGE_MAX};
-use crate::kafka::gateway::log::warn;
+use crate::kafka::gateway::warnings::warn;
 
 /// A warning names this many topics.
 const NAMED_MAX: usize = 20;
@@ -46,7 +46,7 @@ pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(),
 
     let states = written.iter().filter(|topic| is_state(topic));
     let mut wanted: BTreeMap<_, _> = states.map(|topic| (topic, FOREVER_NS)).collect();
-    wanted.extend(created.iter().filter_map(|(topic, it)| Some((topic, settings::find_wanted_age_ns(it)?))));
+    wanted.extend(created.iter().filter_map(|(topic, it)| Some((topic, settings::wanted_age_ns(it)?))));
     for acting in account.gateway_and_own() {
         wanted = warn_of_short_rules(acting, facts, wanted)?;
     }
@@ -95,7 +95,7 @@ fn warn_of_short_rules<'a>(
     let mut unkept = Vec::new();
     let mut unchecked = WantedAges::new();
     for (topic, age_ns) in wanted {
-        if Retention::new(facts, rules.find_age_ns(topic)).keeps_for(age_ns) || is_repartition(topic) {
+        if Retention::new(facts, rules.effective_age_ns(topic)).keeps_for(age_ns) || is_repartition(topic) {
             continue;
         }
         // A limited certificate sees only the rules of the topics that it may read.

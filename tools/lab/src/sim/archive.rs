@@ -14,7 +14,7 @@ use tercet::archive::{ARCHIVE_NAME, Archive, FileName};
 use tercet::base::ids::{LogIndex, Offset};
 use tercet::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule, Keeping, NEVER, Span};
 use tercet::log::Disk;
-use tercet::node::{NodeFailure, fill_archive, find_gaps, open_archive, visit_archive, write_backup_rules};
+use tercet::node::{NodeFailure, fill_archive, gaps_before, open_archive, visit_archive, write_backup_rules};
 
 fn open(disk: &SimDisk, rules: &Arc<ArchiveRules>) -> Archive<SimDisk> {
     open_archive(disk.clone(), Path::new(DATA_DIR), Arc::clone(rules)).expect("a copy has no faults")
@@ -30,7 +30,7 @@ fn find_durable_gaps(node: &SimNode, rules: &Arc<ArchiveRules>) -> Vec<Span> {
         names.create_dir_all(path.parent().expect("it has one")).expect("a new disk has no faults");
         names.put(path, &[]);
     }
-    find_gaps(&open(&names, rules), NEVER)
+    gaps_before(&open(&names, rules), NEVER)
 }
 
 fn find_overlap(spans: &[Span], gaps: &[Span]) -> Option<Span> {

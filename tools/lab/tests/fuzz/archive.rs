@@ -172,7 +172,7 @@ fn check_file(mut bytes: Vec<u8>) {
 fn search(archive: &mut Archive<SimDisk>) {
     archive.set_time(1000, 2000);
     archive.find_aged(1000);
-    archive.find_log_time_ns(Offset(2), 1500);
+    archive.estimate_log_time_ns(Offset(2), 1500);
     // Both results are allowed.
     let _ = archive.find_time(SPAN, 1500);
     let filter = TopicFilter::parse("orders").unwrap();

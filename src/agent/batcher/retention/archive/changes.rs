@@ -49,7 +49,7 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
         return Err(format!("'{pattern}' is kept for {age}, so this deletes events; to do that, add --yes"));
     }
     let own_age_ns = age_ns.max(REMNANT_NS + 1);
-    let applied_age_ns = next.find_age_ns(pattern);
+    let applied_age_ns = next.effective_age_ns(pattern);
     match find_rule(next, pattern) {
         Ok(at) if age_ns == 0 => next.rules[at].keeping.age_ns = REMNANT_NS,
         Ok(at) => next.rules[at].keeping.age_ns = own_age_ns,
@@ -60,7 +60,7 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
         take_over(next, pattern, own_age_ns);
     }
     drop_remnants(next, place.index);
-    if next.find_age_ns(pattern) < applied_age_ns {
+    if next.effective_age_ns(pattern) < applied_age_ns {
         next.history.iter_mut().for_each(|history| history.shortened = place.index);
     }
     if count_own_rules(next) > KEEP_RULES_MAX {
@@ -190,7 +190,7 @@ pub(super) fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
         }
     }
     for rule in deleting {
-        let age_ns = next.find_age_ns(&rule.pattern).expect("a rule covers itself");
+        let age_ns = next.effective_age_ns(&rule.pattern).expect("a rule covers itself");
         leave_intersections(next, &rule, age_ns);
     }
     drop_remnants(next, place.index);
@@ -227,7 +227,10 @@ mod tests {
         let mut rules = change(&[("orders.*", 5), ("orders.new", FOREVER_NS), ("o*", 7)]);
         assert_eq!(firsts(&rules), [("o*", 30), ("orders.*", 10), ("orders.new", 10)]);
         assert_eq!(rules.rules[2].keeping.since, LogIndex(1));
-        assert_eq!(["orders.*", "orders.new"].map(|it| rules.find_age_ns(it)), [Some(7), Some(FOREVER_NS)]);
+        assert_eq!(
+            ["orders.*", "orders.new"].map(|it| rules.effective_age_ns(it)),
+            [Some(7), Some(FOREVER_NS)]
+        );
         age(&mut rules, &[Offset(20), Offset(99), Offset(0)], place(4));
         assert_eq!(firsts(&rules), [("o*", 30), ("orders.*", 40), ("orders.new", 10)]);
         assert_eq!(Vec::from_iter(rules.rules.iter().map(|rule| rule.raised.0)), [0, 4, 0]);
@@ -238,7 +241,7 @@ mod tests {
         let changes = [("orders.new", FOREVER_NS), ("orders.*", 50), ("orders.new", 0), ("orders.*", 0)];
         let mut rules = change(&changes[..3]);
         assert_eq!(rules.keeps_topic_from("orders.new"), Offset(10));
-        assert_eq!(rules.find_age_ns("orders.new"), Some(50));
+        assert_eq!(rules.effective_age_ns("orders.new"), Some(50));
         assert_eq!(rules.stops, [], "nothing was deleted");
         assert_eq!([2, 3].map(|index| rules.was_shortened_after(LogIndex(index))), [true, false]);
         age(&mut rules, &[Offset(20), Offset(20)], place(4));
@@ -257,7 +260,7 @@ mod tests {
         age(&mut aged, &[Offset(30), Offset(0)], place(3));
         for rules in [aged, change(&changes)] {
             assert_eq!(rules.keeps_topic_from("pay.dead-letter"), Offset(10));
-            assert_eq!(rules.find_age_ns("pay.*.dead-letter"), Some(FOREVER_NS));
+            assert_eq!(rules.effective_age_ns("pay.*.dead-letter"), Some(FOREVER_NS));
             assert!(rules.keeps_topic_from("mail.dead-letter") >= Offset(30));
         }
     }
@@ -284,7 +287,7 @@ mod tests {
     ];
 
     /// The longest age that users have given this topic.
-    fn find_own_age(rules: &ArchiveRules, topic: &str) -> Option<u64> {
+    fn longest_own_age(rules: &ArchiveRules, topic: &str) -> Option<u64> {
         let own = rules.rules.iter().filter(|rule| !rule.is_remnant() && rule.matches(topic));
         own.map(|rule| rule.keeping.age_ns).max()
     }
@@ -306,11 +309,11 @@ mod tests {
                 let place = place(index);
                 let to_offset = |age: u64| Offset(place.log_start.0.saturating_sub(age));
                 keep(&mut rules, Keep { pattern, age_ns, may_delete: true }, place).unwrap();
-                let ages = rules.rules.iter().map(|rule| rules.find_age_ns(&rule.pattern).unwrap());
+                let ages = rules.rules.iter().map(|rule| rules.effective_age_ns(&rule.pattern).unwrap());
                 let aged = Vec::from_iter(ages.map(to_offset));
                 age(&mut rules, &aged, place);
                 for (topic, first) in TOPICS.iter().zip(&mut promised) {
-                    let age = find_own_age(&rules, topic);
+                    let age = longest_own_age(&rules, topic);
                     *first = age.map_or(NEVER, |age| place.log_start.min(*first).max(to_offset(age)));
                     let kept_from = rules.keeps_topic_from(topic);
                     assert!(kept_from <= *first, "{topic} is not kept from {first} in {:?}", firsts(&rules));

@@ -8,7 +8,7 @@ use crate::entry::{NEVER, Span};
 use crate::protocol::archive::ArchiveReport;
 
 /// The parts of a span that fewer than `count` of these archives have.
-fn find_rare(span: Span, reports: &[&ArchiveReport], count: usize) -> Vec<Span> {
+fn find_under_replicated(span: Span, reports: &[&ArchiveReport], count: usize) -> Vec<Span> {
     // The number of copies changes only where a gap begins or ends. So one offset decides for each part between these ends.
     let gaps = reports.iter().flat_map(|report| &report.gaps);
     let mut ends: Vec<_> =
@@ -22,13 +22,13 @@ fn find_rare(span: Span, reports: &[&ArchiveReport], count: usize) -> Vec<Span> 
 }
 
 /// The log may begin at this offset: the leader and a majority of the voters have archived the kept events from `first` up to there.
-pub(super) fn find_trim_bound(
+pub(super) fn compute_trim_bound(
     first: Offset,
     own: &ArchiveReport,
     voters: &[&ArchiveReport],
     quorum: usize,
 ) -> Offset {
-    let rare = find_rare(Span::new(first, NEVER), voters, quorum);
+    let rare = find_under_replicated(Span::new(first, NEVER), voters, quorum);
     let bound = rare.first().map_or(NEVER, |rare| rare.first).min(own.find_gap(own.log_start));
     let has_first = |report: &&&ArchiveReport| report.find_gap(first) > first;
     assert!(
@@ -41,12 +41,12 @@ pub(super) fn find_trim_bound(
 /// The parts of a span that are proven to be in none of these archives, and in none of their logs.
 pub(super) fn find_lost(span: Span, reports: &[&ArchiveReport]) -> Vec<Span> {
     // A member can still archive what its log has.
-    let ends = reports.iter().flat_map(|report| [report.first_stored, report.find_exact_end()]);
+    let ends = reports.iter().flat_map(|report| [report.first_stored, report.exact_gaps_end()]);
     let known = Span::new(span.first, ends.fold(span.next, Offset::min));
     if known.is_empty() {
         return Vec::new();
     }
-    let lost = find_rare(known, reports, 1);
+    let lost = find_under_replicated(known, reports, 1);
     for report in reports {
         let is_lacking = |span: &Span| span.without(report.gaps.iter().copied()).is_empty();
         assert!(lost.iter().all(is_lacking), "no member has an event that is given up");
@@ -62,14 +62,14 @@ pub(super) fn find_needed_copy(
     quorum: usize,
 ) -> Option<Span> {
     let lacking = leaving.map_or(&[][..], |report| &report.gaps);
-    find_rare(span, remaining, quorum)
+    find_under_replicated(span, remaining, quorum)
         .into_iter()
         .find_map(|rare| rare.without(lacking.iter().copied()).first().copied())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ArchiveReport, NEVER, Offset, Span, find_lost, find_needed_copy, find_trim_bound};
+    use super::{ArchiveReport, NEVER, Offset, Span, compute_trim_bound, find_lost, find_needed_copy};
     use crate::protocol::archive::GAPS_MAX;
 
     /// The last number is where its archive ends.
@@ -84,7 +84,7 @@ mod tests {
         let own = report(&[2, 5, 50]);
         let behind = report(&[20]);
         let late = report(&[1, 15, 90]);
-        let bound = |own, voters: &[_]| find_trim_bound(Offset(10), own, voters, 2).0;
+        let bound = |own, voters: &[_]| compute_trim_bound(Offset(10), own, voters, 2).0;
         assert_eq!(
             [bound(&own, &[&own]), bound(&own, &[&own, &late]), bound(&own, &[&own, &behind])],
             [10, 10, 20]

@@ -20,7 +20,7 @@ use crate::agent::batcher::Batcher;
 use crate::agent::batcher::peers::PeerArchive;
 use crate::agent::counter_set::counter_set;
 use crate::agent::rings::commands::{
-    ArchiveAsker, ArchiveNews, ArchiveQuery, ArchiveTask, LogCommand, SenderCommand,
+    ArchiveAsker, ArchiveEvent, ArchiveQuery, ArchiveTask, LogCommand, SenderCommand,
 };
 use crate::archive::describe_unrecorded_origin;
 use crate::base::clock::{Clock, NS_PER_S};
@@ -139,22 +139,22 @@ impl<C: Clock> Batcher<C> {
         let _ = self.cx.rings.archive.sender.push(tick);
     }
 
-    pub(in super::super) fn receive_archive_news(&mut self) -> usize {
+    pub(in super::super) fn receive_from_archive(&mut self) -> usize {
         let mut work = 0;
-        while let Some(news) = self.cx.rings.archive.receiver.pop() {
+        while let Some(event) = self.cx.rings.archive.receiver.pop() {
             work += 1;
-            match news {
-                ArchiveNews::Report { report, aged, failure, has_just_failed } => {
+            match event {
+                ArchiveEvent::Report { report, aged, failure, has_just_failed } => {
                     self.note_own_report(report, aged, failure);
                     self.keep_up_archive(failure, has_just_failed);
                 }
-                ArchiveNews::WantedList(end) => self.want_list(end),
-                ArchiveNews::List(peer, list) => self.send_list(peer, list),
-                ArchiveNews::Fetch { request, turn } => self.fetch_piece(request, turn),
-                ArchiveNews::Answer(ArchiveAsker::Client(reply_to), answer) => {
+                ArchiveEvent::WantedList(end) => self.want_list(end),
+                ArchiveEvent::List(peer, list) => self.send_list(peer, list),
+                ArchiveEvent::Fetch { request, turn } => self.fetch_piece(request, turn),
+                ArchiveEvent::Answer(ArchiveAsker::Client(reply_to), answer) => {
                     self.send_answer(reply_to, answer)
                 }
-                ArchiveNews::Answer(ArchiveAsker::Peer(peer, first), answer) => {
+                ArchiveEvent::Answer(ArchiveAsker::Peer(peer, first), answer) => {
                     let piece = match answer {
                         Ok(ArchiveAnswer::Events { piece }) => piece,
                         _ => Piece { span: Span::new(first, first), boundary: NEVER, ..Piece::default() },
@@ -231,7 +231,7 @@ impl<C: Clock> Batcher<C> {
         };
         // A report under later rules has no gap where they have removed events.
         let rules = &self.members.configurations().newest().archive;
-        (report.rules_index <= rules.index && rules.find_incomplete(report.rules_index) == NEVER)
+        (report.rules_index <= rules.index && rules.incomplete_from(report.rules_index) == NEVER)
             .then_some(report)
     }
 
@@ -278,7 +278,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The place of the entry with the next rules. It seals the open batch, whose events come first.
-    fn find_place(&mut self) -> Place {
+    fn seal_before_rules(&mut self) -> Place {
         self.publishing.seal_batch(&mut self.cx);
         let last = self.cx.log.last();
         Place {
@@ -345,7 +345,7 @@ impl<C: Clock> Batcher<C> {
         if !(is_ageing_due || self.needs_history()) || !self.publishing.has_capacity(&self.cx) {
             return false;
         }
-        let place = self.find_place();
+        let place = self.seal_before_rules();
         let mut next = self.copy_newest_rules();
         if is_ageing_due {
             changes::age(&mut next, &self.archiving.aged, place);

@@ -24,20 +24,20 @@ fn join_passings(consumers: &[ConsumerState]) -> Passing {
 
 impl<C: Clock> Batcher<C> {
     /// The filter with which a consumer reads the archive. If none is stored, that is all topics. `None`: it reads only the log.
-    pub(super) fn find_consumer_filter(&self, consumer: &str) -> Option<&str> {
+    pub(super) fn archive_filter_of(&self, consumer: &str) -> Option<&str> {
         let producers = self.publishing.producers();
         let known = producers.find(consumer).filter(|known| !known.is_service)?;
         Some(producers.filter_of(known.id).unwrap_or(""))
     }
 
     /// The first offset from this one on at which a consumer can read the archive without passing anything, or [`NEVER`].
-    pub(super) fn find_archive_start(&self, consumer: &str, offset: Offset) -> Offset {
-        self.find_consumer_filter(consumer)
+    pub(super) fn archive_start_for(&self, consumer: &str, offset: Offset) -> Offset {
+        self.archive_filter_of(consumer)
             .map_or(NEVER, |filter| self.archiving.rules.find_start(filter, offset))
     }
 
     pub(in super::super::super) fn is_archived_for(&self, consumer: &str, position: Offset) -> bool {
-        self.find_archive_start(consumer, position) == position
+        self.archive_start_for(consumer, position) == position
     }
 
     /// What a consumer passes, or for a shared one, these of its partitions together.
@@ -58,9 +58,9 @@ impl<C: Clock> Batcher<C> {
         }
         let passing = self.passing_of(consumer, 0);
         // A new consumer has its position before its filter.
-        let filter = self.find_consumer_filter(consumer).unwrap_or("");
-        let stop = self.archiving.rules.find_passable(filter, position, passing).next;
-        Span::new(stop, self.find_archive_start(consumer, stop).min(log_start)).count()
+        let filter = self.archive_filter_of(consumer).unwrap_or("");
+        let stop = self.archiving.rules.passable_span(filter, position, passing).next;
+        Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)).count()
     }
 
     /// A client of release 0.3 takes the log's start for the earliest event. Such a reset must not skip unread events of the archive.
@@ -81,7 +81,7 @@ impl<C: Clock> Batcher<C> {
         // The offsets of Kafka's groups have no filter, and their gateway means exactly that offset.
         let known = producers.find(consumer).filter(|known| producers.filter_of(known.id).is_some());
         let position = known.and_then(|known| known.consumer).map_or(reset_to, |state| state.position);
-        self.find_archive_start(consumer, position).min(reset_to)
+        self.archive_start_for(consumer, position).min(reset_to)
     }
 
     /// An older client's earliest event follows all missing ones. Its program can't pass them, so the leader must do as it is told.

@@ -84,7 +84,7 @@ impl<C: Clock> Batcher<C> {
                 let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(age_ns);
                 Handled::Query(ArchiveQuery::Older { log_time_ns })
             }
-            ArchiveQuestion::ClockStep { unix_ns } => self.find_clock_step(unix_ns),
+            ArchiveQuestion::ClockStep { unix_ns } => self.handle_clock_step_question(unix_ns),
             ArchiveQuestion::Permissions { topic } => Handled::Answer(describe_permissions(client, topic)),
             ArchiveQuestion::Consumers { topic, after } => {
                 return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
@@ -121,7 +121,7 @@ impl<C: Clock> Batcher<C> {
         match consumer {
             "" => Some(filter),
             _ if limited.is_some_and(|client| !client.may_use(consumer)) => None,
-            _ => self.find_consumer_filter(consumer),
+            _ => self.archive_filter_of(consumer),
         }
     }
 
@@ -136,7 +136,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    fn find_clock_step(&self, unix_ns: u64) -> Handled {
+    fn handle_clock_step_question(&self, unix_ns: u64) -> Handled {
         let first_stored = self.archiving.rules.first_offset().min(self.retention.log_start().offset);
         let future_ns = self.publishing.clock().unix_ns().saturating_add(CLOCK_ERROR_NS_MAX);
         let question = StepQuestion { unix_ns, future_ns, first_stored };
@@ -195,7 +195,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// The largest retention of the voters. Until each one has sent its settings, none are in force, so this includes the own ones.
-    pub(super) fn find_cluster_retention(&self) -> RetentionSettings {
+    pub(super) fn cluster_retention(&self) -> RetentionSettings {
         let voters = self.voters_retention().into_iter().flatten();
         voters.fold(self.cx.settings.retention, |all, (_, one)| all.max(one))
     }
@@ -215,7 +215,7 @@ impl<C: Clock> Batcher<C> {
         shown.encode(&mut rules);
         let describe =
             |node| MemberArchive { node, report: self.report_of(node).cloned().unwrap_or_default() };
-        let retention = self.find_cluster_retention();
+        let retention = self.cluster_retention();
         ArchiveAnswer::State {
             log_start: self.retention.log_start().offset,
             retention_bytes: retention.bytes.unwrap_or(u64::MAX),
@@ -239,7 +239,7 @@ impl<C: Clock> Batcher<C> {
         // A new rule begins at the log's start, so that must not be moving.
         let is_steady = self.retention.trim_in_progress().is_none() && self.has_current_rules();
         let checked = self.check_may_change().and(is_steady.then_some(()).ok_or(ChangeOutcome::NotReady));
-        let next = match checked.map(|()| self.find_place()) {
+        let next = match checked.map(|()| self.seal_before_rules()) {
             Ok(place) => match self.apply_change(change, place, features) {
                 Ok(rules) => Ok(self
                     .with_rules(rules, place)

@@ -16,12 +16,12 @@ fn outlasts_log(rules: &ArchiveRules, filter: &str, retention: &RetentionSetting
     let overdue_ns = retention.overdue_age_ns().unwrap_or(FOREVER_NS);
     // The age of a segment is that of its last event.
     let longest_wait_ns = overdue_ns.saturating_add(retention.age_ns.unwrap_or(0));
-    rules.find_filter_age_ns(filter) >= longest_wait_ns
+    rules.filter_age_ns(filter) >= longest_wait_ns
 }
 
 impl<C: Clock> Batcher<C> {
     /// As leader: the log may begin at this offset, as far as the archive is concerned.
-    pub(in super::super::super) fn find_archive_bound(&self) -> Offset {
+    pub(in super::super::super) fn archive_trim_bound(&self) -> Offset {
         let newest = &self.members.configurations().newest().archive;
         let log_start = self.retention.log_start().offset;
         // A change that removes a rule can be lost.
@@ -36,11 +36,11 @@ impl<C: Clock> Batcher<C> {
         let voters = self.reports_of(membership.voters().iter().copied());
         // After an installation, this node's log can begin later than those of the others.
         let first = voters.iter().map(|report| report.log_start).fold(log_start, Offset::min);
-        copies::find_trim_bound(first, own, &voters, membership.quorum())
+        copies::compute_trim_bound(first, own, &voters, membership.quorum())
     }
 
     /// As leader: the first event that a consumer still has to read from the log, or a member to archive.
-    pub(in super::super::super) fn find_needed_offset(&self) -> Offset {
+    pub(in super::super::super) fn first_needed_offset(&self) -> Offset {
         let producers = self.publishing.producers();
         let rules = &self.archiving.rules;
         if rules.rules.is_empty() {
@@ -49,9 +49,9 @@ impl<C: Clock> Batcher<C> {
         let log_start = self.retention.log_start().offset;
         let reports = self.reports_of(self.cx.raft.membership().members());
         let unarchived = reports.into_iter().map(|report| report.find_gap(log_start.max(report.log_start)));
-        let retention = self.find_cluster_retention();
+        let retention = self.cluster_retention();
         let needs_log = |consumer: &str, position: Offset| {
-            let Some(filter) = self.find_consumer_filter(consumer) else { return true };
+            let Some(filter) = self.archive_filter_of(consumer) else { return true };
             rules.find_start(filter, position) != position || !outlasts_log(rules, filter, &retention)
         };
         let mut consumers = producers.consumers_by_position();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::sim::node::{DATA_DIR, Serving, Shape, SimNode};
 use tercet::base::ids::{Incarnation, NodeId};
 use tercet::log;
-use tercet::node::{find_damage, find_gaps, open_archive};
+use tercet::node::{find_damage, gaps_before, open_archive};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
@@ -166,7 +166,7 @@ fn has_intact_archive(node: &SimNode) -> bool {
         Some(
             is_known
                 && find_damage(&mut archive).ok()?.is_empty()
-                && find_gaps(&archive, log_start).is_empty(),
+                && gaps_before(&archive, log_start).is_empty(),
         )
     };
     rules.rules.is_empty() || (node.has_whole_archive() && is_intact() == Some(true))

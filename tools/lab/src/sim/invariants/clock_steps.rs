@@ -36,7 +36,7 @@ impl Invariant for KnownClockSteps {
                 recorded.filter(|header| header.event_count > 0 && header.index <= *index).collect();
             for (before, next) in headers.iter().zip(headers.iter().skip(1)) {
                 let from_ns = before.timestamp_unix_ns;
-                if next.timestamp_unix_ns < from_ns && steps.find_covering(from_ns).next().is_none() {
+                if next.timestamp_unix_ns < from_ns && steps.steps_covering(from_ns).next().is_none() {
                     return Err(format!(
                         "node {node} doesn't know that the times go back at offset {}",
                         next.base_offset

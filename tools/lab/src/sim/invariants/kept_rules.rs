@@ -22,7 +22,8 @@ fn check_ages(log: &[Entry]) -> Result<(), String> {
         };
         for topic in TOPICS {
             let first = new.keeps_topic_from(topic);
-            let Some(age_ns) = new.find_age_ns(topic).filter(|_| first > old.keeps_topic_from(topic)) else {
+            let Some(age_ns) = new.effective_age_ns(topic).filter(|_| first > old.keeps_topic_from(topic))
+            else {
                 continue;
             };
             let last_deleted = &log[log.partition_point(|entry| entry.header().base_offset < first) - 1];

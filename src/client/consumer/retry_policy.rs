@@ -25,7 +25,7 @@ pub(super) const MARKS_MAX: u32 = 2;
 
 /// How a program makes sure that an event which kills it is counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Care {
+pub(super) enum CrashCounting {
     None,
     /// Positions are stored with at least this number of attempts.
     Mark(u32),
@@ -89,17 +89,20 @@ impl Attempts {
 
     /// For a program that has found this count. A mark isn't the fault of one event, so it stays below the limit. A batch needs at
     /// least one mark.
-    pub fn crash_counting(&self, has_batches: bool) -> Care {
+    pub fn crash_counting(&self, has_batches: bool) -> CrashCounting {
         match self.max.unwrap_or(USUAL_MAX) {
-            0 => Care::None,
-            max if self.count < (max - 1).clamp(has_batches.into(), MARKS_MAX) => Care::Mark(self.count + 1),
-            _ => Care::OneByOne,
+            0 => CrashCounting::None,
+            max if self.count < (max - 1).clamp(has_batches.into(), MARKS_MAX) => {
+                CrashCounting::Mark(self.count + 1)
+            }
+            _ => CrashCounting::OneByOne,
         }
     }
 
     /// Otherwise the count was stored with the offset of its event.
     pub fn may_be_mark(&self, has_batches: bool) -> bool {
-        self.count == 0 || self.with_count(self.count - 1).crash_counting(has_batches) != Care::OneByOne
+        self.count == 0
+            || self.with_count(self.count - 1).crash_counting(has_batches) != CrashCounting::OneByOne
     }
 
     const fn uses_outage_limit(&self) -> bool {

@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{
-    ArchiveRules, EventView, KEY_ATTRIBUTE, KeepRule, NEVER, Span, TopicRow, find_key_of_timer, find_target,
+    ArchiveRules, EventView, KEY_ATTRIBUTE, KeepRule, NEVER, Span, TopicRow, key_of_timer, target_topic,
 };
 use crate::protocol::archive::ErasureHash;
 
@@ -97,7 +97,7 @@ impl Removal {
 
 /// Decides which events the rules keep.
 #[derive(Default)]
-pub struct Sieve {
+pub struct KeepFilter {
     rules: Arc<ArchiveRules>,
     /// By the CRC32 of the topic.
     erased_topics: HashMap<u32, ErasureBounds>,
@@ -109,7 +109,7 @@ pub struct Sieve {
     last_policy: TopicPolicy,
 }
 
-impl Sieve {
+impl KeepFilter {
     pub fn new(rules: Arc<ArchiveRules>) -> Self {
         let mut keep_filter = Self::default();
         for erasure in &rules.erasures {
@@ -138,7 +138,7 @@ impl Sieve {
             self.policies.clear();
         }
         let bounds_of = |topic: &str| self.erased_topics.get(&crc32(topic.as_bytes())).copied();
-        let of_delayed_events = find_target(topic).and_then(bounds_of).unwrap_or_default();
+        let of_delayed_events = target_topic(topic).and_then(bounds_of).unwrap_or_default();
         let erased = bounds_of(topic).unwrap_or_default().join(of_delayed_events);
         let policy = TopicPolicy { kept_from: self.rules.keeps_topic_from(topic), erased };
         self.policies.insert(topic.into(), policy);
@@ -162,14 +162,14 @@ impl Sieve {
             erases(topic, Erased::All) || key.is_some_and(|key| erases(topic, Erased::Key(key)))
         };
         let erases_delayed_event =
-            |topic: &str| event.is_timer_row() && erases_key(topic, find_key_of_timer(event.attributes));
+            |topic: &str| event.is_timer_row() && erases_key(topic, key_of_timer(event.attributes));
         erases_key(event.topic, event.attributes.get(KEY_ATTRIBUTE))
             || erases(event.topic, Erased::Offset(offset))
-            || find_target(event.topic).is_some_and(erases_delayed_event)
+            || target_topic(event.topic).is_some_and(erases_delayed_event)
     }
 
     /// For the events of one topic, in a file that is clean up to `clean_index`.
-    pub(super) fn find_removal(&mut self, topic: &str, row: &TopicRow, clean_index: LogIndex) -> Removal {
+    pub(super) fn classify_removal(&mut self, topic: &str, row: &TopicRow, clean_index: LogIndex) -> Removal {
         let TopicPolicy { kept_from, erased } = self.policy_of(topic);
         if row.first_offset < kept_from {
             Removal::Certain
@@ -182,7 +182,7 @@ impl Sieve {
 }
 
 /// The parts of the log in which the new rules can remove events that the old ones kept.
-pub(super) fn find_removals(old: &ArchiveRules, new: &ArchiveRules) -> Vec<Span> {
+pub(super) fn list_removals(old: &ArchiveRules, new: &ArchiveRules) -> Vec<Span> {
     let find_aged = |rule: &KeepRule| {
         let place = new.rules.binary_search_by(|other| other.pattern.cmp(&rule.pattern));
         let kept_from = place.map_or(NEVER, |place| new.rules[place].keeping.first_offset);

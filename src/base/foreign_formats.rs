@@ -53,7 +53,7 @@ const KEYED_LINES: ForeignFormat = format(
 
 /// The format of a file that isn't UTF-8 text. `start` has at least its first line.
 #[must_use]
-pub fn find_foreign_format(start: &[u8]) -> Option<ForeignFormat> {
+pub fn detect_foreign_format(start: &[u8]) -> Option<ForeignFormat> {
     let signed = SIGNATURES.iter().find(|(signature, _)| start.starts_with(signature));
     let found = signed.or_else(|| WIDE_ENCODINGS.iter().find(|(newline, _)| is_wide(start, newline)));
     let has_only_cr = || {
@@ -66,7 +66,7 @@ pub fn find_foreign_format(start: &[u8]) -> Option<ForeignFormat> {
 /// The format of a file that should have a JSON object on each line, if it is another well-known one. `start` has at least its first
 /// line.
 #[must_use]
-pub fn find_format_without_objects(start: &[u8]) -> Option<ForeignFormat> {
+pub fn detect_format_without_objects(start: &[u8]) -> Option<ForeignFormat> {
     let text = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(start).trim_ascii_start();
     let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let first = lines.next()?;
@@ -123,10 +123,10 @@ fn is_wide(text: &[u8], newline: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::find_foreign_format;
+    use super::detect_foreign_format;
 
     fn name(start: &[u8]) -> Option<&'static str> {
-        find_foreign_format(start).map(|format| format.name)
+        detect_foreign_format(start).map(|format| format.name)
     }
 
     fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn lines_with_keys_are_no_csv() {
-        let find = |line: &str| super::find_format_without_objects(line.as_bytes());
+        let find = |line: &str| super::detect_format_without_objects(line.as_bytes());
         for line in [r#"k1:{"id":1,"n":2}"#, r#"user:7:{"id":1}"#, "k\t{\"a\":[1,2]}\r\n"] {
             assert_eq!(find(line), Some(super::KEYED_LINES), "{line}");
         }

@@ -35,7 +35,7 @@ impl OldTimes {
         }
     }
 
-    fn find_unread(&self) -> Span {
+    fn unread_span(&self) -> Span {
         let is_done = self.last_read >= self.recorded.first;
         Span::new(self.read.next, if is_done { self.read.next } else { self.recorded.next })
     }
@@ -60,7 +60,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
         self.old_times.recorded = recorded;
         self.read_old_times(PIECES_MAX)?;
-        let unread = self.old_times.find_unread();
+        let unread = self.old_times.unread_span();
         match self.old_times.steps.find(question) {
             None if !unread.is_empty() => Err(format!(
                 "the leader still reads the times of the events from before cluster version 9 (offset {} of {})",
@@ -83,7 +83,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let end_ns = self.clock.now_ns() + SEARCH_NS;
         self.old_times.due_ns = None;
         for _ in 0..pieces_max {
-            let unread = self.old_times.find_unread();
+            let unread = self.old_times.unread_span();
             if unread.is_empty() {
                 return Ok(());
             }
@@ -104,7 +104,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             self.check(&read);
             return read.map_err(|error| error.to_string());
         }
-        let first = self.archive().rules().find_archived(unread.first);
+        let first = self.archive().rules().first_archived_from(unread.first);
         if first >= log_start {
             return Ok(log_start);
         }

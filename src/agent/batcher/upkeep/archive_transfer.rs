@@ -26,11 +26,11 @@ struct Stall {
 }
 
 #[derive(Default)]
-pub(super) struct Handover {
+pub(super) struct ArchiveTransfer {
     stall: Option<Stall>,
 }
 
-impl Handover {
+impl ArchiveTransfer {
     /// This node doesn't lead, or its archive works.
     pub const fn reset(&mut self) {
         self.stall = None;
@@ -65,13 +65,13 @@ impl Handover {
 
 #[cfg(test)]
 mod tests {
-    use super::{Handover, NS_PER_S, NodeId, Offset, VoterArchive};
+    use super::{ArchiveTransfer, NS_PER_S, NodeId, Offset, VoterArchive};
 
     /// The second and the target of each transfer in half a minute. The others are the nodes 2 and 3.
     fn list_transfers(own_end: impl Fn(u64) -> u64, ends: [u64; 2]) -> Vec<(u64, u16)> {
         let voter = |(end, node)| VoterArchive { node: NodeId(node), end: Offset(end) };
         let others = Vec::from_iter(ends.into_iter().zip(2..).map(voter));
-        let mut handover = Handover::default();
+        let mut handover = ArchiveTransfer::default();
         let transfer = |second| {
             let successor = handover.find_successor(Offset(own_end(second)), &others, 2, second * NS_PER_S);
             successor.map(|node| (second, node.0))

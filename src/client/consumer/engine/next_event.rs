@@ -264,7 +264,7 @@ impl Engine {
         let filter = readers.front().filter();
         let newest = cluster
             .as_ref()
-            .and_then(|cluster| cluster.find_intact(Reader::Filter(filter.text()), position.0).ok());
+            .and_then(|cluster| cluster.fetch_intact_start(Reader::Filter(filter.text()), position.0).ok());
         let first_offset = first_offset.max(newest.unwrap_or(0));
         let matching = cluster
             .filter(|_| newest.is_some() && !filter.matches_all())
