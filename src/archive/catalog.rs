@@ -18,7 +18,7 @@ pub(super) const MERGED_AGE_PARTS: u64 = 8;
 /// entry and its chain value (`proof_index`, `proof_chain`), which the archive compares with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LogCheck {
-    /// The file is not compared yet. Until then, only its events before this offset count.
+    /// The comparison has no result yet. Until then, only its events before this offset count.
     Pending(Offset),
     Passed,
     /// The cluster has given up its events from this offset on, and their offsets may have other events now.

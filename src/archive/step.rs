@@ -1,6 +1,6 @@
 //! The input and the results of one step of the archive's work (`work.rs`).
 //!
-//! The archive has no thread or socket. So a [`Step`] tells the caller what to do for it, such as to run a sync or to ask a peer.
+//! The archive has no thread or socket. So a [`Step`] can ask the caller to run a sync, or to fetch events from a peer.
 
 use std::sync::Arc;
 

@@ -23,7 +23,7 @@ fn find_unconfirmed(header: &FileHeader, replaced: &ReplacedLog) -> Option<Span>
 }
 
 impl<D: Disk> Archive<D> {
-    /// Empties the catalog, and drops the work in progress. The next [`load`](Self::load) reads them as after a start.
+    /// Empties the catalog, and drops the work in progress. The next [`load`](Self::load) lists the files as after a start.
     pub fn unload(&mut self) {
         self.catalog = Catalog::default();
         self.opened.clear();

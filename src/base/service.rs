@@ -29,7 +29,7 @@ pub enum ServiceCondition {
     None = 0,
     /// The service waits until the cluster has its name.
     Waiting = 1,
-    /// The service loads the saved state.
+    /// The service loads its snapshot.
     Loading = 2,
     Running = 3,
     /// The service waits until more of its outputs are in the log.

@@ -1,6 +1,6 @@
-//! The body of a `service_state` entry: a part of a service's saved state (decision 0022).
+//! The body of a `service_state` entry: a part of a service's snapshot (decision 0022).
 //!
-//! A snapshot can be larger than an entry, so it is stored in parts. A save can stop halfway, so only its last part makes the
+//! A snapshot can be larger than an entry, so it is stored in parts. Writing can stop halfway, so only the last part makes the
 //! state valid. That part has the index of the first one.
 
 use super::error::EntryError;

@@ -240,8 +240,8 @@ impl InBuffer {
         self.buffer = Some(Arc::new(memory));
     }
 
-    /// Moves the unread bytes to the start. If [`SharedBytes`] use the memory, this waits for the next read, when it is usually
-    /// free.
+    /// Moves the unread bytes to the start. If [`SharedBytes`] use the memory, the move is left to the next read. By then the
+    /// memory is usually free.
     fn compact(&mut self) {
         let unread = self.start..self.end;
         if let Some(memory) = self.own_memory() {

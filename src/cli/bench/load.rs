@@ -98,7 +98,7 @@ pub fn measure(
     Ok(Run { started, end_to_end, kill, stages, ..Run::new(options, rate, &measured, costs) })
 }
 
-/// What the clients have measured.
+/// The measurements of the clients.
 struct Loaded {
     /// The result of each connection.
     measured: Vec<Measured>,
@@ -106,7 +106,7 @@ struct Loaded {
     delivery: Option<Delivery>,
 }
 
-/// What the main thread has observed of the nodes and the machine.
+/// The main thread's observations of the nodes and the machine.
 struct Observed {
     costs: Costs,
     kill: Option<LeaderKill>,

@@ -3,7 +3,7 @@
 //! 1. `setup` divides the cores, and `target` starts nodes or connects to the given ones.
 //! 2. `load` does one measurement, with a `generator` for each connection. Its result is a [`Run`]. A *ladder* has ten runs: first the
 //!    maximum rate, then 10 % to 90 % of that rate.
-//! 3. `report` prints the results. With `--output`, this file also writes them to a new directory.
+//! 3. `report` prints the results. With `--output`, this file also writes them to that directory.
 //!
 //! The events are real: with `--servers`, they stay in the log of that cluster.
 

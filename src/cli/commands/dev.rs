@@ -1,7 +1,7 @@
 //! `tercet dev`: runs a local cluster until Ctrl-C.
 //!
 //! Each node is a child process, with its settings and data below one directory. A temporary directory is deleted at the end, unless
-//! the nodes did not stop cleanly or a node still runs.
+//! the nodes did not stop cleanly, all nodes had stopped before the signal, or a node still runs.
 
 use std::io::ErrorKind::AddrInUse;
 use std::net::{Ipv4Addr, TcpListener};

@@ -65,7 +65,7 @@ pub fn run(options: &FormatOptions) -> Outcome {
         formatted.node_id, formatted.cluster_id, formatted.incarnation
     ))?;
 
-    // Tell the operator what to do next.
+    // Print the operator's next step.
     if formatted.was_formatted {
         if options.join && formatted.is_alone {
             output::print_stderr(format_args!(

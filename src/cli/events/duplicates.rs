@@ -5,7 +5,7 @@
 //! so it compares only these lines:
 //!
 //! - The first duplicates by sequence and the last one, before the first new line is sent.
-//! - All rows, because a changed file of rows is the usual way to update a table.
+//! - All duplicates that are rows, because a changed file of rows is the usual way to update a table.
 //! - All duplicates with ids whose offsets are known. Only the acknowledgement shows such a duplicate, so later lines are sent by then.
 //!
 //! The acknowledgement usually has the offset of the stored event. Otherwise a [`Search`] reads the log from its start. A [`Difference`]

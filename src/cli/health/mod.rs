@@ -27,7 +27,7 @@ pub type Row = (String, Result<NodeStatus, Error>);
 
 /// The result of a failed check. With the name of its node, it becomes a [`problems::Problem`].
 pub struct Finding {
-    /// What is wrong, in a few words.
+    /// The problem, in a few words.
     pub note: String,
     pub advice: String,
     /// A file in `docs/playbooks`.

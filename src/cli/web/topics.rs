@@ -1,4 +1,4 @@
-//! `GET /v1/topics`: one page of the list of topics. The cluster's last answer is kept, so that further pages need no new count.
+//! `GET /v1/topics`: one page of the list of topics. Further requests reuse the cluster's last answer for a few seconds.
 
 use std::time::Instant;
 

@@ -3,7 +3,7 @@
 //! JoinGroup and SyncGroup can't be answered before other members have sent their requests. Such a request blocks its thread, and
 //! looks again after each change of the group. A silent member causes no change, so the thread also wakes at intervals.
 //!
-//! Members exist only in memory. If a group is removed here, its members get `UNKNOWN_MEMBER_ID` and join again. Their committed
+//! Members exist only in memory. If a group is removed here, its members get `UNKNOWN_MEMBER_ID` and rebalance. Their committed
 //! offsets are in the cluster.
 
 use std::collections::BTreeMap;
@@ -200,7 +200,7 @@ impl Coordinator {
         self.groups.lock().get(name).map(|entry| Arc::clone(&entry.positions))
     }
 
-    /// Makes the members join again and read the positions. False: the group has no members.
+    /// Makes the members rebalance and read the positions. False: the group has no members.
     pub fn remove_members(&self, name: &GroupName) -> bool {
         self.groups.lock().remove(name).is_some()
     }

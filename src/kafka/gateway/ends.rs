@@ -1,6 +1,6 @@
 //! Keeps the table of high watermarks (`watermarks.rs`) of one account current. This file writes nothing to the cluster.
 //!
-//! Each Fetch needs the end of its topics, but a count of the whole log for each request would be too slow. So the nodes count only
+//! Each Fetch needs high watermarks, but a count of the whole log for each request would be too slow. So the nodes count only
 //! the events that are new since the last update. One thread at a time updates, and the others share its result.
 //!
 //! The nodes leave out the topics that a login may not read, and close its connections when its permissions change. So after a
@@ -42,7 +42,7 @@ pub struct Ends {
     /// One thread at a time updates. The others can read meanwhile.
     updater: Mutex<Updater>,
     last_update: Mutex<LastUpdate>,
-    /// The ends of the gateway's own account. They supply the deleted topics if the login may not read that table.
+    /// The high watermarks of the gateway's own account. They supply the deleted topics if the login may not read that table.
     of_gateway: Option<Arc<Self>>,
 }
 
@@ -330,7 +330,7 @@ impl Ends {
 
         if counter.has_reconnected || !self.knows(topics) {
             counter.has_reconnected = false;
-            // The count fills a new table, because readers must not see the ends move back.
+            // The count fills a new table, because readers must not see a high watermark move back.
             let mut watermarks = self.watermarks().for_recount(topics);
             let end = end.max(self.watermarks().log_end);
             while watermarks.log_end < end {

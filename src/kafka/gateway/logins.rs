@@ -1,7 +1,7 @@
 //! The file of `--logins`: passwords for the certificates of clients.
 //!
 //! Kafka clients log in with a name and a password, but the nodes know only certificates. A login maps one to the other, so the
-//! gateway needs no permissions of its own for clients.
+//! nodes check the permissions of each client.
 //!
 //! The gateway reads the file again while it runs. An unchanged login keeps its account. The account of a changed or removed login
 //! is revoked, which closes its connections.

@@ -1,8 +1,8 @@
 //! Requests about groups that need the cluster: committing and fetching offsets, and those of tools.
 //!
-//! This file checks the requests, and `positions.rs` stores the offsets as positions of consumers. A position can be beyond the end
-//! of a quiet topic, or before its start, but Kafka clients expect an offset within the topic. So `read_offsets` lowers an offset
-//! to the end. It raises an offset to the start only if the group has certainly missed no event.
+//! This file checks the requests, and `positions.rs` stores the offsets as positions of consumers. A position can be beyond the high
+//! watermark of a quiet topic, or before its start, but Kafka clients expect an offset within the topic. So `read_offsets` lowers an
+//! offset to the high watermark. It raises an offset to the start only if the group has certainly missed no event.
 //!
 //! The functions `advance_…` run periodically. They move the positions at quiet topics on, so that retention can go on.
 
@@ -121,7 +121,7 @@ impl Groups<'_> {
         })
     }
 
-    /// `work` returns false if another program has changed a position. Then the members must join again.
+    /// `work` returns false if another program has changed a position. Then the members must rebalance.
     fn change(
         self,
         name: &GroupName,
@@ -170,7 +170,7 @@ impl Groups<'_> {
         }
     }
 
-    /// No offset is beyond the end of its topic. An offset is before the topic's start only if unread records may have been
+    /// No offset is beyond the high watermark. An offset is before the topic's start only if unread records may have been
     /// deleted.
     fn read_offsets(
         self,

@@ -112,7 +112,7 @@ struct Change<'a> {
 #[derive(Default)]
 pub struct Positions {
     opened: BTreeMap<PartitionId, Stored>,
-    /// The members were told that these partitions have no offset. If a position exists all the same, another gateway has stored
+    /// The members were notified that these partitions have no offset. If a position exists all the same, another gateway has stored
     /// it.
     missing: BTreeSet<PartitionId>,
     /// The deletions of topics that `forget_deleted` has already applied.
@@ -141,7 +141,7 @@ impl Positions {
         }
     }
 
-    /// Returns the offset at which the members continue, and notes that they were told so.
+    /// Returns the offset at which the members continue, and notes that they have received it.
     pub fn report_offset(&mut self, partition: &PartitionId, topic_end: u64) -> Option<u64> {
         if !self.opened.contains_key(partition) && self.missing.len() < MISSING_MAX {
             self.missing.insert(partition.clone());

@@ -1,4 +1,4 @@
-//! Writes checkpoints, step by step as [`retention`](crate::log::checkpoint_writer) describes, and installs those of a leader.
+//! Writes checkpoints, step by step as [`checkpoint_writer`](crate::log::checkpoint_writer) describes, and installs those of a leader.
 //!
 //! A finished checkpoint also trims the segments that neither checkpoint needs. So on a full disk, only a checkpoint may be able to free
 //! space. It then gets the space of spare files, of the reserve, and at last of the older checkpoint.

@@ -1,6 +1,6 @@
 //! Passes messages and entries to the peer senders.
 //!
-//! A slow peer must not hold up the batcher, or fill its memory. So nothing waits outside the ring: a message is dropped if the ring is
+//! A slow peer must not hold up the batcher, or fill its memory. So no message waits outside the ring: it is dropped if the ring is
 //! full, and the Raft core is asked for the next entries only while there is space. The reader fetches entries that have left the memory.
 
 use super::Peers;

@@ -4,7 +4,7 @@
 //! the log. So the frame waits here, and the tables answer when they have applied all events that the leader had taken at the question.
 //!
 //! Other events continue meanwhile, so the leader counts the changes of each key for which a condition waits. If the version matches and
-//! the key is unchanged, the row joins the open batch. If it matches but the key has changed, the leader asks again. Another version is a
+//! the key is unchanged, the row joins the open batch. If it matches but the key has changed, the leader retries. Another version is a
 //! conflict. That uses up the event's sequence, so that a retry can't store the row later.
 
 use std::collections::{BTreeMap, VecDeque};

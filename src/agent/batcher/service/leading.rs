@@ -1,10 +1,10 @@
 //! The leader's decisions for a service: when it begins, who takes the next snapshot, and whether another node should lead.
 //!
-//! A snapshot (a *save*) lets retention trim the log, but is itself written to the log. So the leader requests one only for a reason, for
+//! A snapshot lets retention trim the log, but is itself written to the log. So the leader requests one only for a reason, for
 //! example when the log has grown by several times its size. It prefers a follower, and puts the request into its own report. A running
-//! save has no timeout, because slow saves would then cancel each other.
+//! snapshot has no timeout, because slow snapshots would then cancel each other.
 //!
-//! This file changes the schedules of saves and transfers, and appends the parts that arrive. `batcher/run_service.rs` does the rest.
+//! This file changes the schedules of snapshots and transfers, and appends the parts that arrive. `batcher/run_service.rs` does the rest.
 
 use super::save::SnapshotPart;
 use super::space::{GROWTH_FACTOR, LogClaim, Space};

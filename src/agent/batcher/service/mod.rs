@@ -2,7 +2,7 @@
 //! own: it may lead.
 //!
 //! The state machine runs on its own thread, and can be slow or fail, so the batcher never waits for it. Each node reports the condition
-//! of its service to all others. The log can be trimmed only up to a snapshot (a *save*). Snapshots are stored in the log, in parts, so
+//! of its service to all others. The log can be trimmed only up to a snapshot. Snapshots are stored in the log, in parts, so
 //! they need no replication, repair or backup of their own. [`Services`] has the batcher's state for one kind of service.
 //!
 //! | file | work |

@@ -1,6 +1,6 @@
 //! A save of this node's service. The parts go to the leader, and are sent again until this node's log has them in order.
 //!
-//! A save is a snapshot that is stored in the log. Sent at once, it would delay all events behind it. So the parts are paced: by short
+//! A [`Save`] writes one snapshot to the log. Sent at once, the snapshot would delay later events. So the parts are paced: by short
 //! bursts in a quiet log, and otherwise in proportion to the other entries. An empty last part makes the snapshot valid. It is sent when
 //! all other parts, and all outputs before the snapshot, are committed. This file changes only [`Save`]; `local.rs` sends the parts.
 

@@ -1,6 +1,6 @@
 //! The disk space that a save needs, and the space that it lets retention free.
 //!
-//! A save (a snapshot) first makes the log larger on every node, and only then allows a trim. A leader that waited for a full disk could
+//! A snapshot first makes the log larger on every node, and only then allows a trim. A leader that waited for a full disk could
 //! never save again. So these functions compare the snapshot's size with the free space of the voters. They change no state.
 
 use super::{Services, View};

@@ -3,8 +3,8 @@
 //! The archive reports at least once a second, and each report starts this work. A cluster that has never had rules has no reports.
 //!
 //! The log is trimmed only after it is archived, and the archive needs space for that. So a full disk would never free itself. `space.rs`
-//! plans a reserve against that, and `archive_transfer.rs` chooses a successor for a leader that can't archive. This file collects their inputs,
-//! and acts: it sends commands to the log writer, requests a transfer of leadership, or lets publishers wait.
+//! plans a reserve against that, and `archive_transfer.rs` chooses a successor for a leader that can't archive. This file collects their
+//! inputs, and acts: it sends commands to the log writer, requests a transfer of leadership, or lets publishers wait.
 
 mod archive_transfer;
 mod space;

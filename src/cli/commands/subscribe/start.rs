@@ -1,6 +1,6 @@
 //! Lets `subscribe --from TIME` wait if that time is in the future.
 //!
-//! Events carry the leader's time, and this machine's clock can differ. So the command asks the leader how long to wait, and asks again
+//! Events carry the leader's time, and this machine's clock can differ. So the command asks the leader how long to wait, and retries
 //! after the wait.
 
 use std::time::{Duration, Instant, SystemTime};

@@ -1,6 +1,6 @@
 //! `tercet table` reads, writes and watches the rows of the cluster's key-value store. `bulk.rs` has the commands for many rows.
 //!
-//! For `get` and for a write with a condition, the exit code 1 is an answer: no row, or the condition doesn't hold. So `reserve_code_1`
+//! For `get` and for a compare-and-set, the exit code 1 is an answer: no row, or the condition doesn't hold. So `reserve_code_1`
 //! gives their other failures another code.
 
 mod bulk;

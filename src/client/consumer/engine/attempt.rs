@@ -3,7 +3,7 @@
 //! A single event is a batch of one. The partitions of all held events count as running, so their positions stay before them.
 //!
 //! An *attempt* lasts from `begin` to `commit` or `fail`. A program that an event kills can't report the failure. So for events that
-//! may have killed an earlier program, `prepare` stores a count before the attempt begins; `../attempts.rs` has the rules. This file
+//! may have killed an earlier program, `prepare` stores a count before the attempt begins; `../retry_policy.rs` has the rules. This file
 //! changes the held events and the progress of their partitions, and adds requests to the leader's queue.
 
 use std::time::Duration;

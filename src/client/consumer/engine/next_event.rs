@@ -3,7 +3,7 @@
 //! An event that has arrived is not enough. Its partition must still belong to this program, the lease must be valid, and enough
 //! positions must be stored. So one loop moves the readers, takes the leader's answers, and checks these conditions.
 //!
-//! If a reader meets deleted events (a *gap*), the call doesn't fail at once, because an operator may have reset the consumer. The
+//! If a reader reaches deleted events (a *gap*), the call doesn't fail at once, because an operator may have reset the consumer. The
 //! engine first confirms its positions, and asks the leader which missing events the consumer may skip (*pass*).
 
 use std::time::Duration;
