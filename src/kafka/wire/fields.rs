@@ -227,6 +227,7 @@ pub(super) const fn varint_bytes(value: i64) -> usize {
     (zigzag(value) | 1).ilog2() as usize / 7 + 1
 }
 
+#[inline]
 pub(super) fn put_varint(out: &mut Vec<u8>, value: i64) {
     let mut value = zigzag(value);
     while value >= 0x80 {
