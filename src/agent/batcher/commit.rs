@@ -31,7 +31,7 @@ impl<C: Clock> Batcher<C> {
             }
             let producers = self.publishing.producers();
             self.services.iter_mut().for_each(|it| it.note_applied(&entry, producers, &self.cx));
-            // Parts of a state would push the events out of delivery's window.
+            // Parts of a snapshot would displace the recent events that delivery keeps in memory.
             if entry.header().kind != EntryKind::ServiceState {
                 // When the ring is full, delivery reads the entry from the log instead.
                 let _ = self.cx.rings.to_delivery.push(DeliveryNotice::Committed(entry));
@@ -76,7 +76,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Consumers that lost events earlier are not named again.
+    /// Warns if a trim has deleted events that a consumer had not read. Consumers that lost events earlier are not named again.
     fn warn_of_unread(&self, deleted: Range<Offset>) {
         let unread = self.publishing.producers().consumers_in(deleted.clone());
         let mut consumers =

@@ -39,7 +39,7 @@ pub struct Context {
     pub control: Control,
     /// The term and its leader, as clients were notified last.
     pub announced_leader: (Term, Option<NodeId>),
-    /// The member that lacks `work` requests, as the dispatcher was notified last.
+    /// A member whose release doesn't support workers, as last reported to the dispatcher.
     pub announced_old_node: Option<NodeId>,
     /// The first event that no node's service has applied.
     pub service_position: Offset,
@@ -104,7 +104,7 @@ impl Context {
         checked_events(events).any(is_refused).then_some(refusal)
     }
 
-    /// The position of a consumer, as users see it. A service is further than its saved state.
+    /// The position of a consumer, as users see it. For a service, it includes the events applied since the last snapshot.
     pub fn position_of(&self, known: &KnownProducer<'_>) -> Offset {
         let stored = known.consumer.unwrap_or_default().position;
         if known.is_service { stored.max(self.service_position) } else { stored }

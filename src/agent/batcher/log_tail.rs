@@ -15,7 +15,7 @@ use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::entry::{Entry, LogBase, SealContext};
 use crate::log::HotTail;
 
-/// A clock that is further behind the last entry's time is right, and the one before was wrong.
+/// If the wall clock is more than this behind the last entry's time, that time counts as wrong, and the next entry uses the clock.
 const CLOCK_BEHIND_NS_MAX: u64 = 10 * NS_PER_S;
 
 /// An entry of the log, and where the next one begins.

@@ -111,7 +111,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Replies once the configuration with the change is committed. It is the one in force if the change was made already.
+    /// Replies once the configuration with the change is committed. Appends that configuration, unless it is in force already.
     pub(super) fn change_members(
         &mut self,
         reply_to: ReplyTo,

@@ -158,7 +158,7 @@ impl<C: Clock> Agent for Batcher<C> {
         work += self.trim_if_due();
         self.advance_transfer();
         self.complete_configuration();
-        // What the requests caused, before the entries are sent.
+        // The core's decisions about these requests must be carried out before the entries are sent.
         self.handle_ready();
         if self.cx.control.is_stopped() {
             return work;
@@ -256,7 +256,7 @@ impl<C: Clock> Batcher<C> {
             Durability::Memory => written,
         };
         self.cx.raft.log_stable(generation, stable);
-        // No network is involved. So if this report commits a batch, the whole wait counts as flush time.
+        // No network is involved. So if this report commits a batch, `u64::MAX` lets the whole wait count as flush time.
         self.publishing.note_report(self.cx.settings.node_id, u64::MAX, None);
         self.flush_clock.store(self.cx.raft.stable_index(), self.cx.raft.commit_index(), self.cx.now_ns);
         self.set_commit_hint();
@@ -336,7 +336,7 @@ impl<C: Clock> Batcher<C> {
         LogStart { index, offset: self.first_needed_offset() }
     }
 
-    /// Sends this node's settings to a peer that understands them.
+    /// Sends this node's retention settings to a peer that understands them.
     pub(super) fn send_retention(&mut self, slot: usize) {
         let settings = self.cx.settings.retention;
         let knows_slack_age =
@@ -373,13 +373,13 @@ impl<C: Clock> Batcher<C> {
         Some(voters)
     }
 
-    /// How much of the committed log is in the files, for the reader.
+    /// Publishes to the reader how much of the committed log is in the files.
     fn set_readable(&self) {
         let readable = self.cx.log.readable();
         self.cx.rings.commit_tail.set_readable(readable.index.0, readable.last_offset.0);
     }
 
-    /// How much of the committed log is flushed. A restart relies on it.
+    /// Publishes how much of the committed log is flushed. A restart relies on it.
     fn set_commit_hint(&self) {
         self.cx.rings.commit_tail.set_hint(self.cx.raft.commit_index().0, self.cx.log.flushed().0);
     }

@@ -112,7 +112,8 @@ impl<C: Clock> Batcher<C> {
             }
             PeerMessageBody::Report(Report::CopyRefused { start }, _) => self.members.note_copy(from, start),
             PeerMessageBody::Report(report, start) => {
-                // A peer sends only to a start that it has stored. Its reply to a hello proves nothing, because a copy gets one too.
+                // A peer sends reports only after it has stored this node's start (the id of this run). Its reply to a hello proves
+                // nothing, because a process on a copied data directory gets one too.
                 self.members.note_start_seen(&mut self.cx);
                 let report = self.limit_to_confirmed(report);
                 let report = report.and_then(|report| self.receive_for_lists(from, report));
@@ -120,7 +121,7 @@ impl<C: Clock> Batcher<C> {
                     self.peers.note_report(slot, report, start, self.publishing.clock(), self.cx.now_ns);
                 }
             }
-            // Declines to lead. New clients would be no better off here.
+            // This node refuses new clients, so it declines a transfer of leadership.
             PeerMessageBody::Raft { message: Message::TimeoutNow { .. }, .. }
                 if self.cx.control.client_refusal().is_some() => {}
             PeerMessageBody::Raft { message, entries, .. } => {

@@ -3,6 +3,8 @@
 //! Index and term do not identify an entry after a data directory was rolled back: its node may vote twice in a term, and
 //! two leaders may write different entries with the same index and term. The chain value does, and it also covers all
 //! entries before.
+//!
+//! `divergence.rs` compares these values with the leader's. They are kept in memory, apart from the entries, which can be dropped earlier.
 
 use std::collections::VecDeque;
 

@@ -2,6 +2,9 @@
 //!
 //! Requests come on two rings. Those of publishers wait while the log has no capacity. Control requests have their own ring, because an
 //! operator needs answers especially then.
+//!
+//! This file has no state of its own; the parts that it calls can append entries. `limited` has the permissions of a restricted client, and
+//! is `None` for a client that may do everything.
 
 use super::context::Refusal;
 use super::publishing::Query;
@@ -194,7 +197,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.answer(connection, &ServerMessage::Members { request_id, answer });
     }
 
-    /// `filter` and `table` can be empty.
+    /// If `reset_to` is `Offset::ZERO`, the consumer continues at its stored position. `filter` and `table` can be empty.
     fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset, filter: &str, table: &str) {
         let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE;
         let filter = &if can_store { join_filter(filter, table) } else { String::new() };

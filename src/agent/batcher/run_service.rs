@@ -19,7 +19,8 @@ impl<C: Clock> Batcher<C> {
     #[must_use]
     pub fn with_services(mut self, services: [Option<(String, BatcherServiceRings)>; 2]) -> Self {
         if services[Program as usize].is_some() {
-            // It needs each commit at once, like a subscriber. The tables of a follower can wait for the next message.
+            // The service needs each commit at once, so it counts as a subscriber, without a limit. The tables of a follower can wait for
+            // the next message.
             let _ = self.cx.rings.subscribers.try_enter(usize::MAX);
         }
         for (own, service) in self.services.iter_mut().zip(services) {
@@ -81,7 +82,7 @@ impl<C: Clock> Batcher<C> {
 
     fn update_service(&mut self, kind: ServiceKind) {
         let may_transfer = !self.transfer.is_requested();
-        // Otherwise the two kinds could pass leadership back and forth.
+        // Nodes at which the other kind of service works worse are excluded, or the two kinds could pass leadership back and forth.
         let (other, view) = self.services_with_view(if kind == Tables { Program } else { Tables });
         let worse = other.list_worse_nodes(&view);
         let other_claim = other.log_claim(&view);

@@ -1,4 +1,8 @@
 //! Assembling the batcher from a recovered log, and its first turn.
+//!
+//! The caller has already read the files, so nothing here touches the disk. `new` publishes the recovered commit position, terms and
+//! archive rules to the other agents. `start` runs in the first turn, which supplies the time. It starts the Raft core, and can send the
+//! log writer a hard state with the voters' incarnations.
 
 use std::collections::VecDeque;
 
@@ -52,7 +56,7 @@ pub struct BatcherStart {
     pub last_log_time_ns: u64,
     /// Counts the steps that the log writer's disk has finished.
     pub disk_progress: DiskProgress,
-    /// Another number at each start, for the id of a new cluster.
+    /// A random number, new at each start, for the id of a new cluster.
     pub random: u64,
 }
 

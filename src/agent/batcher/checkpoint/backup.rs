@@ -20,7 +20,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Requests committed entries from the reader. Without any, the client tries again.
+    /// Requests committed entries from the reader. If none can be read now, the client gets an empty piece and retries.
     fn read_for_backup(&mut self, reply_to: ReplyTo, first: LogIndex) {
         // Entries before the start of the log may be deleted at any time.
         let first = first.max(self.retention.log_start().index);

@@ -3,6 +3,8 @@
 //!
 //! One checkpoint is encoded at a time, in [`Encoder`]. The node's own checkpoint then goes to the log writer. A copy waits until
 //! `send.rs` or `backup.rs` takes it. `retention/checkpoint_schedule.rs` decides when the node's own checkpoint is due.
+//!
+//! The producers' table is borrowed mutably only to track the progress of the encoding. Entries can be applied between two pieces.
 
 use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::LogCommand;
@@ -27,7 +29,7 @@ struct Draft {
     end: LogBase,
     log_start: LogStart,
     runs: TermRuns,
-    /// It is for a peer or a backup.
+    /// The checkpoint is for a peer or a backup, not for this node's files.
     is_copy: bool,
     /// A copy or a full disk waits for this checkpoint, so no pause follows a piece.
     is_awaited: bool,
@@ -96,7 +98,7 @@ impl<C: Clock> Batcher<C> {
         self.encoder.copy.take()
     }
 
-    /// Returns the size of the producers' table. `None`: another one is being encoded, the state is ahead of the log, or no
+    /// Returns the size of the producers' table. `None`: another checkpoint is being encoded, the state is ahead of the log, or no
     /// configuration is applied.
     fn begin_checkpoint(&mut self, is_copy: bool) -> Option<usize> {
         let applied = self.cx.log.applied();
@@ -149,7 +151,7 @@ impl<C: Clock> Batcher<C> {
                 self.encoder.copy = Some(CheckpointCopy { request, end, finished_ns: self.cx.now_ns });
             } else {
                 self.cx.counters.checkpoints.increment();
-                // The writer gets all applied entries before it, so a slow disk does not delay it.
+                // The log writer gets all applied entries before the checkpoint, so the batcher needn't wait until they are written.
                 let is_urgent = self.is_disk_space_short();
                 self.cx.send_to_writer(LogCommand::Checkpoint { request: Box::new(request), is_urgent });
             }

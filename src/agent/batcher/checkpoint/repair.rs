@@ -13,7 +13,7 @@ use crate::log::ReadError;
 use crate::protocol::peer::{CopyState, RepairMessage};
 
 impl<C: Clock> Batcher<C> {
-    /// A peer requests entries. A reply belongs to this node's own repair, which is over.
+    /// Handles a peer's request for entries. Ignores replies, because they belong to this node's own repair, which is over.
     pub(in super::super) fn receive_repair_message(&mut self, slot: usize, message: RepairMessage) {
         let RepairMessage::Fetch { question, first, last } = message else { return };
         if self.peers[slot].is_reading_for_repair {

@@ -5,6 +5,8 @@
 //!
 //! The state alone would be simpler. But replacing all nodes in turn would then lose the events that retention should keep. This file
 //! chooses where the peer's log starts; `peers/checkpoint.rs` sends the chunks.
+//!
+//! The *slack* is the part of the log that retention keeps beyond its limits, for readers that are behind. The first attempt includes it.
 
 use super::encode::CheckpointCopy;
 use crate::agent::batcher::Batcher;
@@ -12,11 +14,11 @@ use crate::base::clock::Clock;
 use crate::base::ids::EntryId;
 use crate::entry::{LogBase, LogStart};
 
-/// After this many attempts in which the log's start has passed it, a peer gets only the state.
+/// A peer gets only the state after this many attempts in which a trim removed entries that the peer had not fetched yet.
 const ATTEMPTS_MAX: u32 = 3;
 
 impl<C: Clock> Batcher<C> {
-    /// As leader: sends each connected peer what its window allows.
+    /// As leader: sends each connected peer its next entries, or the next chunks of a checkpoint.
     pub(in super::super) fn send_to_peers(&mut self) -> usize {
         let mut work = 0;
         if self.cx.raft.is_leader() {

@@ -9,6 +9,8 @@
 //! While entries are not committed, a leader also owes the old entries that followers wait for. Reading them can hang too.
 //!
 //! A disk that refuses to grow the log, because it is full for example, counts as stalled at once.
+//!
+//! This file does no I/O. It changes [`DiskWatch`] and a counter, and reports each stall and recovery to the Raft core.
 
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::LogTail;
@@ -141,7 +143,7 @@ impl DiskWatch {
     }
 
     /// Whether the log writer owes a report: of entries that are not stable here, or of the hard state. On a leader: whether
-    /// others do without this disk.
+    /// other voters store entries that this disk lacks, or followers wait for old entries from it.
     fn is_report_owed(
         &mut self,
         raft: &Raft,

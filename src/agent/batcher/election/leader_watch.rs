@@ -81,7 +81,7 @@ pub struct LeaderWatch {
     newest: Option<(NodeId, Term)>,
     /// The term in which this process started.
     first_term: Term,
-    /// How it was lost. `None` while it leads.
+    /// How the last known leader was lost. `None` while it leads.
     loss: Option<Loss>,
     /// A replaced leader that may be alive, and when it was lost. It has sent no message since.
     replaced: Option<ReplacedLeader>,
@@ -202,7 +202,7 @@ impl LeaderWatch {
         }
     }
 
-    /// Ends the back-off in time.
+    /// Restores the normal timeout once there was no false election for [`BACKOFF_NS`].
     pub fn end_backoff(&mut self, cx: &Context) {
         let until_ns = &mut self.false_elections.backoff_until_ns;
         if until_ns.take_if(|until_ns| *until_ns <= cx.now_ns).is_some() {

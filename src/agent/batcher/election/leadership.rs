@@ -73,7 +73,7 @@ impl<C: Clock> Batcher<C> {
         self.notify_subscribers();
     }
 
-    /// The dispatcher divides the work of consumers only if each member could continue that.
+    /// Notifies the dispatcher of a member that doesn't support workers. As the next leader, that member could not assign their partitions.
     pub(in super::super) fn announce_old_node(&mut self) {
         let is_old = |peer: &&Peer| peer.lacks_workers && self.cx.raft.membership().contains(peer.id());
         let old = self.peers.iter().find(is_old).map(Peer::id);
@@ -98,7 +98,7 @@ impl<C: Clock> Batcher<C> {
             self.notify_clients();
         }
         self.leader_watch.end_backoff(&self.cx);
-        // A node that is kept out logs that instead.
+        // A node that is refused, is rolled back, or waits for the voters of a new cluster logs that reason instead.
         let is_expected = self.cx.raft.leader().is_some() || self.members.is_kept_out(&self.cx.raft);
         if self.leader_watch.is_report_due(is_expected, self.cx.now_ns) {
             if self.is_standby() {
@@ -230,7 +230,7 @@ impl<C: Clock> Batcher<C> {
                 self.transfer.request(target, None, self.cx.now_ns);
             }
         }
-        // Open connections work. So if the others decline, this node continues to lead.
+        // A leader that refuses new clients still serves its open connections. So it continues to lead if the other voters decline.
         match self.cx.control.client_refusal().filter(|_| self.cx.raft.is_leader()) {
             Some(refusal) => {
                 if let Some(target) = self.transfer.request_for_clients(&self.cx.raft, self.cx.now_ns) {

@@ -120,7 +120,7 @@ impl LeadershipTransfer {
         !std::mem::replace(&mut self.is_last, true)
     }
 
-    /// What to do now. The core does not transfer leadership at the moment.
+    /// Decides the next step of the request. Call this only while the Raft core is not transferring leadership.
     pub fn next_step(&self, raft: &Raft, last: LogIndex, now_ns: u64) -> Step {
         let Some(request) = self.request else { return Step::Wait };
         // The target is close if it receives entries as they are appended.

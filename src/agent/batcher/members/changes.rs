@@ -2,6 +2,9 @@
 //!
 //! These functions change no state. They return the next configuration, or the reason against it; `batcher/member_changes.rs` appends it.
 //! They also decide when the cluster version can rise: only while all members are connected and support the next one.
+//!
+//! `Incarnation(0)` means that the configuration doesn't *name* the member's data directory yet (rule 13). Until it does, this node uses
+//! its *pin*: the incarnation that it has stored at the first contact with that member.
 
 use super::Members;
 use crate::agent::batcher::context::{Context, Refusal};
@@ -190,7 +193,7 @@ impl Members {
             };
         };
         let (changed, what) = match kind {
-            // It would lead until its removal is committed, and clients would wait for the next election.
+            // The leader would lead until its own removal is committed, and clients would wait for the next election.
             ChangeKind::Remove | ChangeKind::RemoveAnyway if node == self.own => {
                 return Err(ChangeOutcome::IsLeader);
             }
@@ -247,7 +250,7 @@ impl Members {
         next: &Configuration,
         raft: &Raft,
     ) -> Result<Membership, ChangeOutcome<'static>> {
-        // The only invalid one has no voter.
+        // A changed configuration is invalid only if it has no voter.
         let membership = self.membership_of(next, raft.term(), raft).map_err(|_| ChangeOutcome::NoQuorum)?;
         match raft.may_change(&membership) {
             Ok(()) => Ok(membership),

@@ -2,6 +2,8 @@
 //!
 //! A configuration is in force as soon as it is appended, but a truncation can still remove it. So a node needs both. This file also
 //! converts a configuration to the Raft core's membership, which knows no incarnations, and words the advice for a refused node.
+//!
+//! `Incarnation(0)` means that the configuration doesn't *name* the member's data directory yet (rule 13). This file writes no files.
 
 use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
 use crate::entry::{Configuration, Entry, Member};
@@ -81,7 +83,7 @@ pub struct Own {
 /// The voters whose incarnation the log does not name, and which this node has not contacted yet.
 ///
 /// The only voter of a new cluster begins every term itself. If another node began one, this node has joined a cluster
-/// that has grown since, and has not received its later configurations yet. Then it is missing itself.
+/// that has grown since, and has not received its later configurations yet. Then the result contains this node itself.
 pub fn missing_voters(configuration: &Configuration, own: &Own) -> Vec<NodeId> {
     let unnamed = configuration.voters.iter().filter(|voter| voter.incarnation == Incarnation(0));
     let has_joined = own.has_other_leader && configuration.voters.len() == 1;
@@ -131,7 +133,7 @@ pub fn recovery_advice(configuration: &Configuration, node: NodeId) -> String {
     // The first leader names all incarnations.
     let is_new_cluster = configuration.members().all(|member| member.incarnation == Incarnation(0));
     let otherwise = if is_new_cluster { "; only if no node has events, format all again" } else { "" };
-    // It must fit into a refusal.
+    // The text is short, because it must fit into the message that refuses the node.
     format!(
         "if it belongs to this cluster and lost its data, run `tercet member replace --servers LIST --node {node}`{otherwise}"
     )

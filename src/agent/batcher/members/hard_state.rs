@@ -3,6 +3,9 @@
 //!
 //! A vote or a pin may take effect only when a crash can't undo it, but the batcher must not wait for the disk. So each change sends the
 //! whole record to the log writer, with a number. When that number is reported as flushed, the Raft core or the conductor may continue.
+//!
+//! A *pin* records a peer's incarnation and its latest *start* (one run of its process). It reveals a data directory that was reformatted
+//! or rolled back. `Incarnation(0)` in a configuration means that the log doesn't name the member's incarnation yet.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -6,6 +6,9 @@
 //! the first contact (`contacts.rs`).
 //!
 //! Peers judge this node in the same way. This file collects their refusals, and logs what the operator must do.
+//!
+//! A peer *doubts* this node if it is connected to another process with this node's identity. This node may then run on a copied data
+//! directory, so it can refuse clients.
 
 mod changes;
 mod configurations;
@@ -50,7 +53,7 @@ struct RefusedIncarnation {
 pub struct Members {
     own: NodeId,
     incarnation: Incarnation,
-    /// Another number at each start, for the id of a new cluster.
+    /// A random number, new at each start, for the id of a new cluster.
     random: u64,
     configurations: Configurations,
     hard_state: HardStateWriter,

@@ -1,11 +1,13 @@
-//! What operators watch of each peer.
+//! The metrics of each peer: its connection, lag, round trip and clock offset.
+//!
+//! This file registers them, and computes the clock offset. `batcher/status/gauges.rs` sets the other gauges.
 
 use std::collections::VecDeque;
 
 use crate::base::ids::NodeId;
 use crate::metrics::{Counter, Counters, Histogram, names};
 
-/// A message can be late, but not every one of this many.
+/// The clock offset is the highest of this many samples, so that one delayed message doesn't distort it.
 const CLOCK_SAMPLES: usize = 3;
 
 /// What this node knows of a peer.

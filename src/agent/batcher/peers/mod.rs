@@ -28,10 +28,10 @@ use crate::protocol::archive::ArchiveReport;
 use crate::protocol::frame::{FEATURE_SUBSCRIBERS, FEATURE_WORKERS};
 use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
 
-/// What a peer has sent last.
+/// The retention settings that a peer has sent last.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerRetention {
-    /// The next start may have other settings.
+    /// The run of the peer's process that has sent the settings. After a restart, the peer may have others.
     pub start: StartId,
     pub settings: RetentionSettings,
     pub received_ns: u64,
@@ -209,7 +209,7 @@ impl Peers {
         self.slots[slot].rings.from_sender.pop()
     }
 
-    /// Each report is about another stream than the last one, and messages on that may be lost.
+    /// The stream to the peer was closed or replaced. Resets all that depends on the old stream, whose messages may be lost.
     pub fn link_changed(&mut self, slot: usize, state: LinkState, now_ns: u64) {
         self.forget_report(slot);
         let peer = &mut self.slots[slot];
@@ -258,7 +258,7 @@ impl Peers {
         peer.round_trip_min_ns = Some(round_trip_ns.min(peer.round_trip_min_ns.unwrap_or(u64::MAX)));
     }
 
-    /// What the peer has sent of itself.
+    /// Stores a peer's report about itself.
     pub fn note_report(
         &mut self,
         slot: usize,

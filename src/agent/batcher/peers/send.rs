@@ -2,6 +2,8 @@
 //!
 //! A slow peer must not hold up the batcher, or fill its memory. So no message waits outside the ring: it is dropped if the ring is
 //! full, and the Raft core is asked for the next entries only while there is space. The reader fetches entries that have left the memory.
+//!
+//! Sending entries advances the peer's progress in the Raft core. It never changes the log. A *slot* is a peer's position in [`Peers`].
 
 use super::Peers;
 use crate::agent::batcher::context::Context;
@@ -63,7 +65,7 @@ impl Peers {
         }
     }
 
-    /// As leader: sends a peer the entries that its window allows.
+    /// As leader: sends a peer its next entries, within the core's limits of unacknowledged entries and bytes.
     pub fn send_entries(&mut self, slot: usize, cx: &mut Context) -> usize {
         for sent in 0..cx.settings.limits.peer_messages_limit {
             if self.slots[slot].rings.to_sender.slots() == 0 {

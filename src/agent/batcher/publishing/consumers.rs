@@ -3,6 +3,8 @@
 //! If outputs and position were in two entries, a failover between them would lose or repeat outputs. So the last output carries the
 //! position, and all outputs of a request join one batch. A consumer is a producer: its sequence numbers reveal a repeated request, and
 //! its epoch a replaced program. A position without outputs goes to `positions.rs`.
+//!
+//! Requests change the open batch or append an entry. A consumer's stored position changes only when that entry is committed.
 
 use super::producers::consumer_row;
 use super::{Publishing, Query, WaitingRequest, accepts_events, release};
@@ -22,7 +24,7 @@ use crate::protocol::client::{
 use crate::stream::{Admit, KnownProducer, TopicFilter};
 
 impl<C: Clock> Publishing<C> {
-    /// Opens a consumer, or gives it a position. `is_new`: it need not exist for that, and keeps a position that it has.
+    /// Opens a consumer, or gives it a position. With `is_new`, a missing consumer is created, and an existing position stays.
     pub fn open_consumer(
         &mut self,
         reply_to: ReplyTo,
@@ -86,7 +88,7 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// `limited` gets only its own consumers. With a topic, it leaves out those whose filters don't match.
+    /// Replies with a page of consumers. A client with limited permissions gets only its own. `topic` selects those whose filters match.
     pub fn list_consumers(
         &self,
         ReplyTo { connection, request_id }: ReplyTo,

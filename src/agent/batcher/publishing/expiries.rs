@@ -95,7 +95,7 @@ impl<C: Clock> Publishing<C> {
         if expiries.is_empty() {
             return 1;
         }
-        // Their producer has no sequences to check, so they share no entry with staged events.
+        // The sequences of the timers' producer are not tracked, so its events must not share an entry with those of clients.
         self.seal_batch(cx);
         for Expiry { time, mut events } in expiries {
             let is_early = time.clock == DueClock::Log && cx.log.log_time_ns(cx.now_ns) < time.ns;

@@ -3,6 +3,8 @@
 //! Sequence numbers find only the retries of one producer; an id finds the same event from any producer. A duplicate must still use up
 //! its sequence, or the producer's next event would follow a gap. An `advance` entry stores that (`positions.rs`). The reply waits until
 //! both that entry and the original are committed.
+//!
+//! This file adds events and used-up sequences to the open batch, and records them as uncommitted in the producers' table.
 
 use super::{Publishing, WaitingRequest, ack_run, refuse_events, release};
 use crate::agent::batcher::context::Context;
@@ -41,7 +43,7 @@ impl<C: Clock> Publishing<C> {
         let original = key.and_then(|key| self.producers.find_id(key));
         let is_own =
             original.is_some_and(|original| (original.producer, original.sequence) == (id, sequence));
-        // If ids were forgotten, an unknown id doesn't show that the event is new: it may repeat an earlier duplicate.
+        // If the table has dropped old ids, an unknown id doesn't show that the event is new: it may repeat an earlier duplicate.
         let is_new = original.is_none() && (key.is_none() || self.producers.remembers_all_ids());
         let kind = match () {
             () if is_own => AckKind::Duplicate,
@@ -50,7 +52,8 @@ impl<C: Clock> Publishing<C> {
         };
         let run = ack_run(id, sequence, original.map_or(Offset::ZERO, |original| original.offset), kind);
 
-        // This is the entry that has used up the sequence. `None` stands for the next `advance` entry.
+        // This is the entry that has used up the sequence. `None` stands for the next `advance` entry, and `LogIndex::ZERO` for one that is
+        // committed already.
         let skipped_at = match admit {
             Admit::Append if original.is_some() => {
                 cx.counters.duplicate_ids.increment();

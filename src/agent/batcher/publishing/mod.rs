@@ -116,7 +116,7 @@ pub struct Publishing<C> {
     producers: Producers,
     /// The end of an installed checkpoint, until the log has reached it.
     ahead: Option<LogPosition>,
-    /// Opened by the entries that are being applied.
+    /// The producers that were opened by the entries that are being applied.
     opened: Vec<Opened>,
     waiters: Waiters,
     programs: Programs,
@@ -352,7 +352,7 @@ impl<C: Clock> Publishing<C> {
         let epoch = frame.epoch;
         let name = self.producers.name_of(id);
         let fits = |name| self.batch.events.fits_from(&ProducerRef { id, epoch, name }, event.encoded.len());
-        // The sequences that its duplicates have used up come first.
+        // If this producer has used up sequences without events, their `advance` entry must precede its next event.
         if name.is_some_and(|name| !fits(name)) || self.batch.positions.contains(id) {
             self.seal_batch(cx);
         }

@@ -2,6 +2,8 @@
 //!
 //! Otherwise an event waits for the commit of the entry before it, which is half a round trip on average. But more entries cost
 //! CPU time and flushes. So the leader seals early only while its commits wait for nothing but the network.
+//!
+//! [`Pipeline`] only records recent commits and computes a time; `mod.rs` seals the batch.
 
 use crate::protocol::client::EventTimes;
 
@@ -12,7 +14,7 @@ const COMMITS_MIN: u32 = 12;
 
 #[derive(Debug, Default)]
 pub struct Pipeline {
-    /// A bit for each of the last commits: it has waited only for the network.
+    /// One bit for each of the last 16 commits, with the newest in the lowest bit. It is set if the commit waited only for the network.
     commits: u16,
     /// The shortest round trip to the follower that has completed the last of these commits.
     round_trip_ns: u64,

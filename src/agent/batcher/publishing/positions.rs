@@ -62,7 +62,8 @@ impl OpenPositions {
 }
 
 impl<C: Clock> Publishing<C> {
-    /// After `Admit::Append`: the event is not stored, and neither is a later copy.
+    /// Skips the sequence of a new event (`Admit::Append`), so that neither the event nor a retry is stored. For a publisher, `position`
+    /// carries the next sequence.
     pub(super) fn use_up_sequence(&mut self, frame: &PublishFrame, sequence: Sequence, cx: &Context) {
         let id = frame.producer_id;
         let position = Offset(sequence.next().0);
@@ -84,7 +85,7 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// The events that arrived before the positions are in the log already.
+    /// Appends the `advance` entry. The caller must seal the events of the open batch first.
     pub(super) fn seal_positions(&mut self, cx: &mut Context) {
         if self.batch.positions.deadline_ns.is_none() {
             return;

@@ -3,6 +3,8 @@
 //! Opening and deleting are entries of the log, so each node has the same producers. The table has limits, and programs can end without
 //! deleting their producers. So before the leader refuses a new name, it deletes producers that nobody needs. For that, it tracks which
 //! producer each connection uses.
+//!
+//! An *anonymous* producer has a name that is used only once. It is *abandoned* if no connection uses it.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -13,7 +13,8 @@ use crate::agent::rings::commands::ConnectionId;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Epoch, ProducerId};
 
-/// An event that kills its program does so earlier: each start begins with the event that ended the last one.
+/// Only a crash within this time after the start counts. A program begins with the event that ended the last one, so a bad event crashes it
+/// early.
 const START_NS: u64 = 60 * NS_PER_S;
 /// A program sends refused outputs again within this time.
 const REFUSED_NS: u64 = 2 * NS_PER_S;
@@ -30,7 +31,7 @@ struct Program {
     attempt_counts: bool,
 }
 
-/// A new leader knows none.
+/// The last program of each consumer. A new leader starts with none.
 #[derive(Default)]
 pub struct Programs {
     /// At most one for each consumer.

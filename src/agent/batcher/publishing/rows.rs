@@ -151,7 +151,7 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// False: its sequence or this node's role decides about it, as about any other event.
+    /// Whether this leader would append the row. Otherwise the condition doesn't matter: the row is a duplicate, or is refused.
     fn is_new(&self, frame: &PublishFrame, cx: &Context) -> bool {
         let admit = self.producers.classify(frame.producer_id, frame.epoch, frame.last_sequence);
         accepts_events(cx) && self.may_use(frame) && admit == Admit::Append

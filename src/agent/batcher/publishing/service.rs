@@ -15,7 +15,7 @@ use crate::entry::{
 };
 
 impl<C: Clock> Publishing<C> {
-    /// Does nothing if the leader accepts no entries now.
+    /// Appends the entry that begins the service. Does nothing if the leader accepts no entries now.
     pub fn open_service(&mut self, name: &str, start: LogStart, cx: &mut Context) {
         let open = OpenProducer { service: Some(start), ..name.into() };
         if accepts_events(cx) && self.obstacle(cx).is_none() && validate_name(name).is_ok() {
@@ -41,7 +41,7 @@ impl<C: Clock> Publishing<C> {
         cx.counters.dead_letters.add(dead_letters);
     }
 
-    /// Drops a part of a deleted service.
+    /// Appends a part of a snapshot. Drops the part if its service is deleted, it doesn't fit this log, or the node accepts no events.
     pub fn append_state_part(&mut self, part: &StatePart, bytes: &[u8], cx: &mut Context) {
         let last = cx.log.last();
         let service = self.producers.find_service().filter(|service| service.id == part.id);

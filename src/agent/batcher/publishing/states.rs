@@ -1,9 +1,9 @@
 //! The tables that running consumers use as their state, and when another producer has last written them.
 //!
-//! A consumer remembers rows, and asks twice a second whether it must forget them (decision 0028).
+//! A consumer caches rows, and asks twice a second whether another producer has made its cache stale (decision 0028).
 //!
 //! Only the leader keeps this record, in memory. It knows no writes from before a consumer's first question, so it then answers with its
-//! last event. That is always safe.
+//! last event. That is safe: at worst, the consumer drops a valid cache.
 
 use std::collections::BTreeMap;
 

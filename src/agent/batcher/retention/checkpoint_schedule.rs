@@ -3,12 +3,15 @@
 //! A new segment needs one so that a start reads little, and a trim needs one so that its files can go. A full log has both all the
 //! time. With many ids, the node would then always be writing megabytes that have hardly changed. So after a large checkpoint, several
 //! segments and trims share the next one.
+//!
+//! This file changes only [`CheckpointSchedule`]; `batcher/checkpoint/encode.rs` makes the checkpoint.
 
 use crate::base::clock::NS_PER_S;
 
 /// At most this many segments in a row get no checkpoint, because a start must read them.
 const SKIPPED_SEGMENTS_MAX: usize = 7;
-/// The same while a trim waits. Its files stay until two checkpoints have it, and must fit into the disk space for recycled files.
+/// At most this many segments get no checkpoint while a trim waits. Trimmed files stay until both checkpoints have the trim, and must fit
+/// into the disk space for recycled files.
 pub const SEGMENTS_BESIDE_TRIM_MAX: usize = 2;
 /// In a log that grows slowly, a trim waits this long in place of each segment.
 const NS_PER_SEGMENT: u64 = 3 * NS_PER_S;
@@ -21,7 +24,7 @@ pub struct CheckpointSchedule {
     has_trim: bool,
     /// The number of segments that have begun since then.
     new_segments: usize,
-    /// This many need no checkpoint.
+    /// This many new segments need no checkpoint.
     segments_to_skip: usize,
     /// From this time on, a trim waits for no segment.
     pause_end_ns: u64,

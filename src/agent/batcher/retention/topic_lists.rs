@@ -2,6 +2,9 @@
 //!
 //! Nobody reports which lists it has. A node asks one peer for as long as that answers, and otherwise the next one, once a second. A
 //! learner gets no vote while it copies from its leader: the operator could then remove the only node that has the lists.
+//!
+//! A node that has installed a checkpoint lacks these lists, and copies them from the newest to the oldest. The reader reads and writes the
+//! files. This file changes only [`ListCopies`]: whom this node asks, and which peers are still copying from it.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +45,7 @@ impl ListCopies {
         !has_all && now_ns < served.sent_ns + COPY_PAUSE_NS_MAX
     }
 
-    /// The peer can catch up with the log before its first request for a list arrives.
+    /// Counts the peer as copying, because it can catch up with the log before its first request for a list arrives.
     pub fn note_checkpoint(&mut self, peer: NodeId, now_ns: u64) {
         self.served.insert(peer, Served { start: None, sent_ns: now_ns });
     }
@@ -80,7 +83,7 @@ impl<C: Clock> Batcher<C> {
 
     pub(super) fn send_list(&mut self, peer: NodeId, list: Box<CopiedList>) {
         let served = &mut self.list_copies.served;
-        // A peer that can't store a list requests it for ever.
+        // A peer that can't store a list requests it for ever. So sending the same list again doesn't count as progress.
         if list.is_unfinished() || served.get(&peer).is_none_or(|last| last.start != Some(list.start)) {
             served.insert(peer, Served { start: Some(list.start), sent_ns: self.cx.now_ns });
         }

@@ -2,6 +2,8 @@
 //!
 //! An erasure removes the segments that begin before the next event. Parts have no offsets. So if a row is deleted while a snapshot is
 //! written, and no event follows, parts with that row can be in a segment that the erasure leaves. `tercet topic erase` checks that.
+//!
+//! Such parts are *late*. This file only observes applied entries, and changes nothing but [`LateParts`].
 
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{EntryHeader, StatePart};

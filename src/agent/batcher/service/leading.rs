@@ -5,6 +5,8 @@
 //! snapshot has no timeout, because slow snapshots would then cancel each other.
 //!
 //! This file changes the schedules of snapshots and transfers, and appends the parts that arrive. `batcher/run_service.rs` does the rest.
+//!
+//! The *saver* is the node that takes the snapshot. A service's *claim* is the log that it needs, and the size of its next snapshot.
 
 use super::save::SnapshotPart;
 use super::space::{GROWTH_FACTOR, LogClaim, Space};
@@ -28,7 +30,7 @@ const SUCCESSOR_LAG_MAX: u64 = 1000;
 #[derive(Clone, Copy)]
 struct SaveRequest {
     saver: NodeId,
-    /// Reports repeat a request, so the saver recognizes a new one by this number. It is never zero.
+    /// Reports repeat a request, so the saver recognizes a new one by this number. Its lowest bit is set, so it is never zero.
     number: u64,
 }
 

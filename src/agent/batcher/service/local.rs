@@ -49,7 +49,7 @@ pub(super) struct LocalService {
     /// For tables: one entry after each `entries_bytes` of the log, the newest first. They show how far the tables are behind.
     backlog_marks: VecDeque<LogIndex>,
     bytes_since_mark: u64,
-    /// As sent last.
+    /// The assignment that the service has got last.
     assignment: Option<ServiceAssignment>,
     /// Why the service has stopped.
     defect: Option<String>,
@@ -96,7 +96,7 @@ impl Lag {
 }
 
 impl LocalService {
-    /// Without `ready_at`, the node's start doesn't wait for it.
+    /// Without `ready_at`, the node is ready without waiting for the service.
     pub(super) fn new(
         kind: ServiceKind,
         name: String,

@@ -44,12 +44,12 @@ use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_4, FEATURE_CLUSTER_VERSION_
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::{Producers, StoredService};
 
-/// The condition is checked at most this often, and at least every five of these.
+/// The condition is checked at most this often, and at least once in five such intervals.
 const UPDATE_EVERY_NS: u64 = 10 * NS_PER_MS;
 const REPORT_EVERY_NS: u64 = NS_PER_S;
 /// An older report of a peer doesn't count.
 const REPORT_AGE_NS_MAX: u64 = 3 * REPORT_EVERY_NS;
-/// The leader drops further parts. The saver sends them again.
+/// The maximum number of snapshot parts that wait at the leader. It drops further parts. The saver sends them again.
 const PARTS_MAX: usize = 128;
 
 struct ServiceCounters {
@@ -239,7 +239,7 @@ impl Services {
         self.next_report_ns = 0;
     }
 
-    /// A part for this node as leader.
+    /// Queues a part of a snapshot, which this node appends as leader.
     pub fn receive_part(&mut self, part: StatePart, bytes: Vec<u8>) {
         if self.parts.len() < PARTS_MAX {
             self.parts.push_back(SnapshotPart { part, bytes });

@@ -28,11 +28,11 @@ const CONSUMERS_PER_S: u64 = 10;
 const FAILING_ATTEMPTS: u32 = 3;
 counter_set!(GaugeCounters {
     term = "term",
-    // 0 while there is none.
+    // 0 while there is no leader.
     leader_id = "leader_id",
     is_leader = "is_leader",
     leaderless_ms = "leaderless_ms",
-    // Without jitter.
+    // The election timeout, without jitter.
     election_timeout_us = names::ELECTION_TIMEOUT_US,
     commit_index = "commit_index",
     // Committed entries that this node lacks, as far as its leader has told.
@@ -194,7 +194,7 @@ impl<C: Clock> Batcher<C> {
         self.archiving.warn_of_stale_reads(leader.is_some(), self.cx.now_ns);
         let is_leader = self.cx.raft.is_leader();
         let gauges = &mut self.gauges;
-        // Without a leader, or before its first append, nobody knows.
+        // Without a leader, or before its first append, the lag is unknown. The last value then stays.
         gauges.is_caught_up = missing.map_or(gauges.is_caught_up, |missing| missing <= LAG_ENTRIES_MAX);
         gauges.leaderless_since_ns =
             if leader.is_some() { None } else { gauges.leaderless_since_ns.or(Some(self.cx.now_ns)) };

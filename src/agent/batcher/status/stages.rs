@@ -1,6 +1,9 @@
 //! Where the time of events goes, for `tercet status --slowest`. `docs/REFERENCE.md` defines the stages.
 //!
 //! Measured for the first event of each batch, which waits longest. All times are those of the batcher's turns.
+//!
+//! The leader sees only the total wait for a commit. So each follower measures its flush time ([`FlushClock`]) and reports it, and the
+//! leader counts the rest as network time ([`BatchClock`]). Both types change only their own measurements.
 
 use std::collections::VecDeque;
 

@@ -28,7 +28,7 @@ pub struct WaitingTimes {
 }
 
 impl<C: Clock> Batcher<C> {
-    /// As leader. `limited` learns only of its own consumers.
+    /// As leader: starts a search for these consumers, one name per line. A client with limited permissions learns only of its own.
     pub(in super::super) fn start_waiting_search(
         &mut self,
         reply_to: ReplyTo,
@@ -40,7 +40,7 @@ impl<C: Clock> Batcher<C> {
         }
         let is_visible = |name| limited.is_none_or(|client| client.may_use(name));
         let names = names.lines().take(SEARCHED_MAX).map(|name| if is_visible(name) { name } else { "" });
-        // It includes each event that was acknowledged before.
+        // The search includes each event that was acknowledged before.
         let search = self.plan_search(Some(reply_to), names, self.cx.log.applied().next_offset);
         if self.cx.rings.searches.sender.push(search).is_err() {
             self.cx.refuse(reply_to, RequestErrorCode::NotReady, "the node searches its log for others");
@@ -109,6 +109,7 @@ impl<C: Clock> Batcher<C> {
             let found = self.find_filter_and_positions(name);
             let result = if found.is_some() { Waiting::Searching } else { Waiting::Unknown };
             let (filter, positions) = found.unwrap_or_default();
+            // The mask selects all partitions.
             let passing = self.passing_of(name, u64::MAX);
             SearchedConsumer { name: name.to_owned(), filter, positions, passing, result }
         };
@@ -117,7 +118,7 @@ impl<C: Clock> Batcher<C> {
         WaitingSearch { reply_to, consumers: names.map(plan).collect(), upto, end, log_time_ns }
     }
 
-    /// `None`: one of its partitions lacks them. If workers have different filters, all of these count.
+    /// `None`: the consumer is unknown, or a partition has no filter or position. If workers have different filters, all of these count.
     fn find_filter_and_positions(&self, name: &str) -> Option<(TopicFilter, Vec<Offset>)> {
         let producers = self.publishing.producers();
         let rows: Vec<_> = match producers.find(name) {

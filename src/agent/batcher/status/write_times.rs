@@ -65,7 +65,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.answer(connection, &ServerMessage::OffsetFound { request_id, offset });
     }
 
-    /// As leader: finds the same event, once no other one can take its place.
+    /// As leader: finds the first event at this time or later, once no event with an earlier time can be appended.
     pub(in super::super) fn await_window_end(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         let ReplyTo { connection, request_id } = reply_to;
         if !self.cx.raft.is_leader() {
@@ -153,7 +153,7 @@ impl<C: Clock> Batcher<C> {
         self.write_times.at(position).map_or(0, |written_ns| log_time_ns.saturating_sub(written_ns).max(1))
     }
 
-    /// As leader: the consumers for the metrics. The time doesn't depend on the number of all consumers.
+    /// As leader: the consumers for the metrics. The cost doesn't depend on the number of all consumers.
     pub(super) fn find_late_consumers(&self) -> Vec<ConsumerGauges> {
         if !self.cx.raft.is_leader() {
             return Vec::new();
@@ -212,7 +212,7 @@ pub struct WriteTimes {
 
 impl WriteTimes {
     const SAMPLES_MAX: usize = 8192;
-    /// Samples of an age are at least this part of it apart.
+    /// After thinning, the time between two samples is at least their age divided by this number.
     const ACCURACY: u64 = 128;
     const NEWEST_APART_NS: u64 = 1_000_000;
 

@@ -134,7 +134,7 @@ impl<C: Clock> Batcher<C> {
             return tables.query(reply_to, stored.name, offset, question, producers, &mut self.cx);
         }
         let applied = self.cx.log.applied().last_offset();
-        // Rows before the cluster version never count, so a reader of the log must start after them.
+        // Rows from before the cluster version with tables never count, so a reader of the log must start after them.
         let outcome = match offset <= applied && producers.may_have_tables() && !self.publishing.is_ahead() {
             true => QueryOutcome::Answered { offset: applied, answer: EMPTY_PAGE },
             false => QueryOutcome::NotYet { offset: applied },
@@ -145,7 +145,8 @@ impl<C: Clock> Batcher<C> {
         );
     }
 
-    /// The consumers with this state, or with this name. An empty table or key stands for any.
+    /// Replies with the *owners*: the consumers that use `read.table` as their state, and have the name `read.key`. An empty table or key
+    /// matches all. With `has_writes`, the leader also watches for, and reports, writes of other producers to these tables.
     fn list_owners(
         &mut self,
         reply_to: ReplyTo,

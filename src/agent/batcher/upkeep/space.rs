@@ -1,8 +1,10 @@
-//! Keeps a way out when the archive fills the disks.
+//! Plans a reserve of disk space, so that an operator can still delete kept events when the archive has filled the disks.
 //!
 //! Each node with rules has a [reserve](crate::log::ReservePlan). A node that can't keep all of it is *short*, and reports a full disk
 //! while its log still has space. Unless a majority has its whole reserve, the leader takes no events. So it keeps leading, and can commit
 //! a change of the rules. Then each archive borrows the reserve, to write its files again without the removed events.
+//!
+//! This file touches no disk. It changes only [`Space`], and returns a plan that the log writer carries out.
 
 use crate::base::clock::NS_PER_S;
 use crate::log::{Borrower, DiskErrorKind, ReservePlan};
@@ -23,7 +25,7 @@ pub(super) struct Needs {
     pub segment_bytes: u64,
     /// A step of the archive has failed on a full disk since its last report.
     pub is_archive_full: bool,
-    /// Its next files let it delete larger ones, or segments.
+    /// By writing its next files, the archive could delete larger ones, or allow a trim of the log.
     pub can_archive_free_space: bool,
     /// The log accepts no entries.
     pub is_log_full: bool,

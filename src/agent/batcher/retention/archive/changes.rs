@@ -3,6 +3,11 @@
 //! The promise is that an event stays while any rule covers its topic and its age. A rule that was added later doesn't have the older
 //! events of its topics, so it can't keep them by itself. Therefore a rule that deletes first leaves a remnant for the events that
 //! another rule covers. A remnant goes when nothing covers it, or when a covering rule has all its events.
+//!
+//! These functions change only the caller's copy of the rules, and delete no files. The leader then appends that copy to the log.
+//!
+//! From cluster version 9 on, rules have a *history*: the indexes of the last changes that removed events. A rule's `raised` is the index
+//! at which its first offset last moved forward. The age `REMNANT_NS` marks a remnant, so each other rule has a greater one.
 
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::units::days_text;
@@ -33,7 +38,7 @@ fn find_rule(rules: &ArchiveRules, pattern: &str) -> Result<usize, usize> {
     rules.rules.binary_search_by(|rule| rule.pattern.as_str().cmp(pattern))
 }
 
-/// After an error, drop `next`.
+/// Adds, changes or stops a rule. After an error, `next` may be partly changed, and the caller must drop it.
 pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> Result<(), String> {
     let Keep { pattern, age_ns, may_delete } = request;
     if !is_keep_pattern(pattern) {
@@ -144,7 +149,7 @@ fn has_own_rule(rules: &ArchiveRules, pattern: &str) -> bool {
 /// Removes the remnants that aren't needed. `index` is that of the next rules.
 fn drop_remnants(next: &mut ArchiveRules, index: LogIndex) {
     let uncovered = next.rules.iter().filter(|rule| rule.is_remnant() && !has_own_rule(next, &rule.pattern));
-    // These go first, so that none of them becomes an heir.
+    // Uncovered remnants are removed first, so that the next loop leaves no events to one of them.
     for remnant in Vec::from_iter(uncovered.cloned()) {
         next.rules.retain(|rule| rule.pattern != remnant.pattern);
         leave_intersections(next, &remnant, 0);

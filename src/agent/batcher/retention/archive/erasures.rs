@@ -5,6 +5,9 @@
 //!
 //! Even then, old backups need the record for as long as a rule keeps an earlier event, which can be for ever. So at the limit, the
 //! oldest record goes, and the rules store its index instead. Files that are not known to be clean up to that index are refused.
+//!
+//! A member is *clean* of an erasure when neither its log files nor its archive have the events. The index of the dropped record is
+//! `history.forgotten`; zero means none. These functions change only the caller's copy of the rules.
 
 use crate::archive::ErasureLimits;
 use crate::base::ids::{LogIndex, NodeId, Offset};
@@ -70,7 +73,7 @@ pub(super) fn drop_obsolete(
         erasure.before <= first_stored && members.iter().all(|member| member.is_clean_of(erasure))
     };
     let older = &rules.erasures[..rules.erasures.len().saturating_sub(limits.recent)];
-    // Both fields rise from record to record, so the obsolete ones come first.
+    // `before` and `since` rise from record to record, so the obsolete ones come first.
     let count = older.iter().take_while(is_obsolete).count();
     rules.erasures.drain(..count);
 }

@@ -3,6 +3,9 @@
 //! The reader writes the files, but only the leader may decide what is deleted, and it can't see the disks of others. So each member
 //! reports its gaps every second. This file passes rules and reports between the reader and the peers. From them, `trims` decides how
 //! far the log may be trimmed, `changes` and `erasures` make the next rules, and `readers` says what clients can read.
+//!
+//! This file changes [`ArchiveTracker`], and as leader appends new rules when events have become too old. Rules with the index zero mean
+//! that the cluster has never had any. Their *history* (from cluster version 9 on) has the indexes of the last changes that removed events.
 
 mod changes;
 mod copies;
@@ -56,7 +59,7 @@ pub(in super::super) struct ArchiveTracker {
     aged: Vec<Offset>,
     /// How often the log needs an entry, or the rules a change, so that events age.
     step_ns: Option<u64>,
-    /// The step can become shorter after this time, so the next one has no fixed deadline.
+    /// When `age_archive` has last appended rules. No deadline is stored instead, because `step_ns` can shrink meanwhile.
     last_ageing_ns: Option<u64>,
     stale_reads: StaleReads,
     has_warned_of_old_source: bool,
@@ -239,7 +242,7 @@ impl<C: Clock> Batcher<C> {
         nodes.filter_map(|node| self.report_of(node)).collect()
     }
 
-    /// Asks one of the peers that have the piece. Each failure has raised `turn`.
+    /// Asks one of the peers that have the piece. `turn` grows with each failure, so that a retry goes to the next peer.
     fn fetch_piece(&mut self, request: PieceRequest, turn: usize) {
         let own = self.cx.settings.node_id;
         let first = request.span.first;

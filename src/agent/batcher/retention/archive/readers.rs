@@ -14,7 +14,7 @@ use crate::protocol::client::RequestErrorCode;
 use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_8, FEATURE_STORED};
 use crate::stream::ConsumerState;
 
-/// What one subscription may pass for all these consumers. None of them reads the events before its own position.
+/// The missing events that one subscription may skip for all these consumers. None of them reads the events before its own position.
 fn join_passings(consumers: &[ConsumerState]) -> Passing {
     let before = consumers.iter().map(|state| state.passing.before.max(state.position)).min();
     let passing = consumers.iter().filter(|state| !state.passing.is_none());
@@ -40,7 +40,8 @@ impl<C: Clock> Batcher<C> {
         self.archive_start_for(consumer, position) == position
     }
 
-    /// What a consumer passes, or for a shared one, these of its partitions together.
+    /// The missing events that a consumer may skip. For a shared consumer, `partitions` selects the partitions, with one bit for each. If
+    /// `consumer` names a plain consumer or a single partition, the mask is ignored, and can be 0.
     pub(in super::super::super) fn passing_of(&self, consumer: &str, partitions: u64) -> Passing {
         let find = |name: &str| self.publishing.producers().find(name)?.consumer;
         if let Some(state) = find(consumer) {
@@ -57,7 +58,7 @@ impl<C: Clock> Batcher<C> {
             return 0;
         }
         let passing = self.passing_of(consumer, 0);
-        // A new consumer has its position before its filter.
+        // A new consumer gets its position first, and stores its filter only when it is opened. Until then, "" stands for all topics.
         let filter = self.archive_filter_of(consumer).unwrap_or("");
         let stop = self.archiving.rules.passable_span(filter, position, passing).next;
         Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)).count()
@@ -84,7 +85,8 @@ impl<C: Clock> Batcher<C> {
         self.archive_start_for(consumer, position).min(reset_to)
     }
 
-    /// An older client's earliest event follows all missing ones. Its program can't pass them, so the leader must do as it is told.
+    /// Warns if a reset skips kept events. An older client takes the offset after all missing events for the earliest one. Its program
+    /// can't pass missing events, so the leader must not correct that offset.
     fn warn_of_skipped_events(&self, consumer: &str, reset_to: Offset) {
         let producers = self.publishing.producers();
         let Some(known) = producers.find(consumer) else { return };
@@ -114,7 +116,8 @@ impl<C: Clock> Batcher<C> {
         let what = "consumers that pass missing events";
         let obstacle = self.members.obstacle_to(what, HISTORY_SINCE, &self.peers, &self.cx);
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
-            // The client can do without, so it doesn't wait for a node that is down.
+            // `NotReady` would let the client wait for a node that is down. After `NeedsUpgrade`, a new consumer warns, and starts after
+            // the missing events.
             Some(refusal) => self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &refusal.text),
             None => self.publishing.open_consumer(reply_to, open, is_new, &mut self.cx),
         }

@@ -4,6 +4,9 @@
 //! latest rules, so it answers only after it has committed an entry. Any node answers for the topics and events in its own files.
 //!
 //! A change (keep, erase, or accept a loss) makes new rules, which the leader appends in a configuration entry.
+//!
+//! Questions change no state. `limited` has the permissions of a restricted client. A client without `FEATURE_STORED` is of an older
+//! release, and gets the rules without their *history*: the indexes of the last changes that removed events.
 
 use std::sync::Arc;
 
@@ -208,7 +211,7 @@ impl<C: Clock> Batcher<C> {
         if let Some(client) = limited.filter(|client| !client.may_read_all()) {
             shown.rules.retain(|rule| client.may_see(rule));
             shown.stops.clear();
-            // Their hashes would confirm the keys of other topics.
+            // With the hashes in the erasures, the client could verify guessed keys of topics that it may not read.
             shown.erasures.clear();
         }
         let mut rules = Vec::new();

@@ -9,9 +9,9 @@ use crate::base::ids::LogIndex;
 use crate::entry::ArchiveRules;
 use crate::metrics::{Counters, names};
 
-/// Replication usually takes less, and clocks differ by less.
+/// An erasure is late if it arrives this long after it was written. Replication usually takes less, and clocks differ by less.
 const LATE_NS: u64 = NS_PER_S;
-/// A node that catches up can get thousands of erasures.
+/// The shortest time between two warnings. A node that catches up can get thousands of erasures.
 const WARN_EVERY_NS: u64 = 10 * NS_PER_S;
 
 const LATE_ERASURE: &str = "this node has got an erasure late; if it had readers meanwhile, check whether they have stored erased events";
@@ -50,7 +50,7 @@ impl StaleReads {
         self.last_erasure = last_erasure;
     }
 
-    /// Call this often.
+    /// Returns the warning that is due, and records it as given. The caller polls this, and logs the text.
     pub fn take_warning(&mut self, has_leader: bool, now_ns: u64) -> Option<&'static str> {
         if self.has_late_erasure && now_ns >= self.next_warning_ns {
             self.has_late_erasure = false;

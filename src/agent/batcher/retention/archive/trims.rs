@@ -2,6 +2,8 @@
 //!
 //! A trim deletes the log's copy of kept events on all nodes, so a majority must have archived them first. That is a hard bound.
 //! Consumers and slow members only delay a trim, within the slack of the retention.
+//!
+//! The *slack* is how much the log may keep beyond its limits. These functions change no state. The offset `NEVER` means no bound.
 
 use super::copies;
 use crate::agent::batcher::Batcher;
@@ -24,7 +26,7 @@ impl<C: Clock> Batcher<C> {
     pub(in super::super::super) fn archive_trim_bound(&self) -> Offset {
         let newest = &self.members.configurations().newest().archive;
         let log_start = self.retention.log_start().offset;
-        // A change that removes a rule can be lost.
+        // An election can undo an uncommitted change that removes a rule. So nothing is trimmed until the rules are committed.
         if newest.index != self.archiving.rules.index {
             return log_start;
         }
@@ -34,7 +36,7 @@ impl<C: Clock> Batcher<C> {
         let Some(own) = self.report_of(self.cx.settings.node_id) else { return log_start };
         let membership = self.cx.raft.membership();
         let voters = self.reports_of(membership.voters().iter().copied());
-        // After an installation, this node's log can begin later than those of the others.
+        // After it has installed a checkpoint, this node's log can begin later than those of the others.
         let first = voters.iter().map(|report| report.log_start).fold(log_start, Offset::min);
         copies::compute_trim_bound(first, own, &voters, membership.quorum())
     }
