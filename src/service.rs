@@ -2,6 +2,9 @@
 //!
 //! This file has the public trait [`Service`], and an adapter that turns its errors into dead letters. `agent/service` runs the
 //! adapter.
+//!
+//! The agents may not import the client library, so they run a state machine over bytes. The adapter converts events and outputs, skips
+//! the rows of timers, and changes only the program's service. A *dead letter* is an output that reports a failed event and its error.
 
 use std::error::Error;
 use std::io::{self, Read, Write};

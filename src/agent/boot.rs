@@ -7,6 +7,9 @@
 //!
 //! Only entries up to the stored commit hint are applied. The batcher gets later entries unapplied, because a leader may replace
 //! them.
+//!
+//! A *start* is a count and a random nonce. Peers remember the latest start, and so detect a directory that was *rolled back* to an
+//! older copy. Besides writing the hard state, opening can cut off a torn tail, and lower the commit hints after an accepted loss.
 
 use std::path::Path;
 
@@ -34,7 +37,7 @@ pub struct Booted<D: Disk> {
     pub cut: Option<String>,
     /// The unconfirmed tail that was discarded with `accept_loss`.
     pub discarded_tail: Option<EntryId>,
-    /// The random number of this process. A new start has it too.
+    /// The random number of this process. If the process has made a new start id, this is also the nonce of that id.
     pub nonce: u64,
 }
 
@@ -228,6 +231,7 @@ pub fn boot_with<D: Disk + Clone>(
         }
         let entry = encode_configuration(&SealContext::FIRST, joining);
         rebuild.configuration_entry = Some(entry.map_err(|error| unusable(&error.to_string()))?);
+        // The index is zero, because no entry of the log contains this configuration.
         rebuild.configurations = Some(InForce::new(LogIndex::ZERO, joining.clone()));
     }
     let configurations = rebuild

@@ -1,4 +1,4 @@
-//! The log writer: the only agent that writes files. It has its own thread in every mode, because it waits for
+//! The log writer: it writes the log, the hard state and the checkpoints. It has its own thread in every mode, because it waits for
 //! `fdatasync`. Entries that arrive during a flush are written together by the next one (rule 7).
 //! In `shared` mode, the thread `node` may write entries with it (decision 0024).
 //!
@@ -8,6 +8,9 @@
 //! readable. Only a checkpoint may pass a held command, because it can free files. Any error that can't be retried stops the node.
 //!
 //! Checkpoints, the next segment and deletions are done in small steps between writes, because a log under load is never idle.
+//!
+//! The *reserve* is disk space that is set aside for a full disk. A *purge* removes erased events from recycled files. *Catalog
+//! changes* notify the reader of new and removed segments.
 
 use std::collections::VecDeque;
 
@@ -46,7 +49,7 @@ const MEMORY_FLUSH_EVERY_NS: u64 = 1_000 * NS_PER_MS;
 const SYNC_LIMIT_NS: u64 = 250 * NS_PER_MS;
 /// Time between two steps of preparing the next segment while idle.
 const PREPARE_EVERY_NS: u64 = 5 * NS_PER_MS;
-/// Beside such a write, two wake-ups hardly matter, but the other agents would wait too long.
+/// A write that takes this long is slow. The thread `node` would save little by doing it, and its other agents would wait too long.
 const SLOW_WRITE_NS: u64 = 2 * NS_PER_MS;
 /// With this many slow writes among the last 32, the disk counts as slow.
 const SLOW_WRITES_LIMIT: u32 = 3;
@@ -116,7 +119,7 @@ pub struct LogWriter<D: Disk, C> {
     unsent_progress: Option<LogEvent>,
     unsent_hard_state: Option<LogEvent>,
     unsent_refusal: Option<LogEvent>,
-    /// Why the reserve is not whole, as last reported.
+    /// Why the reserve of disk space lacks its full size, as last reported.
     reserve_refusal: Option<DiskErrorKind>,
     /// Segments and checkpoints, which the batcher must all receive.
     event_backlog: Backlog<LogEvent>,
@@ -534,7 +537,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         // The batcher must learn that the checkpoint is stable, also when no entry follows.
         let last = base.id.index;
         self.set_reported(Progress { generation: *generation, written: last, flushed: last });
-        // Marks of the old log mean nothing now, and an unfinished checkpoint is dropped.
+        // The segment starts of the old log are obsolete. An unfinished checkpoint is dropped, so the batcher must not wait for it.
         self.event_backlog.retain(|event| !matches!(event, LogEvent::SegmentStarted(_)));
         self.event_backlog.push(LogEvent::CheckpointWritten);
         Ok(())
@@ -627,7 +630,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         self.next_piece_ns = now_ns + PIECE_PAUSE_NS;
         if self.store.checkpoint_step()? {
             self.counters.checkpoints.increment();
-            // Also after a mere copy, where it does no harm.
+            // This is also reported when only the second copy of a checkpoint was written, which does no harm.
             self.event_backlog.push(LogEvent::CheckpointWritten);
         } else if self.store.lacks_space_for_checkpoint() && !self.has_reported_checkpoint_refusal {
             self.has_reported_checkpoint_refusal = true;

@@ -5,6 +5,9 @@
 //!
 //! If the peer takes no bytes for [`WRITE_TIMEOUT`], the stream breaks and the conductor dials again. Otherwise the
 //! system's growing retransmission intervals would decide when a returning peer is reached.
+//!
+//! The sender changes only its own stream. Without a stream it drops commands. It notifies the batcher of each new stream, so that Raft
+//! can send again.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! The operating system's clocks.
+//!
+//! Agents read the time through the trait [`Clock`], so that the simulator can replace these clocks.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,7 +19,7 @@ impl Clock for OsClock {
     }
 
     fn unix_ns(&self) -> u64 {
-        // 0 for a clock that is set before 1970. The time is only shown.
+        // A clock that is set before 1970 gives 0.
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn reserve_heap(roles: &[AgentRole]) -> Option<Vec<u8>> {
         return None;
     }
     drop(std::hint::black_box(probe));
-    // The system would provide zeros without a page.
+    // The blocks are filled with ones, because allocating zeros need not touch the pages.
     let blocks: Vec<Vec<u8>> = (0..bytes / BLOCK_BYTES).map(|_| vec![1; BLOCK_BYTES]).collect();
     std::hint::black_box(blocks).pop()
 }

@@ -72,6 +72,7 @@ impl ThreadSettings {
     #[must_use]
     pub fn resolved_mode(&self, peers: usize) -> ThreadingMode {
         match self.mode {
+            // A node has six agents of its own, and a sender and a receiver for each peer.
             ThreadingMode::Auto if self.cores.len() >= 6 + 2 * peers => ThreadingMode::Dedicated,
             ThreadingMode::Auto => ThreadingMode::Shared,
             mode => mode,

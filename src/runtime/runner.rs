@@ -170,6 +170,7 @@ impl Runner {
 
     fn wait(&mut self, timeout: Duration) -> io::Result<()> {
         let waited = self.poll.wait(timeout, &mut pass_to(&mut self.agents));
+        // The thread is awake, so clients in shared memory need not wake it.
         self.poll.cancel_bells();
         ignore_signal(waited)
     }

@@ -2,6 +2,8 @@
 //!
 //! Most clusters have no tables, so their thread starts only at its first wake-up. After a restart of the node's threads, a new
 //! thread first waits for the earlier thread. So two state machines of one service never run together.
+//!
+//! The thread opens or creates the service's marker file, which records the event at which the process has crashed.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -88,7 +90,7 @@ impl ServiceThread {
         let run = move || {
             // A pinned thread may have started this one.
             let _ = cores.map(|cores| sched_setaffinity(None, &cores));
-            // Both state machines may share something with the program.
+            // The earlier thread must end first: the old and the new state machine may share data of the program.
             if let Some(Started { thread, unparker }) = earlier {
                 unparker.unpark();
                 drop(thread.join());
@@ -165,7 +167,8 @@ struct Waiter {
 }
 
 impl Waiter {
-    /// While the state is loaded. The caller looks for the reader's reply between two calls, as [`sleep`] does.
+    /// Waits during the load of a snapshot. Calls alternate between announcing the sleep and sleeping. The caller checks for the
+    /// reader's reply in between, so no wake-up is lost (see [`sleep`]).
     fn wait_in_turns(&self, is_announced: &mut bool) {
         if *is_announced {
             self.parker.park_timeout(SLEEP_MAX);

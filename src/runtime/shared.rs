@@ -19,9 +19,9 @@ use crate::entry::Durability;
 use crate::log::Disk;
 use crate::metrics::{Counter, Counters};
 
-/// Writing more than this to the page cache takes longer than a hand-over.
+/// Writing more than this to the page cache takes longer than passing the entries to `log-writer`.
 const INLINE_BYTES_MAX: usize = 64 << 10;
-/// The limit for a thread that spins while `log-writer` sleeps. The two may share a core, where a hand-over gains nothing.
+/// The limit if `node` spins while `log-writer` sleeps. The two may share a core, and then passing entries on gains nothing.
 const SPINNING_INLINE_BYTES_MAX: usize = 1 << 20;
 
 type Shared<D> = Arc<Takeover<Runner, LogWriter<D, OsClock>>>;
@@ -119,7 +119,7 @@ impl<D: Disk> Agent for WriterThread<D> {
                 runner.run_until(&mut |_| self.shared.is_node_back());
             },
         );
-        // Each write of `node` moves the writer's own deadline, so that one would wake this thread in vain.
+        // While this thread watches `node`, it ignores the writer's deadline, which each write of `node` postpones.
         self.deadline_ns = look_ns.or(self.deadline_ns);
         work + usize::from(has_taken_over)
     }

@@ -1,4 +1,6 @@
 //! The thread `sync` of a `memory` cluster. It waits for the disk, so that the log writer and the reader need not.
+//!
+//! The reader passes it the syncs of the log and of the archive. If no other thread can take a sync, the reader runs that sync itself.
 
 use std::sync::Arc;
 

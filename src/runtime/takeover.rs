@@ -16,9 +16,9 @@ const NOT_WRITING: u64 = u64::MAX;
 
 struct Watched<W> {
     writer: W,
-    /// `log-writer` will look again without a wake-up.
+    /// The timer of `log-writer` runs, so that thread will notice a hanging write without a wake-up.
     is_watched: bool,
-    /// It stops watching at its first look after this time.
+    /// `log-writer` stops its timer at its first check after this time.
     wanted_until_ns: u64,
 }
 

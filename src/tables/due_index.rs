@@ -1,8 +1,10 @@
-//! The due times of rows, in the order of each clock. `batcher/tables/timers.rs` describes the whole way of a timer.
+//! The due times of rows, in the order of each clock. `batcher/tables/timers.rs` describes each step of a timer.
 //!
 //! Scanning all rows for due ones would take too long, and a time in each row would cost memory in tables without timers. So the
 //! times have an index of their own. One map finds the time by the row's offset, so that a put or a delete can cancel it. Another
 //! map for each clock has the rows by time. Nothing here deletes a row: the leader writes the delete into the log.
+//!
+//! There are two clocks: the log time for durations, and Unix time for times of day.
 
 use std::borrow::Borrow;
 use std::ops::Bound;
@@ -62,6 +64,7 @@ impl<'a> Found<'a> {
     /// The delete of the row, and its delayed event.
     pub fn encode_events(self, body: &[u8], timestamp_unix_ns: u64) -> Vec<u8> {
         let topic = str::from_utf8(&self.row.table).expect("a table has the name of a topic");
+        // A change without a value is a delete. `mark` is the value of the attribute that says so.
         let mark = RowChange::new(topic, &[], None).mark();
         let offset = self.offset.to_string();
         let attributes = &[
@@ -108,7 +111,7 @@ impl DueIndex {
         assert_eq!(waiting, self.len(), "a row with two times would fire twice");
     }
 
-    /// Forgets the time of the row with this offset. Returns the bytes that it has counted.
+    /// Removes the due time of the row with this offset. Returns the bytes that this frees of `tables.bytes_max`.
     #[inline]
     pub fn remove(&mut self, offset: u64) -> u64 {
         if self.len() == 0 || self.by_offset.get(&offset).is_none() {

@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// With its length and its variant, such a key is as large as a long one.
+/// With a byte each for the length and the variant, a short key fills the 24 bytes that the enum needs for a long key anyway.
 const SHORT_KEY_BYTES: usize = 22;
 
 pub(super) type Bytes = Arc<[u8]>;
@@ -36,7 +36,7 @@ impl Borrow<[u8]> for Key {
 
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
-        // The zeros after a short key keep the order.
+        // Compares the first 16 bytes as one number. The zeros that pad a short key don't change the order.
         let head = |bytes: &[u8; SHORT_KEY_BYTES]| bytes.first_chunk().copied().map(u128::from_be_bytes);
         match (self, other) {
             (Self::Short { bytes: one, .. }, Self::Short { bytes: other, .. })

@@ -154,7 +154,7 @@ struct Search<'a, K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Search<'_, K, V> {
-    /// Returns the number of places.
+    /// Begins the search in the current node. Returns the number of its entries or children.
     fn begin_node(&mut self) -> usize {
         self.first = 0;
         self.count = self.node.len();

@@ -46,7 +46,7 @@ const TIMED_STATE_VERSION: u8 = 2;
 const DUE_ROWS_MAX: usize = 1024;
 /// A table counts as this many bytes, besides its name and its rows.
 const TABLE_OVERHEAD_BYTES: u64 = 1024;
-/// Tables that have lost less than this keep their memory.
+/// The tables are compacted only after they have shrunk by at least this many bytes.
 const FREED_BYTES_MIN: u64 = 8 << 20;
 /// Smaller tables stay in the processor's cache.
 const PREFETCH_BYTES_MIN: u64 = 1 << 20;

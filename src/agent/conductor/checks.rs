@@ -2,6 +2,8 @@
 //!
 //! A node id is not enough to accept a peer: a node with a reformatted data directory has forgotten its votes and entries. So the
 //! peer must also have the incarnation that the configuration names, or else the *pinned* one, which connected first.
+//!
+//! `Incarnation(0)` in a configuration means that the log names no incarnation for that member yet.
 
 use super::ConductorSettings;
 use crate::agent::batcher::{Pins, recovery_advice};
@@ -67,7 +69,7 @@ pub(super) fn known_peer(settings: &ConductorSettings, pins: &Pins, peer: NodeId
     let configuration = &settings.configuration;
     match configuration.member(peer).map(|member| member.incarnation) {
         None => KnownPeer::Unknown,
-        // If this node was removed and added again, its pin here may be outdated. The batcher knows.
+        // If the peer was removed and added again, the conductor's pin may be outdated. So the batcher decides.
         Some(Incarnation(0)) if !configuration.is_voter(peer) => KnownPeer::Unpinned,
         Some(Incarnation(0)) => {
             pins.get(&peer).map_or(KnownPeer::Unpinned, |pin| KnownPeer::Pinned(pin.incarnation))
@@ -198,6 +200,7 @@ pub(super) fn check_client(
             })?
         }
     };
+    // With id zero, the client accepts any cluster.
     if hello.cluster_id != ClusterId(0) && hello.cluster_id != own {
         return Err(Refusal::new(RefuseCode::WrongCluster, format!("this node belongs to cluster {own}")));
     }

@@ -9,6 +9,9 @@
 //!
 //! A clone of a running machine has even the memory of the process. Only the source address of its connection differs. Behind NAT
 //! not even that does, and the only sign is that the two keep replacing each other's stream.
+//!
+//! A *start* is the id that a data directory stores for a run of its node. A *tag* is a random number of one process. *Rivals* are two
+//! processes with the same incarnation. This file keeps only notes in memory; `handshake.rs` refuses the connections.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -38,13 +41,14 @@ pub(super) struct Process {
     pub tag: u16,
 }
 
-/// The tag of a process with this random number.
+/// The tag of a process: the low 16 bits of its random number. Zero is reserved for releases without tags.
 pub(super) fn to_tag(nonce: u64) -> u16 {
     (nonce as u16).max(1)
 }
 
 impl Process {
-    /// Whether it has made its start, and not found it in the data directory. Then no copy has its tag. An older node can't show that.
+    /// Whether the process may have created its start id, instead of reading that id from the data directory. The tag of such a process
+    /// matches the start's nonce. Older releases send no tag, so they always pass.
     pub fn may_own_start(self) -> bool {
         self.tag == 0 || self.tag == to_tag(self.pin.start.nonce)
     }
@@ -59,7 +63,7 @@ pub(super) fn are_rivals(connected: Option<Process>, new: Process) -> bool {
     connected.is_some_and(|connected| connected.pin.incarnation == new.pin.incarnation && connected != new)
 }
 
-/// A stream that another agent has got.
+/// The conductor's notes about a stream that it has passed to a peer sender or an ack receiver.
 #[derive(Default)]
 pub(super) struct OpenStream {
     pub connection: PeerConnection,
@@ -147,7 +151,7 @@ impl Rivals {
         if rival.is_copy { Rivalry::NewCopy } else { Rivalry::Undecided }
     }
 
-    /// The stream to the connected start has broken, so it proves nothing.
+    /// The stream to the connected start has broken, so an undecided rival may be a normal restart.
     pub fn forget_undecided(&mut self) {
         self.0.retain(|rival| rival.is_copy);
     }

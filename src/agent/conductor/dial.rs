@@ -2,6 +2,9 @@
 //!
 //! Waiting for the election timeout would make each failover slow. But a closed connection alone can be a fault of the network. So
 //! the batcher is notified only when both streams have closed and the peer's machine has refused a new dial.
+//!
+//! This file changes the dials, opens sockets, and begins their handshakes. It also updates the shared cache of the peers' IP
+//! addresses, in memory. `copies.rs` explains the fields that detect a copy of a peer.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -136,7 +139,7 @@ impl Dial {
         })
     }
 
-    /// The IP address of the process that has answered. Its name can have another one by now.
+    /// The IP address of the process that has answered. The peer's host name may resolve to another address by now.
     pub(super) fn outbound_label(&self) -> &str {
         self.outbound.as_ref().map_or("", |stream| &stream.label)
     }
@@ -169,7 +172,7 @@ impl Dial {
         self.inbound.as_ref().is_some_and(|stream| !access.allows_peer(&stream.connection, self.peer))
     }
 
-    /// Whether the stream to the peer must close for that reason.
+    /// Whether the stream to the peer must close, because the node no longer accepts the peer's CA.
     pub(super) fn is_outbound_forbidden(&self, access: &Access) -> bool {
         self.outbound.as_ref().is_some_and(|stream| !access.allows_peer(&stream.connection, self.peer))
     }
@@ -316,7 +319,7 @@ impl<N: Net> Conductor<N> {
         self.close(outdated)
     }
 
-    /// Keeps what the peers' host names mean, for a restart while DNS is down.
+    /// Records the IP addresses of the peers' host names, for a restart while DNS is down.
     fn keep_addresses(&self) {
         let mut hosts = Hosts::new();
         for resolver in self.dials.iter().map(|dial| &dial.resolver) {

@@ -2,6 +2,9 @@
 //!
 //! A slow or silent connection must not delay the others. So each handshake is a state machine ([`Stage`]) with a deadline, and no
 //! step blocks. This file changes the conductor's handshakes and dials. Only the batcher decides about a new incarnation or start.
+//!
+//! A *start* identifies a run of a node. A *pin* is the incarnation and the latest start that this node has stored for a peer. A
+//! *rival* is a second process with the same incarnation: a restart, or a copy of the data directory (see `copies.rs`).
 
 use std::io::{Error, ErrorKind};
 
@@ -57,7 +60,7 @@ pub(super) enum Stage {
     AwaitClientHello,
     /// The client has an invitation to shared memory.
     AwaitTransport,
-    /// Refused. Closing it before the other end does could destroy the reason.
+    /// The connection is refused. If this node closed it first, the other end might not receive the reason.
     AwaitClose(Port),
 }
 
@@ -83,7 +86,7 @@ impl Stage {
         }
     }
 
-    /// The port of an accepted connection that is still without any use.
+    /// The port of an inbound connection that has sent no valid hello yet, or was refused.
     const fn waits_on(&self) -> Option<Port> {
         match *self {
             Self::AwaitPeerHello => Some(Port::Peer),
@@ -406,7 +409,7 @@ impl<N: Net> Conductor<N> {
                     stream.peer_label(),
                     dial.outbound_label()
                 );
-                // If this is lost, the original lacks only a warning.
+                // If the ring is full, the original node only misses the warning about its copy.
                 let _ = self.rings.to_batcher.push(ConductorRequest::FoundCopy { peer, start });
             }
             Rivalry::KnownCopy => {}

@@ -2,6 +2,9 @@
 //!
 //! The client's hello stays in the inbox meanwhile. Afterwards it is checked again, and answered on the transport that the stream
 //! has then. So an invitation needs no deadline: an idle client answers at its next call, and keeps its place until then.
+//!
+//! Shared memory lets a local client exchange frames without the kernel's TCP stack. This file lets the stream create that memory,
+//! sends the invitation, and changes the handshake's stage and deadline. If no memory can be offered, the client stays on TCP.
 
 use super::Conductor;
 use super::handshake::{Handshake, Outcome, Stage};
@@ -54,7 +57,7 @@ impl<N: Net> Conductor<N> {
         match connection.stream.poll_invitation() {
             Ok(false) => return Outcome::Waiting,
             Ok(true) => {}
-            // That is normal behind a proxy.
+            // A failed invitation is normal behind a proxy, where a remote client seems to be local.
             Err(error) => tracing::debug!("client {} stays on TCP: {error}", connection.stream.peer_label()),
         }
         handshake.stage = Stage::AwaitClientHello;

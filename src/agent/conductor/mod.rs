@@ -12,6 +12,8 @@
 //! the one at the peer's address counts (see `copies`).
 //!
 //! The batcher checks each message again, because the conductor's view may be slightly old.
+//!
+//! A *start* identifies a run of a node. The conductor owns the listeners, the dials, the unfinished handshakes and a copy of the pins.
 
 mod checks;
 mod copies;
@@ -60,7 +62,7 @@ pub struct ConductorSettings {
     pub configuration_index: LogIndex,
     /// The members of the last committed configuration, if that is an older one.
     pub committed: Vec<Member>,
-    /// What the peers' host names meant last. The conductor keeps it up to date.
+    /// The last known IP addresses of the peers' host names. The conductor keeps them up to date.
     pub known_addresses: KnownAddresses,
     /// Limit of open client connections.
     pub connections_limit: usize,
@@ -153,7 +155,7 @@ pub struct Conductor<N: Net> {
     now_ns: u64,
     accept_again_ns: Option<u64>,
     recent_warnings: RecentWarnings,
-    /// The changes of [`Access`] that the open streams follow.
+    /// The value of [`Access::changes`] when the open streams were last checked.
     access_changes: u64,
 }
 

@@ -38,6 +38,7 @@ impl ConductorSettings {
     pub(super) fn offer(&self) -> ProtocolOffer {
         let mut offer = ProtocolOffer::OURS;
         let version = self.cluster_version_max.max(self.configuration.cluster_version);
+        // Clears the feature bits of all cluster versions above `version`.
         offer.features &=
             !(cluster_version_features(CLUSTER_VERSION_MAX) & !cluster_version_features(version));
         if version < 2 {
@@ -50,6 +51,7 @@ impl ConductorSettings {
         to_tag(self.seed)
     }
 
+    /// Puts the tag into the top 16 feature bits, which older releases ignore. Peers use it to tell this process from a copy.
     pub(super) fn add_process_tag(&self, features: u64) -> u64 {
         features | u64::from(self.process_tag()) << PROCESS_TAG_SHIFT
     }
@@ -100,6 +102,7 @@ impl<N: Net> Conductor<N> {
             // A removed node connects again, and the reply tells it that it is no member.
             let rings = self.rings.peers.iter_mut().find(|rings| rings.peer == dial.peer);
             if let Some(rings) = rings.filter(|_| was_member && !dial.is_member) {
+                // `None` closes the inbound stream.
                 let _ = rings.to_receiver.push(None);
             }
         }

@@ -210,7 +210,7 @@ impl Rules {
 
 #[derive(Default)]
 struct PlaintextUsers {
-    /// Their addresses.
+    /// The addresses of the open connections without TLS.
     connected: Vec<String>,
     /// The last connection that has closed.
     last: Option<PlaintextUse>,
@@ -221,7 +221,7 @@ struct PlaintextConnection {
     rules: Arc<Rules>,
     user: PlaintextUser,
     address: String,
-    /// It counts for the status.
+    /// The address is in the list of plaintext connections that the status reports.
     is_noted: bool,
 }
 
@@ -444,7 +444,7 @@ impl Access {
         Some(User { limited, plaintext, label: stream.peer_label() })
     }
 
-    /// Whether a change concerns this client.
+    /// Whether the client's certificate is now refused, or has other permissions than when the client connected.
     #[must_use]
     pub fn has_changed(&self, user: &User, stream: &impl NetStream) -> bool {
         self.check_client(stream.certificate()).as_ref() != Ok(&user.limited)

@@ -1,5 +1,8 @@
 //! One non-blocking connection with its buffers. Readiness is edge-triggered, so it is remembered until a read or
 //! write has found the socket empty or full.
+//!
+//! A socket can deliver or accept a part of a frame, and agents must not wait for the rest. So the buffers keep such parts between
+//! turns. [`PeerStream`] also registers a peer's socket with the poll, and closes it.
 
 use std::io;
 

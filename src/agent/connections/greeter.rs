@@ -99,7 +99,7 @@ pub(in super::super) struct ClientGreeter {
     credits: Credits,
     leader: Option<NodeId>,
     term: Term,
-    /// The changes of the allowed clients that this agent has followed.
+    /// The value of [`Access::changes`] when this agent last checked its clients.
     access_changes: u64,
 }
 
@@ -160,7 +160,7 @@ impl ClientGreeter {
             self.access().log_refusal(user, &text);
             self.encode_refusal(&message, &text)
         });
-        // Publishers delete their own names, too.
+        // Only control connections are logged: a publisher that deletes its own producer is no administrator.
         if refusal.is_none() && purpose == Purpose::Control {
             user.log_admin_request(&message);
         }

@@ -177,6 +177,7 @@ impl<N: Net> Delivery<N> {
         while let Some(new) = self.rings.from_conductor.pop() {
             work += 1;
             if self.clients.accept(new).is_some() {
+                // This only counts the subscriber. The conductor has already checked the limit of connections.
                 let _ = self.rings.subscribers.try_enter(usize::MAX);
             }
         }
@@ -378,7 +379,7 @@ impl<N: Net> Delivery<N> {
         self.queue_terms(subscriber);
         let outbox = &mut subscriber.connection.outbox;
 
-        // With another filter, the reader decides whether a deleted event matches.
+        // Only subscriptions to all topics end here. For other filters, the reader decides whether a deleted event matches.
         let first_complete = |it: &Subscription| {
             first_complete_offset(&self.rings.archive_rules, it.filter(), it.next_offset(), target.log_start)
         };

@@ -2,6 +2,9 @@
 //!
 //! Delivery must not wait for the disk, so the reader does the *cold reads*: those of events that are not in the window. Meanwhile,
 //! a subscription can move on or end. So each answer is matched by its key, and then fills or ends its subscription.
+//!
+//! The *window* holds the newest committed entries in memory. This file changes the open reads, the subscriptions, and the time and
+//! order of delivery's next turn. It also queues errors and topic counts for clients.
 
 use std::collections::BTreeMap;
 
@@ -104,7 +107,7 @@ impl<N: Net> Delivery<N> {
 
         // The window may have served the subscription meanwhile.
         let is_trimmed = reply.offset == subscription.next_offset() && reply.offset < log_start;
-        // These rules are at least as new as those of the reader.
+        // A watcher of a table must not miss an erased delete. Delivery's archive rules are at least as new as the reader's.
         let may_lack_changes = subscription.is_watcher
             && reply.offset < log_start
             && self

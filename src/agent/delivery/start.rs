@@ -2,6 +2,9 @@
 //!
 //! The log's start alone can't decide that. The archive may have older events, and the deleted events may not match the filter. If
 //! the archive's rules leave this open, the subscription is added unconfirmed, and the reader's search decides.
+//!
+//! *Unconfirmed* means that the client has not got the reply `subscribed` yet. This file only adds to the caller's subscriptions and
+//! output buffer, and to a counter. Archive rules with the index zero mean that the cluster has never had rules.
 
 use super::Delivery;
 use super::subscription::Subscription;
@@ -21,7 +24,7 @@ const BELOW_LOG_START: &str = "retention has removed the next events of this sub
 pub(super) struct Request<'a> {
     subscribe: Subscribe<'a>,
     key_prefix: Option<&'a [u8]>,
-    /// `None`: the message is older than that field, so its earliest event is the first one after all missing ones.
+    /// `None`: this kind of message has no `passing`. Then `Earliest` means the first event after all missing events.
     passing: Option<Passing>,
     passes_timers: bool,
     gets_entries: bool,
@@ -76,7 +79,7 @@ impl<N: Net> Delivery<N> {
 
         let target = self.target(now_ns);
         let rules = &self.rings.archive_rules;
-        // A reader of all topics takes each jump for a loss, so it passes nothing.
+        // A subscriber of all topics treats a gap in the offsets as lost events, so it may not skip missing events.
         let is_filtered = filter != TopicFilter::All;
         let mut passing = request.passing.filter(|_| is_filtered).unwrap_or(Passing::NONE);
         let mut start = match from {

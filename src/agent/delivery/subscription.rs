@@ -3,6 +3,8 @@
 //! Events come from the reader's last answer, or else from the window. Most clients get whole entries, which need no copy. Others,
 //! such as clients that may not read all topics, get copies of the matching events. A subscriber of a rare topic would not learn
 //! how far the log was searched, so it also gets `progress` messages. This file changes only the subscription and its outbox.
+//!
+//! The *window* holds the newest committed entries in memory. *Credit* is the number of bytes that the client still accepts.
 
 use std::collections::VecDeque;
 
@@ -137,7 +139,8 @@ impl Subscription {
         self.searched_to = Some(SearchEnd { last_index: found.last_index, next_offset: found.next_offset });
         self.fetched = found.entries.into();
         self.archived = ArchivedEvents { runs: found.runs, first_offset: found.first_offset };
-        // A reader of all topics takes a jump between entries for a loss, but the archive lacks erased events.
+        // The archive lacks erased events, and a subscriber of all topics treats a gap between entries as a loss. So that subscriber
+        // gets single events after a read that has advanced only in the archive (`last_index` is zero).
         self.gets_entries &= *self.filter() != TopicFilter::All
             || found.last_index > LogIndex::ZERO
             || found.next_offset == found.first_offset;
@@ -152,7 +155,7 @@ impl Subscription {
         }
     }
 
-    /// Everything up to this entry, and before this event, was sent or doesn't match. False: that was known.
+    /// Moves the cursor to `next_offset`, because all earlier events were sent or don't match. Returns whether the cursor has moved.
     fn advance(&mut self, index: LogIndex, next_offset: Offset) -> bool {
         let is_new = next_offset > self.cursor.next_offset();
         self.cursor.advance_to(next_offset);

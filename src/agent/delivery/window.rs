@@ -31,7 +31,8 @@ impl Window {
         self.trim_to(self.bytes_limit);
     }
 
-    /// Makes space for the next entries. An old entry is in no CPU cache, so dropping it would delay them.
+    /// Frees 1/1024 of the window while delivery is idle. An old entry is in no CPU cache, so freeing it in `push` would delay new
+    /// entries.
     pub(super) fn trim_ahead(&mut self) {
         self.trim_to(self.bytes_limit - self.bytes_limit / 1024);
     }

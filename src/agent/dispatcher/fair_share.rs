@@ -3,6 +3,9 @@
 //!
 //! While several clients publish, their uncommitted bytes together have a limit: what the cluster commits in some
 //! milliseconds. At the limit, a client may continue only if it has less than an equal part.
+//!
+//! This file only counts bytes, in [`FairShare`] and in each client's [`Uncommitted`]. The dispatcher stops reading a client at its
+//! limit.
 
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 

@@ -7,6 +7,9 @@
 //!
 //! Credits limit the answers to a client. A client that does not read its answers is closed. Control connections have
 //! their own ring, so `status` never waits for events.
+//!
+//! The dispatcher changes only its connections, their budgets, its metrics, and the assignment of partitions to workers (`workers`).
+//! *Credits* are the events and bytes that a client may have unacknowledged.
 
 mod fair_share;
 mod stage_recorder;
@@ -106,7 +109,7 @@ struct ClientState {
     outputs: Uncommitted,
     /// The latest consumers or partitions for which the client has sent positions.
     consumers: VecDeque<ProducerId>,
-    /// The client asks for work, so it opens only what it is given.
+    /// The client has sent `work`, so it may open only those partitions of its consumer that the leader has assigned to it.
     is_worker: bool,
 }
 
@@ -167,7 +170,7 @@ impl<N: Net> Agent for Dispatcher<N> {
         }
         work += self.retry_held_requests();
         work += self.serve_active();
-        // This follows the requests: if this node has paused, its workers were not silent.
+        // Workers are checked after their requests were read. Otherwise a pause of this node would make them look silent.
         work + self.answer_workers()
     }
 
@@ -325,7 +328,7 @@ impl<N: Net> Dispatcher<N> {
         self.send(connection, |group, out| redirect.encode(group, out));
     }
 
-    /// Some events of the client are answered.
+    /// Removes answered events from the client's uncommitted events. `u64::MAX` removes all.
     fn release(&mut self, id: ConnectionId, events: u64) {
         if let Some(client) = self.clients.find(id) {
             self.shares.release(&mut client.state.uncommitted, events, self.now_ns);

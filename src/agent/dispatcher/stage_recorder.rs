@@ -1,4 +1,7 @@
 //! Remembers where the time of events went: a histogram for each stage, and the slowest events.
+//!
+//! A *stage* is a step of an event at the leader, such as batching or flushing. Histograms can't show which stage delayed one event, so
+//! the slowest events keep all their times. The dispatcher answers latency queries from both. Only metrics change here.
 
 use crate::base::clock::NS_PER_S;
 use crate::metrics::{Counters, Histogram};

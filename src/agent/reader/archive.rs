@@ -5,6 +5,9 @@
 //! of peers.
 //!
 //! This file changes the [`ArchiveWork`], and through it the archive's files. It never changes the rules or the log.
+//!
+//! The *rules* say which topics are kept. A *gap* is a span of kept events that no archive file has, and a *piece* is a peer's answer
+//! for a gap. The *scrub* reads the files in the background to find damage.
 
 use super::old_clock_steps::OldTimes;
 use super::pace::Pace;
@@ -40,7 +43,7 @@ pub(super) struct ArchiveWork<D: Disk> {
     pub archive: Archive<D>,
     /// The files fit the rules that this node knows, so they can be read and changed.
     pub is_ready: bool,
-    /// As of the last tick.
+    /// At the last tick, this node had applied all that its leader had committed, and had no other entry.
     is_caught_up: bool,
     log_time_ns: u64,
     /// When the next step may run. `None`: after the next tick.
@@ -51,7 +54,7 @@ pub(super) struct ArchiveWork<D: Disk> {
     failed_requests: usize,
     /// Why the last step has failed.
     failure: Option<DiskErrorKind>,
-    /// No report has followed that step yet.
+    /// A step has failed since the last report to the batcher.
     has_just_failed: bool,
     is_report_due: bool,
     /// The next event that the scrub reads, and when.
@@ -113,7 +116,9 @@ impl<D: Disk> ArchiveWork<D> {
         self.shrinking_to = None;
     }
 
+    /// Whether the files may still contain events that the rules of this index remove.
     fn has_removed_events(&self, rules_index: LogIndex) -> bool {
+        // Only `clean_index` is used, so the two offsets of the log are placeholders.
         self.archive.report(Offset::ZERO, Offset::ZERO).is_some_and(|report| report.clean_index < rules_index)
     }
 
@@ -186,10 +191,12 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         }
     }
 
-    /// After a start, a search can come before the first step. It would take each file that reaches into the log for a gap.
+    /// Checks the archive's files against the log, because a search can come before the first step after a start. The search would
+    /// treat the events of an unchecked file as missing.
     pub(super) fn prepare_archive_for_search(&mut self) {
         self.follow_rules();
         if self.archiving.is_ready {
+            // With commit index zero and `is_final` false, files that match the log pass, and no file is rejected yet.
             let checked = self.archiving.archive.compare_with_log(&mut self.log, LogIndex::ZERO, false);
             self.check(&checked);
         }
@@ -204,6 +211,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             }
             // After a start, the first step can be later than a trim. A file whose entry is gone by then would be deleted.
             CatalogChange::Removed(_) => {
+                // As in `prepare_archive_for_search`, these arguments reject no file.
                 let checked = archive.compare_with_log(&mut self.log, LogIndex::ZERO, false);
                 self.check(&checked);
             }
@@ -341,7 +349,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.archiving.hurry();
     }
 
-    /// What this node has on its disk. It is clean of an erasure only when the log's recycled files are clean too.
+    /// Describes this node's archive. An erasure counts as finished only when the log's recycled files have no erased events either.
     pub fn describe_archive(&self, log_start: Offset) -> Option<ArchiveReport> {
         let ArchiveWork { archive, is_ready, purged, .. } = &self.archiving;
         let mut report = archive.report(log_start, self.log.first_offset()).filter(|_| *is_ready)?;

@@ -68,7 +68,7 @@ pub struct Reader<D: Disk, C> {
     searched: Searched,
     /// When the next step for the lists may run.
     lists_due_ns: u64,
-    /// The last list could not be written, and the log says so.
+    /// The last topic list could not be written, and a warning was logged.
     is_failing: bool,
     /// The list that the batcher requests from the peers.
     wanted_list: Option<Place>,
@@ -388,6 +388,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             return 0;
         }
         let Some(mut waiting) = self.rings.searches.receiver.pop() else { return 0 };
+        // This search uses only `upto` and `bytes_max` of the request. Each consumer has its own filter and positions.
         let wanted = commands::Wanted::Entries { passing: Passing::NONE, passes_timers: false };
         let filter = TopicFilter::All;
         let upto = waiting.upto;

@@ -2,6 +2,10 @@
 //!
 //! Any of these events can have a wrong time, and no index has the earliest time of a file. So the reader must read them all. It
 //! begins when a client first asks, continues in the background, and keeps the result in memory. Until then, clients must retry.
+//!
+//! A *step back* is an event with an earlier wall-clock time than the events before it. It makes a start time ambiguous, so clients
+//! that read from a time ask for such steps. This file reads the archive and the log into [`OldTimes`], and reports damage that it
+//! finds.
 
 use super::{Reader, SCRUB_BYTES, SCRUB_EVERY_NS, SEARCH_NS};
 use crate::base::clock::Clock;
@@ -53,7 +57,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         question: StepQuestion,
         recorded: Span,
     ) -> Result<Option<ClockStep>, String> {
-        // A step over a time follows an event of that time or later.
+        // The clock can step back across the requested time only after an event of that time or later. So older files are skipped.
         let first = self.archive().find_file_since(question.unix_ns).min(self.log_start());
         if first < self.old_times.read.first {
             self.old_times = OldTimes::new(first);

@@ -2,6 +2,9 @@
 //!
 //! No commit waits for the archive, but it needs the same cores and the same disk. At full speed it would delay commits for a part of
 //! each segment. At a fixed speed it would fall behind a fast log. So it works a little faster than the log grows.
+//!
+//! Each byte that the log grows earns 1.5 bytes of *credit*, and each step uses some. [`Pace`] changes only its own counts, and returns
+//! the pause before the next step.
 
 /// While the log grows, a pause is this many times longer.
 const GROWING_FACTOR: u64 = 3;

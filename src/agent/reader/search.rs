@@ -4,6 +4,9 @@
 //! Reading the whole log for a rare topic would take too long. A topic list has the first and the last event of each topic, so the
 //! search skips the rest. Lists outlive their segments, so they also show that a subscriber has missed no deleted event. A search
 //! runs in steps, and its answer can cover only a part of the log.
+//!
+//! A search writes no file. It needs `&mut` to update caches, and to note damaged lists and archive files, which the reader replaces
+//! later.
 
 use std::collections::VecDeque;
 
@@ -67,6 +70,7 @@ impl<D: Disk> Search<'_, D> {
             Wanted::Entries { passing, passes_timers } => {
                 let mut has_read_archive = false;
                 while has_time() {
+                    // The archive advances the offset, but leaves `last_index` at zero.
                     has_read_archive |= found.next_offset > offset && found.last_index == LogIndex::ZERO
                         || !found.runs.is_empty();
                     match self.find_events(&mut found, *passing, *passes_timers) {
@@ -130,7 +134,8 @@ impl<D: Disk> Search<'_, D> {
             }
         }
 
-        // A reader of all topics must first learn that it has passed erased events. It takes a jump to an entry for a loss.
+        // An answer has either archived events or entries. A subscriber of all topics also needs a separate answer for skipped erased
+        // events, because it treats a gap before an entry as a loss.
         let has_passed_archive = found.entries.is_empty() && found.next_offset > found.first_offset;
         if !found.runs.is_empty() || (has_passed_archive && request.filter == TopicFilter::All) {
             return Ok(false);
@@ -294,7 +299,7 @@ impl<D: Disk> Search<'_, D> {
                 }
                 let is_read = self.read_list(&list, |topic, row| {
                     if row.last_offset >= first && is_wanted(topic) {
-                        // In the middle of a deleted list, only a limit is known.
+                        // A list counts the events of its whole span. From an offset within that span, only an upper bound is known.
                         let events = row.events.min(row.last_offset.0 - first.0 + 1);
                         counts.add_row(topic, TopicRow { events, ..row });
                     }

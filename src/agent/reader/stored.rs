@@ -1,7 +1,9 @@
-//! Finds where a reader starts who wants all stored events from a time on.
+//! Finds the start offset for a client that wants all stored events from a time on, and which of those events are missing.
 //!
-//! A span that was given up has no times any more. It counts as a part of the time window unless an event after it is older than the
-//! window.
+//! A *lost* span has events that no node had, and that an operator has given up. Their times are unknown. So the answer names a lost
+//! span unless an event after that span is older than the requested time.
+//!
+//! The search writes no file. It needs `&mut Archive` to cache open files and to note damage.
 
 use std::sync::Arc;
 
@@ -20,7 +22,7 @@ pub(super) fn find_stored_since<D: Disk>(
 ) -> Result<ArchiveAnswer, ArchiveError> {
     let rules = Arc::clone(archive.rules());
     let archived = Span::new(rules.keeps_any_from(filter).min(log_start), log_start);
-    // No event before this offset belongs to the window, whether it is stored or not.
+    // All events before this offset are older than `unix_ns`, whether they are stored or not.
     let mut older_before = Offset(1);
     let mut first = archived.first;
     for intact in archived.without(rules.lost.iter().copied()) {

@@ -2,6 +2,9 @@
 //!
 //! A consumer's position doesn't show whether it is behind: later events may have other topics, or be its own outputs. So the
 //! events must be searched. [`Searched`] remembers how far each search has come, and the next request continues there.
+//!
+//! The batcher requests these searches for clients and for the metrics. Each consumer's `result` gets the age of its event. A search
+//! moves no consumer's position, and writes no file.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +47,7 @@ struct Scan<'a> {
     consumer: &'a mut SearchedConsumer,
     /// No earlier event waits.
     next: Offset,
-    /// Up to this event, the topic list is of no more use.
+    /// The topic list can't skip any more events up to this offset, so the entries must be read.
     listed_to: Offset,
 }
 

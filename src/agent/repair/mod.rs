@@ -8,6 +8,10 @@
 //! damage can repair each other. And it answers nodes that ask about their unconfirmed tail.
 //!
 //! This agent waits for the disk in its turns, also in a shared thread, because the node has no heartbeats to send.
+//!
+//! A *run* is a range of consecutive damaged entries, and an *inquiry* collects the peers' answers about one run (see `plan`). A *pin*
+//! is a peer's stored incarnation and latest start. Besides rewriting damaged segments, the agent can store a newer term, and *cut*
+//! (truncate) the log at entries that were never committed.
 
 mod plan;
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Decides how to repair one run of lost entries, from the answers of the other nodes. Pure: no clock, no disk, no
-//! network.
+//! Decides how to repair one *run* of consecutive lost entries, from the answers of the other nodes. It uses no clock, disk or network.
+//! To *widen* a run is to extend it to the end of the next run or of its segment.
 //!
 //! Every other node is asked for its entries of the run, piece by piece. For each piece it answers: held (with the
 //! entries), damaged there too, absent, trimmed, or unsure. An unsure node is asked again.

@@ -1,4 +1,7 @@
 //! The committed rules of the archive, for the reader and for delivery.
+//!
+//! The rules say which topics are kept. They are shared instead of sent, because a message could arrive after an agent has seen a newer
+//! log start. Only the batcher sets them, and only in memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,7 @@
 //! Messages that must not be lost while the ring to another agent is full (rule 4).
+//!
+//! An agent must not block, so it keeps such messages in its own queue, and flushes the queue in later turns. The queue itself has no
+//! limit.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,9 @@
 //! All messages that the agents send each other over the rings.
+//!
+//! They are defined here so that agents need not import each other. They are plain data: the receiving agent makes each change.
+//!
+//! A *start* identifies a run of a node, and a *pin* is the incarnation and latest start that a node stores for a peer. A *copy* is a
+//! second process with a clone of a node's data directory. The *reserve* is disk space that is set aside for a full disk.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -536,14 +541,14 @@ pub enum LogEvent {
     /// The disk accepts no more log for this reason (`DiskErrorKind::is_refusal`). `None`: it does again. The writer
     /// continues where it stopped, so nothing is lost.
     Refusal(Option<DiskErrorKind>),
-    /// The reserve is not whole, for this reason. `None`: it is again.
+    /// The reserve of disk space lacks its full size, for this reason. `None`: the reserve is complete again.
     ReserveRefusal(Option<DiskErrorKind>),
 }
 
 /// Why entries are read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CatchUpPurpose {
-    /// The peer is behind the hot tail.
+    /// The peer needs entries that the batcher no longer has in memory.
     Replication,
     /// The peer's own copies are damaged.
     Repair {
@@ -635,7 +640,7 @@ pub enum ArchiveTask {
 #[derive(Clone, Copy, Debug)]
 pub enum ArchiveAsker {
     Client(ReplyTo),
-    /// With the first offset that it wants.
+    /// A peer, and the first offset that the peer wants.
     Peer(NodeId, Offset),
 }
 

@@ -112,7 +112,8 @@ impl Control {
         ClientRefusal::from_code(self.0.client_refusal.load(Ordering::Relaxed))
     }
 
-    /// Called by the batcher. It is no command, because a log writer that waits for space takes none.
+    /// The batcher sets who may use the reserve of disk space. A command would not work: on a full disk, the log writer holds its
+    /// commands.
     pub fn lend_reserve(&self, borrower: Option<Borrower>) {
         *self.0.borrower.lock() = borrower;
     }

@@ -1,4 +1,7 @@
 //! The number of open client connections, shared by threads. Checked by `tools/lab/tests/threads`.
+//!
+//! The conductor enforces the limit of connections, but the dispatcher and delivery close them. So all three change the same atomic
+//! counts.
 
 use crate::base::sync::{Arc, AtomicUsize, Ordering};
 

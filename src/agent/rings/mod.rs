@@ -37,7 +37,7 @@ pub enum AgentRole {
     Conductor,
     /// Serves clients that publish or query.
     Dispatcher,
-    /// Owns Raft, the producers and the hot tail.
+    /// Owns Raft, the producers, and the newest entries in memory.
     Batcher,
     /// Writes files.
     LogWriter,

@@ -1,5 +1,8 @@
 //! SPSC rings (`rtrb`) with wake-up (see [`super::wake`]). Agents communicate only over these. `tools/lab/tests/threads`
 //! checks this code with its own ring in place of `rtrb`.
+//!
+//! Each ring has a single producer and a single consumer (SPSC), so it needs no lock. `rtrb` alone would not wake a sleeping consumer,
+//! or count how often the ring was full.
 
 pub use super::wake::WakeHandle;
 use crate::metrics::Counter;

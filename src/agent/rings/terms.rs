@@ -1,4 +1,7 @@
-//! The terms of the committed log. With them, a reader can check that the log still has the entries that it has passed.
+//! The terms of the committed log. With them, a subscriber can check that the log still has the entries that it has read.
+//!
+//! The batcher updates this list in memory, and delivery sends it to clients. The list is shared instead of sent, so that delivery
+//! knows the term of each commit index that it sees.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -54,7 +54,7 @@ impl WakeHandle {
         self.0.as_ref().is_none_or(|state| !state.sleeping.load(Ordering::Relaxed))
     }
 
-    /// The same. If so, the consumer must look at its rings now, and the next item notifies it again.
+    /// Like [`Self::is_notified`], but also resets the notification. After `true`, the consumer must check its rings.
     pub fn take_notification(&self) -> bool {
         let is_notified = self.is_notified();
         if is_notified {

@@ -3,6 +3,9 @@
 //!
 //! The batcher never waits for a slow service, so its ring can have gaps. A [`Cursor`] fills them from the files, and returns the
 //! entries in order.
+//!
+//! A [`Feed`] moves the cursors that it is given, sends requests to the reader, and publishes how many bytes it has taken from the
+//! batcher.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,6 @@
 //! The two kinds of state that a [`ServiceRunner`](super::ServiceRunner) computes from the log: a program's, and the tables.
+//!
+//! Both need entries, snapshots and queries, so one runner serves both through [`Machine`]. Only `apply` and `load` change the state.
 
 use std::io::{self, Read, Write};
 
@@ -44,7 +46,7 @@ pub enum Machine {
 }
 
 impl Machine {
-    /// Announces the next events. Returns false if none of them matters, so that the caller can skip them.
+    /// Prefetches the rows that these events change. Returns false if no event can change the state, so that the caller can skip them.
     pub fn prepare(&self, events: &EventsView<'_>) -> bool {
         match self {
             Self::Program(_) => true,

@@ -10,6 +10,9 @@
 //! The runner owns the state machine. It starts from the snapshot that the batcher's assignment names, and applies one entry in
 //! each step. Outputs and snapshots reach the log only through the batcher. A panic in `apply` stops the service, and the node
 //! continues.
+//!
+//! An *assignment* is the batcher's latest message about the service: its id, its snapshot, and whether this node leads. The runner
+//! *pauses* while too many of its outputs are not in the log yet. It writes only the `marker` file, which detects repeated crashes.
 
 mod feed;
 mod machine;
@@ -318,6 +321,7 @@ impl ServiceRunner {
         let defect = |text: String| defect(self.plan.kind, self.node, next_offset, &text);
         let mut machine = guard(|| (self.plan.create)()).map_err(defect)?;
         let mut next_output = Sequence(1);
+        // Index zero means that there is no snapshot to load.
         if saved.first_part > LogIndex::ZERO {
             let mut state = StateReader::new(&mut self.feed, &assignment, &self.control, wait);
             let loaded = guard(|| machine.load(&mut state)).flatten();

@@ -3,6 +3,9 @@
 //! If only the leader kept its outputs, an election would lose those in flight. So every node keeps them, and output n has the
 //! sequence n. A new leader then sends exactly the outputs that the log lacks. Each node also compares its outputs with the log,
 //! which detects a service that is not deterministic.
+//!
+//! This file changes only the queue in [`KeptOutputs`], and pushes to the batcher's ring. An output leaves the queue when the log has
+//! it.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,6 @@
 //! The batcher's questions for a service or the tables, and their answers.
+//!
+//! The state belongs to the service's thread, so the batcher can't read it directly. No question changes that state.
 
 use crate::base::ids::Offset;
 use crate::entry::ClockTimes;

@@ -27,7 +27,7 @@ pub struct ServiceAssignment {
     pub saved: SavedState,
     /// The first event that this state doesn't contain.
     pub next_offset: Offset,
-    /// The log up to here has all its parts.
+    /// All parts of the snapshot `saved` are in the log at or before this index.
     pub valid_at: LogIndex,
     pub log_start: LogIndex,
     /// This node leads in this term, and writes the outputs from this one on.
@@ -42,7 +42,7 @@ pub struct ServiceAssignment {
 pub struct SaveOrder {
     /// The number of the request. Each number starts at most one snapshot.
     pub request: u64,
-    /// The entry that the service must reach before.
+    /// The snapshot begins only when the service has applied all entries before this index.
     pub first_index: LogIndex,
 }
 
@@ -96,7 +96,7 @@ pub enum SavePiece {
 
 /// The program is about to copy its state, and to write it.
 pub struct StartedSave {
-    /// What all its parts have in common.
+    /// The header fields that all parts of this snapshot have in common.
     pub part: StatePart,
     pub pieces: Receiver<SavePiece>,
 }

@@ -3,6 +3,9 @@
 //! A snapshot is stored in the log, cut into parts. One buffer for all parts would need as much memory as the state again. So
 //! [`StateReader`] fetches parts while the program reads, and [`StateWriter`] blocks the saving thread until the batcher takes
 //! parts.
+//!
+//! [`Saver`] starts that thread. It sets a marker in a file during each save, to detect saves that crash the process. Only the batcher
+//! puts the parts into the log.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -177,7 +180,7 @@ impl Saver {
         if self.has_crashed_often {
             return Err("the process ended three times during a save".to_owned());
         }
-        // Each save has another offset, but all count together.
+        // The marker counts crashes at the same offset. A constant offset makes it count the crashes of all saves together.
         self.marker.lock().set(Offset(1));
         let write = guard(|| machine.save())?;
         let wake = self.wake_batcher.clone();

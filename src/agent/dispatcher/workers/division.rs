@@ -5,6 +5,9 @@
 //!
 //! Each partition is in the *share* of at most one worker. That worker is offered the partition only when no other worker *holds*
 //! it. After an election, unreported partitions wait for a while, because a worker may still have them from the earlier leader.
+//!
+//! A share is the leader's plan. A worker holds a partition from the offer until it reports that it has released the partition. A
+//! worker is *late* if its event is over a second old. All state is in the [`Division`], in memory.
 
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::entry::partitions_in;
@@ -74,6 +77,7 @@ pub struct Offer {
 
 #[derive(Debug)]
 pub struct Division {
+    /// A bit for each partition of the consumer. A consumer that isn't shared has only the lowest bit.
     all: u64,
     /// The workers, in the order of their arrival.
     workers: Vec<Worker>,
@@ -94,7 +98,7 @@ impl Division {
         self.unknown = 0;
     }
 
-    /// Whether a new `Division` would do the same.
+    /// Whether this division can be dropped: it has no workers, and waits for no worker of an earlier leader.
     pub const fn is_unused(&self, now_ns: u64) -> bool {
         self.workers.is_empty() && now_ns >= self.unknown_until_ns
     }
@@ -138,9 +142,10 @@ impl Division {
         worker.report = report;
         worker.held = report.held & self.all;
         worker.granted &= report.held;
+        // The reported partitions now have a known holder, and the lost partitions have an unknown holder.
         self.unknown = self.unknown & !report.held | lost;
         self.update(now_ns);
-        // A program that stands by waits until the other one has gone.
+        // Only the workers of a shared consumer (`all > 1`) help each other. A standby waits until the active program has gone.
         if report.is_free && self.all > 1 {
             self.help(place, now_ns);
         }
@@ -245,6 +250,7 @@ impl Division {
             held |= worker.held;
         }
         self.workers.iter().map(move |worker| {
+            // A worker keeps the granted part of its share, and gets each further partition once no other worker holds it.
             let of_others = held & !worker.held | held_twice;
             Offer { id: worker.id, partitions: worker.share & (worker.granted | !of_others) }
         })

@@ -119,6 +119,7 @@ impl Workers {
         }
 
         let is_late = !work.is_free && (1..=self.last_offset_before(now_ns)).contains(&work.offset.0);
+        // Each bit is a partition: a shared consumer has 64, and any other consumer has one.
         let all = if work.is_shared { u64::MAX } else { 1 };
         let new = || Group {
             division: Division::new(all, self.unknown_until_ns),
@@ -182,7 +183,8 @@ impl Workers {
         }
     }
 
-    /// Somebody resets or deletes this name. Programs without events would not notice that, because they store nothing.
+    /// Counts a reset or deletion of this consumer, for the next replies. Idle workers store no position, so they would not notice it
+    /// otherwise.
     pub fn note_reset(&mut self, name: &str) {
         let key = Key { name: consumer_of(name).to_owned(), is_shared: split_partition(name).is_some() };
         if let Some(group) = self.groups.get_mut(&key) {
