@@ -177,7 +177,7 @@ impl Timing<'_> {
         let generate = || format!("{UNNAMED_PREFIX}{}-{now_unix_ns:x}", unnamed()).into_bytes();
         let name = name.clone().unwrap_or_else(generate);
         check_timer_name(&name)?;
-        // With the mark of a repeated dead letter, the timer would be no row.
+        // An event with this attribute doesn't count as a row, so the timer must not have it.
         let given = event.attributes.iter().copied().filter(|(name, _)| *name != DEAD_LETTER_ATTRIBUTE);
         if RowChange::find(event.topic, given.clone(), &[]).is_some() {
             return Err(Error::BadName(

@@ -2,6 +2,8 @@
 //!
 //! Only the leader knows when no further event of a time can come. But it searches only its log, so for an older time it answers with
 //! the log's start. Its answer is therefore a limit, and the time of each event is checked as well.
+//!
+//! The methods change only the [`End`]. Those that get a `Cluster` can wait for the leader, but only read.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,7 +14,7 @@ use super::system::unix_ns;
 use crate::base::clock::CLOCK_ERROR_NS_MAX;
 use crate::base::units::utc_text;
 
-/// A right clock of a leader can be ahead of this machine's by this much.
+/// A leader's correct clock can be ahead of this machine's by this much.
 const SKEW_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
@@ -111,7 +113,7 @@ impl End {
         Ok(())
     }
 
-    /// Once an end in the future has its offset: a warning if a wrong clock may have chosen that.
+    /// Returns a warning if a wrong clock may have ended the read. It checks once, when the offset of a future end time becomes known.
     #[must_use]
     pub fn check_clocks(&mut self, cluster: &Cluster) -> Option<String> {
         let time = self.unchecked.take_if(|_| self.ask_at.is_none())?;

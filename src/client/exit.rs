@@ -1,4 +1,4 @@
-//! Work that only this process knows of. A program that ends with such work says so on stderr.
+//! Warns on stderr if the process ends with events or positions that the cluster has not acknowledged. It sends nothing itself.
 //!
 //! Usually the program drops its publishers and consumers, which wait a little and log what is left. But `std::process::exit` drops
 //! nothing, and the end of `main` drops no `static`, and nothing that belongs to another thread. So the C library calls a function at

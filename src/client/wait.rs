@@ -2,6 +2,8 @@
 //!
 //! Waiting only for their descriptors is not enough: a client can have buffered messages, unsent requests, or a deadline. So each
 //! client first sends what it has, and says how long the wait may take.
+//!
+//! From the first wait on, the program's calls replace the thread of a publisher, and usually that of a consumer.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
@@ -171,7 +173,7 @@ impl super::cluster::Cluster {
         })
     }
 
-    /// The time since some start. Clones have the same one.
+    /// The time on a monotonic clock, which all clones of this `Cluster` share.
     pub(crate) fn now(&self) -> Duration {
         Duration::from_nanos(self.system.now_ns())
     }

@@ -3,6 +3,8 @@
 //! The archive stores the events of *kept* topics after retention has deleted them from the log. So before the log's start, a reader
 //! can find some of its events and lack others. A reader *passes* missing events if it skips them without an error. The leader knows
 //! the rules, so it says where a reader can start, and which events the reader passes (decision 0033).
+//!
+//! Only `change_archive` and `place_consumer` change the cluster. The other calls only read; they need `&mut` for the connections.
 
 use super::members::judge_answer;
 use super::{Admin, Pending, Verdict, judge_consumer_error};
@@ -55,7 +57,7 @@ pub(in super::super) struct ArchiveStart {
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) enum Reader<'a> {
     Filter(&'a str),
-    /// The leader knows its filter.
+    /// The name of a consumer. The leader knows the consumer's filter.
     Consumer(&'a str),
 }
 
@@ -158,7 +160,7 @@ impl Admin {
         }))
     }
 
-    /// What a consumer passes, or for a shared one, these of its partitions together.
+    /// The missing events that a consumer may skip. For a shared consumer, `partitions` has one bit for each partition that is read.
     pub(in super::super) fn fetch_passing(
         &mut self,
         consumer: &str,
@@ -244,7 +246,7 @@ impl Cluster {
         Admin::new(self)?.archive_state()
     }
 
-    /// The offset before which the archived events have this age. `None`: the leader is too old to say.
+    /// The offset before which the archived events are at least this old. `None`: the leader is too old to say.
     pub fn find_aged(&self, age_ns: u64) -> Result<Option<Offset>, Error> {
         none_if_too_old(Admin::new(self)?.ask_archive(
             ArchiveQuestion::Aged { age_ns },
@@ -270,6 +272,7 @@ impl Cluster {
                 ServerMessage::RequestError { code: RequestErrorCode::BadFilter, text, .. } => {
                     Some(Verdict::Failed(Error::BadName(text.to_owned())))
                 }
+                // This change concerns no member, so the node and the incarnation are placeholders.
                 _ => judge_answer(NodeId(0), Incarnation(0), answer),
             },
         )

@@ -1,4 +1,6 @@
 //! Reads the log and the state of a running cluster, for `tercet backup`.
+//!
+//! These calls change nothing that the cluster stores, and write no file. They need `&mut` for the connections.
 
 use crate::base::ids::{ClusterId, LogIndex};
 use crate::client::admin::{Admin, Verdict};

@@ -2,6 +2,8 @@
 //!
 //! The leader has one row for each partition of a shared consumer. Users want one status for each name, so this file merges the rows. A
 //! leader of release 0.2 doesn't report how far a consumer is behind; then the client computes that from the log.
+//!
+//! Only `delete_consumer` and `open_consumer` (a reset) change the cluster. The other calls only read.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,7 +21,7 @@ use crate::protocol::client::{
     ServerMessage, Waiting, WorkerRow,
 };
 
-/// How long to wait for an event that only tells the time.
+/// How long to wait for an event that is read only to learn when it was written.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader may search for waiting events. The next call continues there.
 const SEARCH_NS: u64 = 3 * crate::base::clock::NS_PER_S;
@@ -112,7 +114,7 @@ pub struct WorkerStatus {
     pub started: SystemTime,
     /// The numbers of its partitions. A consumer that isn't shared has only partition 0. Empty: it stands by.
     pub partitions: Vec<u8>,
-    /// The one with the lowest position.
+    /// Its partition with the lowest position.
     pub last_partition: Option<u8>,
     /// Number of events from there to the end of the log, whatever their topics.
     pub events_behind: u64,
@@ -172,6 +174,7 @@ impl Cluster {
         let mut admin = Admin::new(self)?;
         let rows = self.fetch_consumer_rows(&mut admin, name)?;
         let describe = |worker: &WorkerRow<'_>| {
+            // `worker.partitions` has one bit for each partition of the worker.
             let is_own = |row: &&ConsumerStatus| worker.partitions & 1 << partition_of_row(row) != 0;
             let last = rows.iter().filter(is_own).max_by_key(|row| row.events_behind);
             WorkerStatus {
@@ -230,7 +233,7 @@ impl Cluster {
         Ok(all)
     }
 
-    /// A consumer can start at each event from which on it can read without passing any, and at the next one. Beyond that, it would
+    /// Checks a consumer's start: none of its events may be missing from there on. A start beyond the log's next event would
     /// leave out new events. The leader decides, because other nodes can be behind.
     pub(in super::super) fn check_offset(&self, offset: u64, reader: Reader<'_>) -> Result<u64, Error> {
         let asked = offset.max(1);
@@ -245,7 +248,7 @@ impl Cluster {
         }
     }
 
-    /// The first offset from this one on at which a reader can start who passes nothing.
+    /// The first offset from this one on after which none of the reader's events is missing.
     pub(in super::super) fn fetch_intact_start(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
         match Admin::new(self)?.fetch_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)? {
             Some(answer) => Ok(answer.intact_from.0),

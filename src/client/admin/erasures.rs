@@ -16,6 +16,7 @@ pub(crate) struct HiddenErasures(Admin);
 impl Cluster {
     /// Whether these rules may lack their erasures, because of this client's permissions.
     pub(crate) fn may_hide_erasures(&self, rules: &ArchiveRules) -> bool {
+        // Only a client with a certificate has limited permissions. Index zero: no entry has set any rules.
         self.credentials.is_some() && rules.erasures.is_empty() && rules.index > LogIndex::ZERO
     }
 }

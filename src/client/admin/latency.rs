@@ -1,4 +1,5 @@
-//! Where the time of events went, as the leader has measured it. Only the command line uses it so far.
+//! Asks the leader how long events took in each stage up to their acknowledgement. Only the command line uses this. It changes nothing in
+//! the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,10 +1,12 @@
-//! The members of the cluster, changes of them, and its producers.
+//! Requests that list and change the members, list and delete producers, and set how many event ids the cluster remembers.
 //!
 //! Each request names the result, not the change. So it can be repeated after a lost reply, at a new leader, or by running
 //! the whole command again.
 //!
 //! A new node lacks the log, so as a voter it could hold up commits. It therefore joins as a learner. The client polls the leader until
 //! the learner has caught up, and then asks for its promotion.
+//!
+//! In requests and answers, `Incarnation(0)` means that no data directory is named.
 
 use std::time::{Duration, Instant};
 
@@ -614,6 +616,7 @@ impl Cluster {
                 ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
                     Some(Verdict::Retry(None))
                 }
+                // This change concerns no member, so the node and the incarnation are placeholders.
                 _ => judge_answer(NodeId(0), Incarnation(0), answer),
             },
         );

@@ -6,6 +6,8 @@
 //!
 //! An older node closes the connection at an unknown message, which would look like an outage. So the client checks the node's features
 //! first, and returns an error that asks for an upgrade.
+//!
+//! An [`Admin`] itself changes only its connections, and what it knows of the nodes. The message decides whether the cluster changes.
 
 pub(super) mod archive;
 #[cfg(feature = "cli")]
@@ -76,7 +78,7 @@ impl Admin {
         Self::with_purpose(cluster, Purpose::Control)
     }
 
-    /// Its connections can then be used for more than requests.
+    /// The purpose decides which messages the nodes accept on its connections, for example those of a publisher.
     pub(super) fn with_purpose(cluster: &Cluster, purpose: Purpose) -> Result<Self, Error> {
         let links = Links::new(&cluster.for_control(), purpose, INBOX_BYTES, true)?;
         Ok(Self { links, cluster: cluster.clone(), timeout: cluster.timeout })
@@ -402,6 +404,7 @@ where
 
 fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> Result<(), Error> {
     let node = links.node_of(link).unwrap_or(NodeId(0));
+    // Each feature is one bit. The result is zero if the node has the required feature.
     let missing_feature = required_feature(message) & !links.credit_of(link).features;
     let text = match (missing_feature, message) {
         (0, _) => return Ok(()),

@@ -215,7 +215,7 @@ fn most_common(clusters: impl Iterator<Item = (ClusterId, usize)> + Clone) -> Op
     clusters.clone().max_by_key(|(cluster, members)| (count(*cluster), *members)).map(|(cluster, _)| cluster)
 }
 
-/// It asks each server when that connects.
+/// `on_connected` sends the request to each server, so this needs no `send`.
 impl Question for StatusRound {
     type Answer = ();
     const PAUSE: Duration = Duration::MAX;

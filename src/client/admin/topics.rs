@@ -51,6 +51,7 @@ impl Cluster {
     pub fn topics(&self, filter: &str) -> Result<Vec<TopicStatus>, Error> {
         Filter::parse(&[filter])?;
         let end = Offset(self.last_offset()?.unwrap_or(0)).next();
+        // Offset zero asks for the oldest event in the log.
         let (counts, log_start) = self.count_topics(filter, Offset::ZERO, end)?;
         let mut topics = self.count_archived(filter, log_start)?;
         counts.into_rows().into_iter().for_each(|(topic, row)| topics.add(&topic, row, 0));
@@ -176,7 +177,7 @@ impl Cluster {
             if first_offset != offset {
                 return Ok(Vec::new());
             }
-            // Where a row reaches beyond this part, a consumer rather gets an error than misses an event.
+            // A row that reaches beyond this part keeps its whole count. A needless error is better for a consumer than a missed event.
             let mut counts = TopicCounts::default();
             let last = next_offset.min(end).prev();
             for (topic, row) in rows.into_iter().filter(|(_, row)| row.first_offset <= last) {

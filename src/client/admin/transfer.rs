@@ -1,4 +1,6 @@
 //! Moves leadership to another voter, and waits until a node's status confirms the new leader.
+//!
+//! The old leader's reply can be outdated, so the new term comes from a status. A transfer changes no membership.
 
 use crate::base::ids::NodeId;
 use crate::client::admin::{Admin, Verdict};

@@ -191,7 +191,7 @@ impl Cluster {
     #[doc(hidden)]
     pub fn start_anyway(found: Result<u64, Error>) -> Result<u64, Error> {
         let Err(Error::TimeTrimmed { time, first_offset }) = found else { return found };
-        // This time asks for the oldest event.
+        // `UNIX_EPOCH` only asks for the oldest stored event, so it needs no warning.
         if time != UNIX_EPOCH {
             warn(format_args!("warning: {}", explain_deleted_time(time, first_offset)));
         }
@@ -224,7 +224,7 @@ impl Cluster {
 
     fn warn_if_deleted(&self, time: SystemTime, offset: u64) {
         if time != UNIX_EPOCH {
-            // Another error only means that it is not known.
+            // After another error, it is unknown whether events were deleted. The offset is still valid.
             let _ = Self::start_anyway(self.check_kept(time, offset).map(|()| offset));
         }
     }
@@ -295,7 +295,7 @@ impl Cluster {
         }
     }
 
-    /// An older release doesn't know its clock's time, so that of this machine decides.
+    /// An older leader doesn't report whether its clock has reached the time, so this machine's clock decides.
     fn window_end_of_old_leader(&self, time: SystemTime) -> Result<WindowEnd, Error> {
         static WARNING: Once = Once::new();
         let now = SystemTime::now();

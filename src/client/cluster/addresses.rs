@@ -5,6 +5,8 @@
 //!
 //! It also remembers which node processes the clients have seen. `links/copies.rs` uses them to tell the cluster from a copy of its
 //! data.
+//!
+//! The `note_…` methods take `&self`, but change this shared state under a lock. Nothing is sent or written to a disk.
 
 use std::sync::{Arc, Mutex};
 
@@ -60,7 +62,7 @@ struct NodeAddress {
     address: Address,
 }
 
-/// The message `starts`. It tells the cluster from a copy of it.
+/// The message `starts`, which identifies the processes of a node and its peers. A copy of the cluster has other processes.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Starts {
     pub cluster_id: ClusterId,

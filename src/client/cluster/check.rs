@@ -1,4 +1,4 @@
-//! The program's own reason to end a call, for example a signal.
+//! The program's function that waiting calls run regularly. If it returns false, for example after Ctrl-C, the call is interrupted.
 
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};

@@ -169,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// Call this after a change of a setting that open connections keep.
+    /// Stops sharing the tables' connections with clones. Call this after a setting changes, because open connections keep the old value.
     fn leave_pool(self) -> Self {
         Self { table_pool: Arc::default(), ..self }
     }

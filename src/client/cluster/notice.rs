@@ -1,6 +1,8 @@
 //! Explains long waits. A call that silently retries until its timeout looks like a hang, so [`Notice`] logs the reason after a second.
 //!
 //! This file also adds the nodes' own reason to the error of a timeout, and decides whether a client that retries forever continues.
+//!
+//! To learn that reason, it asks the listed nodes for their status on new connections. It changes nothing in the cluster.
 
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use crate::client::system::Stopwatch;
 
 /// After this time a call says what it waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
-/// Calls that end soon anyway say nothing before.
+/// Calls with a shorter timeout log no notice, because their error follows soon.
 const TIMEOUT_MIN: Duration = Duration::from_secs(4);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Value of the counter that says why a node's log can't grow.

@@ -3,7 +3,10 @@
 //! 1. A repeated request changes nothing that is stored already: outputs have sequences, and a position is an absolute value.
 //! 2. Positions and sequences only grow, so an answer also covers all earlier requests.
 //! 3. While a request is in flight, the outputs of the next events share one. A request never changes once it was sent.
-//! 4. After a refusal for now, only the refused request is repeated. The leader would take none of those behind it.
+//! 4. After a temporary refusal, only the refused request is repeated. The leader would take none of those behind it.
+//!
+//! *Outputs* are the events that the handler publishes. A request stays here until it is answered, so it can go to a new leader again. The
+//! methods change this list and the [`Load`], which is the sum for all partitions. Only `send` uses a connection.
 
 use std::collections::VecDeque;
 
@@ -47,7 +50,7 @@ impl Request {
     }
 }
 
-/// What waits for an answer.
+/// The finished events and the output bytes in the unanswered requests of all partitions.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Load {
     /// Events that are done.

@@ -2,6 +2,9 @@
 //!
 //! It reports that the program is alive, sends outputs and positions, and gives up the partitions that others are to get. It never
 //! touches the readers, whose event the program borrows. Calls do all this themselves, and hold the lock while they wait.
+//!
+//! Without this thread, a slow handler would look like a frozen program, and lose its partitions. The thread changes the engine under the
+//! same lock. A *ring* here is the buffer of a connection in shared memory; the thread refills it while outputs wait.
 
 use std::ops::{Deref, DerefMut};
 use std::os::fd::BorrowedFd;
@@ -18,7 +21,7 @@ use crate::client::system::process::Process;
 use crate::client::system::wait_for_any;
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The longest wait for space in a ring. A call of the program can take the sign of that space.
+/// The longest wait for space in a ring. A call of the program can consume the notification that the thread waits for.
 const REFILL_INTERVAL: Duration = Duration::from_millis(2);
 
 struct Shared {
@@ -57,7 +60,8 @@ impl Shared {
         LockedEngine(self.engine.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The program's signs of life wait behind its outputs. With one ring in each interval, they would come too late.
+    /// Refills a full ring until all outputs are sent. The heartbeats wait behind the outputs, so one refill in each interval would delay
+    /// them too much.
     fn send_outputs(&self) -> Result<(), Error> {
         if !self.lock().has_full_ring() {
             return Ok(());

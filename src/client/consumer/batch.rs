@@ -1,4 +1,11 @@
 //! The public calls that give a program several events in one attempt. `engine/attempt.rs` collects the events.
+//!
+//! Batches let a handler share one slow operation, such as a database insert, among many events. An *attempt* lasts from `begin_batch` to
+//! `commit_batch` or `fail`. A [`Batch`] owns copies of its events, and buffers their *outputs*: the events to publish.
+//!
+//! `begin_batch` moves the subscriptions past the events, but doesn't mark them as done. It can also store earlier positions and counts of
+//! attempts in the cluster, and publish a dead letter for an event that has no attempts left. `commit_batch` marks the events as done, and
+//! queues their positions and outputs for the leader. It doesn't wait for the answer.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -112,11 +119,13 @@ impl Consumer {
         if events_max == 0 {
             return Err(Error::BadName("bad size of a batch: use 1 or more events".to_owned()));
         }
+        // If the consumer has no thread and an event was slow, this starts the thread that reports that the program is alive.
         self.watch_event_time();
         let mut engine = self.engine.lock()?;
         let size = Size { events_max, wait: Some(wait) };
         let first =
             engine.call(timeout, |engine, deadline| engine.begin(&mut self.readers, size, deadline))?;
+        // `take_batch` takes the copies of the events from the engine. The attempt stays open.
         Ok(first.map(|_| engine.take_batch()).map(|(events, outputs)| Batch { events, outputs }))
     }
 

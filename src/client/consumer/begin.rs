@@ -2,6 +2,9 @@
 //!
 //! These public calls lock the engine, which keeps the state of the attempt (`engine/attempt.rs`). Before a commit, they check that the
 //! outputs are valid, belong to the current attempt, and don't come from an old state (`standby.rs`).
+//!
+//! `commit` queues the new position and the outputs (the events to publish) for the leader. For a single event, `fail` queues its count of
+//! attempts or its dead letter. Neither waits for the answer. `watch_event_time` can start or end the consumer's thread.
 
 use std::error::Error as StdError;
 use std::time::Duration;

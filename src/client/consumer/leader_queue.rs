@@ -3,6 +3,9 @@
 //! This wraps the general [`Queue`], and adds the timers of a consumer. A system call for each event would be slow, so a busy consumer
 //! sends and receives (makes a *turn*) about once a millisecond. If the lease has ended and the leader stays silent, the connection is
 //! closed. `requests.rs` has the requests themselves.
+//!
+//! The *lease* is the time for which the leader's assignment of partitions is valid. Each turn and each wait can send queued requests,
+//! which open partitions and store positions and outputs in the cluster. A set of partitions has one bit for each partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,7 +201,7 @@ impl LeaderQueue {
         let has_unsent =
             partitions_in(requests.storing()).any(|partition| requests.advances()[partition].has_unsent());
         if has_unsent || self.queue.links.prepare_wait().min(self.until_worker_is_due()).is_zero() {
-            // Otherwise a timer has expired, for example.
+            // Unsent requests and expired timers need a turn before the wait.
             self.turn(Duration::ZERO)?;
         }
         let limit = self.queue.links.prepare_wait().min(self.until_worker_is_due());

@@ -3,13 +3,15 @@
 //! The leader gives the partitions of a silent program to others, and a program that is frozen or cut off doesn't learn of that. So an
 //! assignment ends by itself, before the leader's limit. Counting only from the reply would fail, because a frozen program reads its
 //! reply late. So the time also counts from the request. This file reads no clock and sends nothing.
+//!
+//! A `work` request is the program's heartbeat, and its reply is the assignment. Sets of partitions have one bit for each partition.
 
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::protocol::client::WORKER_SILENCE_NS;
 
 /// No event starts later than this after the last reply.
 const AFTER_REPLY_NS: u64 = 2 * NS_PER_S;
-/// Nor after the request: a frozen program reads its reply late. The margin is for clocks of different speeds.
+/// No event starts later than this after the request. The margin is for clocks of different speeds.
 const AFTER_REQUEST_NS: u64 = WORKER_SILENCE_NS - 100 * NS_PER_MS;
 
 /// The `work` request that waits for its reply.
@@ -95,7 +97,7 @@ impl Lease {
         self.can_wait = false;
     }
 
-    /// The leader divides no work, so this program takes it.
+    /// The cluster is too old to assign partitions, so this program takes these partitions without an assignment.
     pub const fn take_unasked(&mut self, partitions: u64) {
         self.interrupt();
         self.assigned = partitions;

@@ -221,7 +221,7 @@ impl Consumer {
         self.waker.clone()
     }
 
-    /// As if the program had run for long.
+    /// Ends the time after the start in which crashes are counted, as if the program had run for long.
     #[cfg(test)]
     pub(super) fn end_counting(&mut self) {
         self.engine.lock().unwrap().end_counting();

@@ -2,6 +2,8 @@
 //!
 //! The caller's start counts only for partitions without a stored position. The subscription comes before the name is opened, so a
 //! start or a filter that the cluster refuses leaves no consumer behind.
+//!
+//! Opening changes the cluster: it creates a new consumer and stores its start, and increases the epoch of each assigned partition.
 
 use super::Consumer;
 use super::background::Handle;
@@ -137,7 +139,7 @@ impl Table {
     }
 }
 
-/// The name is also a part of a topic.
+/// A consumer's name must also be valid in the topic `NAME.dead-letter`.
 pub(in super::super) fn check_name(name: &str) -> Result<(), Error> {
     if let Some((consumer, _)) = name.rsplit_once('*').filter(|(_, number)| number.parse::<u32>().is_ok()) {
         return Err(Error::BadName(format!(
@@ -296,6 +298,7 @@ fn choose_start(
     }
     let Some(first) = positions.into_iter().min().map(StartAt::Offset) else { return Ok(Some(start)) };
     // An earlier worker has stored the start of only some partitions. The other partitions must not begin later.
+    // `u64::MAX` has the bits of all 64 partitions.
     Ok(Some(match admin.fetch_passing(name, u64::MAX)? {
         Passing::NONE => ReadFrom::At(first),
         passing => ReadFrom::Passing(first, passing),

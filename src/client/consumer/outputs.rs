@@ -298,6 +298,7 @@ impl Outputs {
     fn unmark_last(&mut self) {
         let last = self.bytes.split_off(self.last_at);
         if let Some((event, _)) = next_checked(&last) {
+            // The position is the first attribute, so one attribute is skipped.
             self.add_again(&event, event.sequence, 1);
         }
     }

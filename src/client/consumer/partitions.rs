@@ -9,6 +9,9 @@
 //!
 //! With a single reader, a partition that is far behind would hold up all others. So [`Partitions::plan`] gives such partitions to a
 //! second reader until they have caught up. This file only keeps the numbers; `readers.rs` moves the subscriptions.
+//!
+//! A set of partitions is a `u64` with one bit for each partition. *Inherited* attempts are the count that an earlier program has stored. A
+//! *mark* is a count that is stored in advance, so that the next program notices a crash (`retry_policy.rs`).
 
 use super::retry_policy::MARKS_MAX;
 use crate::base::ids::Offset;
@@ -109,6 +112,7 @@ impl Partitions {
     pub fn new(count: usize) -> Self {
         Self {
             list: vec![Partition::default(); count],
+            // At first, all partitions are closed.
             states: [u64::MAX, 0, 0, 0],
             running: 0,
             failed: 0,
@@ -184,7 +188,7 @@ impl Partitions {
         self.list[partition].attempts
     }
 
-    /// The next event is at this offset or later. If the attempted event was erased, its attempts must not give up another one.
+    /// The next event is at this offset or later. If the attempted event was erased, its attempts must not count for the next event.
     /// Don't call this for a mark, which belongs to no single event.
     pub fn forget_erased_attempts(&mut self, partition: usize, next: Offset) {
         if self.list[partition].attempted.take_if(|attempted| *attempted < next).is_some() {

@@ -1,4 +1,6 @@
 //! Notes whether a consumer's position is stored, for the warning at the [end of the process](exit).
+//!
+//! The exit handler must not wait for the consumer's lock, so this is a separate atomic flag. `new` registers the flag with that handler.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

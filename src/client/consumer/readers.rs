@@ -3,6 +3,9 @@
 //! Nodes send all events that match the filter, and a reader skips those of other partitions. A failed event waits for its next
 //! attempt. If it stayed in the subscription, it would hold up all partitions, so it is copied. This file moves the subscriptions, and
 //! notes their places in [`Partitions`].
+//!
+//! `FRONT` is the subscription of most partitions, and `BEHIND` that of partitions that are far behind. A set of partitions has one bit for
+//! each partition. Nothing here stores a position in the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Warnings about events that fail, and about other programs. A long outage doesn't flood the log.
+//!
+//! [`Reports`] only logs, and remembers what it has logged. It decides nothing about retries.
 
 use super::readers::Found;
 use super::worker::{OtherProgram, Worker};
@@ -13,9 +15,9 @@ const INTERVAL_NS: u64 = 60 * NS_PER_S;
 pub(super) struct Reports {
     next_ns: u64,
     next_batch_ns: u64,
-    /// The partitions for which a failure was reported, and its end was not.
+    /// One bit for each partition whose failure was logged, and whose recovery was not.
     failing: u64,
-    /// The program knows that it waits for another one.
+    /// The warning that this program waits for another program was logged.
     is_standing_by: bool,
 }
 

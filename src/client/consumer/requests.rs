@@ -5,6 +5,9 @@
 //!
 //! A publisher closes its connection after a temporary refusal. For a consumer, the leader would take that as the end of the worker. So
 //! the connection stays open, and the refused request is repeated after a pause.
+//!
+//! `work` is the heartbeat, whose reply assigns the partitions for a limited time (the *lease*). The other requests change the cluster:
+//! opening a partition fences its earlier program, and an *advance* stores a position with the events that the handler has published.
 
 use std::time::Duration;
 
@@ -29,7 +32,7 @@ use crate::protocol::frame::{
     FEATURE_CLUSTER_VERSION_6, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_TERMS,
 };
 
-/// Marks the ids of requests that open a partition.
+/// This bit is set in the id of a request that opens a partition. The low bits are the partition's number.
 const OPEN_ID: u64 = 1 << 62;
 /// The shortest and the longest pause before a refused request is repeated.
 const PAUSE_MIN_NS: u64 = 10 * NS_PER_MS;
@@ -308,7 +311,8 @@ impl ConsumerRequests {
         self.opening & !self.opening_sent & !self.worker.lease().assigned()
     }
 
-    /// This can't be left to the engine. A call that waits for all answers would never end, and keep the partitions from others.
+    /// Drops unsent requests to open partitions that aren't assigned any more. The engine can't do this while a call waits for all answers,
+    /// so that call would never end.
     pub const fn cancel_unwanted_opens(&mut self) {
         self.worker.set_held(self.worker.held() & !self.unwanted_opens());
         self.opening &= !self.unwanted_opens();

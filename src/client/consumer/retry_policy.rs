@@ -1,12 +1,16 @@
-//! When an event that fails becomes a dead letter.
+//! Decides when a failed event is retried, and when it becomes a *dead letter*: a copy in the topic `NAME.dead-letter`. This file only
+//! computes counts and pauses; the engine stores the counts in the cluster.
 //!
-//! The cluster stores one number for the event that isn't done: how often it was tried. After a restart, this number must say
-//! whether the event has ended its program again and again, or has failed while a database was down. In an outage, the number
-//! passes over 5 and 6. So 5 means that the event is given up at once, and more that its attempts go on. It can be one lower
-//! than it was, because the leader takes back the attempt of a program that was replaced.
+//! By default, an event gets 5 attempts. If one event has used all of them, a database may be down (an *outage*). Until an event succeeds,
+//! each further event is then tried for 10 minutes.
 //!
-//! To store each attempt before it begins is slow. So during its first events, a program only stores a *mark* with its positions: one
-//! more than it has found. A program that finds the highest mark knows that two have died there, and goes one by one.
+//! The cluster stores only the count of attempts, so after a restart the count must show which limit applies. In an outage, the count
+//! therefore jumps from 4 to 7. So 5 means that the event is given up, and a higher count that its attempts continue. The count also skips
+//! 6, because the leader can subtract the attempt of a program that was replaced.
+//!
+//! A program that crashes can't count its attempt, and storing each attempt in advance is slow. So during its first events, a program
+//! stores a *mark* with its positions: the count that it found at its start, plus one. A program that finds the highest mark knows that two
+//! programs have died there. It then stores each attempt in advance, to find the event that causes the crash.
 
 use std::time::Duration;
 
@@ -99,7 +103,7 @@ impl Attempts {
         }
     }
 
-    /// Otherwise the count was stored with the offset of its event.
+    /// Whether the count can be a mark. If not, it belongs to the event at the stored position.
     pub fn may_be_mark(&self, has_batches: bool) -> bool {
         self.count == 0
             || self.with_count(self.count - 1).crash_counting(has_batches) != CrashCounting::OneByOne
@@ -135,7 +139,7 @@ impl Attempts {
     pub const fn resume(&mut self) -> bool {
         let is_long = self.max.is_none() && self.count > USUAL_MAX;
         if is_long && self.count < OUTAGE_MIN {
-            // The leader has taken one back, and may do so again.
+            // The leader has subtracted one attempt. A second subtraction would give 5, and the event would be given up.
             self.count = OUTAGE_MIN;
         }
         is_long

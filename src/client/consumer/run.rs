@@ -1,4 +1,6 @@
 //! The loop that calls a handler for each event and commits its outputs, and the rule for which errors get no retry.
+//!
+//! The loop uses `begin`, `commit` and `fail`, which store the position, the outputs and dead letters in the cluster.
 
 use std::error::Error as StdError;
 use std::time::Duration;
@@ -130,7 +132,7 @@ impl Consumer {
         self.engine.turn_as_thread()
     }
 
-    /// So that the simulator reaches this limit with a few rows.
+    /// Limits the cache of the consumer's table, so that the simulator can fill it with a few rows.
     #[cfg(feature = "internals")]
     #[doc(hidden)]
     pub fn limit_state(&self, bytes: usize) {

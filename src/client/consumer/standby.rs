@@ -2,6 +2,9 @@
 //!
 //! The library can't see a program's state, so this is only the clear case. While the consumer stood by, a subscriber of this process
 //! returned its outputs. That subscriber is closed, and the log has later outputs for it.
+//!
+//! After a takeover, such a program would publish results from an old state. Subscribers don't know the consumers, so they find them in a
+//! list of the whole process. This file only records how far they have read; `begin.rs` checks the log, and ends the consumer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};

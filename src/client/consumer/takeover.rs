@@ -1,5 +1,8 @@
-//! A program may load its state at the first event after a takeover. That doesn't count as slow, and neither do the events that
-//! wait meanwhile. Otherwise a free worker would take over, become slow in turn, and the partitions would never settle.
+//! Decides for how long a worker doesn't count as slow after it has taken over partitions.
+//!
+//! The leader moves partitions from slow workers to free workers. But a program may load its state at the first event after a takeover, and
+//! must then catch up. If that counted as slow, each new worker would lose the partitions again. [`Takeover`] only keeps the times;
+//! `worker.rs` leaves the current event out of its reports meanwhile.
 
 use crate::base::clock::NS_PER_S;
 
@@ -21,7 +24,7 @@ pub(super) struct Takeover {
 }
 
 impl Takeover {
-    /// The next event is a first one.
+    /// The next event is the first after a takeover.
     pub const fn expect(&mut self) {
         self.is_next = true;
     }

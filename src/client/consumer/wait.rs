@@ -1,4 +1,7 @@
-//! Lets `wait`, `arm` and event loops wait for a consumer. The descriptor of the front reader stands for all its connections.
+//! Lets `wait`, `arm` and event loops wait for a consumer. The descriptor of its first subscription covers all its connections.
+//!
+//! `prepare_wait` sends the waiting requests, and stores positions that are due. Unless `keeps_thread` is set, the program's calls then
+//! replace the consumer's thread. That thread would otherwise consume the messages that the event loop waits for.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;

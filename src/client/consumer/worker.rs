@@ -3,6 +3,8 @@
 //! The division of the partitions is only in the leader's memory. So each request repeats what this program holds, and a new leader
 //! learns the division from these reports. A request also says whether the program is free, and which event it handles. So the leader
 //! can let a free worker help a slow worker. [`Worker`] keeps these facts and the last reply; the engine opens the partitions.
+//!
+//! A set of partitions is a `u64` with one bit for each partition. The *lease* is the time for which the last reply is valid.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use crate::client::system::System;
 use crate::protocol::client::{Assignment, ClientMessage, Work};
 use crate::protocol::frame::FEATURE_WORKERS;
 
-/// Marks the ids of these requests.
+/// This bit is set in the id of each `work` request.
 pub(super) const WORK_ID: u64 = 1 << 63;
 /// After a refusal, the program asks this often whether all nodes are upgraded.
 const RETRY_NS: u64 = NS_PER_S;
@@ -207,7 +209,7 @@ impl Worker {
         ChangeCounts { lease_renewals: self.lease.renewals(), resets: self.resets }
     }
 
-    /// Sends a request if one is due. A worker that `is_held` by the cluster isn't slow, so it needs no help.
+    /// Sends a request if one is due. `is_held`: the leader refuses requests for now, so the worker doesn't count as slow.
     pub fn send(&mut self, is_held: bool, links: &mut Links, link: LinkRef) {
         let now_ns = links.now_ns();
         if self.refusal.as_ref().is_some_and(|refusal| now_ns < refusal.retry_ns) {
@@ -228,6 +230,7 @@ impl Worker {
         let Some(WorkRequest { id, can_wait }) = self.lease.next_request(held, now_ns) else { return };
         let Self { is_shared, is_new, id: worker, started_unix_ns, running, .. } = *self;
         let is_delay_excused = is_shared && (is_held || self.takeover.excuses(now_ns));
+        // Offset zero reports no event, so the leader sees no slow event.
         let offset = if is_delay_excused { Offset::ZERO } else { self.offset };
         let request_id = WORK_ID | id;
         let name = &*self.name;

@@ -1,4 +1,6 @@
 //! The kinds of errors, for programs that react to them.
+//!
+//! [`Error`] has too many variants to handle each. So this file groups them by what the program can do next.
 
 use std::fmt;
 

@@ -1,4 +1,7 @@
-//! Warnings of the client library.
+//! Logs the warnings of the client library, through `tracing` or to stderr.
+//!
+//! A mistake in a loop would flood the log. So each static [`GivenWarnings`] remembers its texts for the whole process, and gives each
+//! once.
 
 use std::fmt::Display;
 use std::io::Write;

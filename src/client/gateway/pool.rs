@@ -1,6 +1,9 @@
 //! The open publishers or subscribers of a gateway. Their number has a limit, because that of a node's connections has one.
 //!
 //! A thread takes one out while it uses it. So any thread can close those that are in the pool.
+//!
+//! A [`Permit`] counts towards the limit while its client is in use. A [`Lease`] instead reserves a key, so that only one thread at a time
+//! uses its client. The callers open the clients; the pool only keeps and drops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

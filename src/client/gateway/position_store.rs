@@ -63,7 +63,7 @@ impl PositionStore {
 
     /// The consumers whose names continue this prefix. It includes each position that was stored before this call.
     pub fn list(&mut self, prefix: &str) -> Result<Vec<ConsumerStatus>, Error> {
-        // A new leader may not have applied them yet.
+        // A new leader may not have applied the stored positions yet, so this first waits for its commit index.
         self.control.committed()?;
         let mut all = Vec::new();
         let mut after = prefix.to_owned();
@@ -145,6 +145,7 @@ impl Requests for Changes {
             let message = match change {
                 None => continue,
                 Some(PositionChange::Open { name, .. }) if features & FEATURE_CLUSTER_VERSION_6 == 0 => {
+                    // Offset zero keeps the stored position.
                     ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO }
                 }
                 Some(PositionChange::Open { name, filter }) => {

@@ -5,6 +5,9 @@
 //! connections stay: they report the next leader, and may have requests.
 //!
 //! A client can't recognize a balancer. It suspects each address of its list that is not the one which the node there reports.
+//!
+//! This file only adds links and makes them due; `mod.rs` connects them. An *alias* is a link that was closed because its node was already
+//! connected. The first `policy.given` links are those of the user's list.
 
 use super::link::{Link, Stage};
 use super::{LinkRef, Links, PAUSE_FIRST_NS, PAUSE_MAX_NS};
@@ -15,7 +18,7 @@ const DIRECT_NS: u64 = 50 * NS_PER_MS;
 /// Nodes that know no leader for this long may be cut off from the others. An election is over sooner, and commands wait a second
 /// for a leader before they warn.
 const LEADERLESS_NS: u64 = 500 * NS_PER_MS;
-/// A pause is this part of the time so far. A random balancer needs many attempts, so the pauses don't double.
+/// A pause is the search's time so far, divided by this. A random balancer needs many attempts, so the pauses don't double.
 const PAUSES_PER_SEARCH: u64 = 8;
 /// An attempt can hang at a frozen node, so this many can run at once.
 const ATTEMPTS_MAX: usize = 3;

@@ -8,6 +8,9 @@
 //! * Without one, a copy looks like a restart or a cut network. The client uses the address, and warns.
 //!
 //! A restart needs no warning at an address that both the user and the cluster have named.
+//!
+//! A *start* identifies one run of a node, and has a count that grows with restarts. The checks record the starts for all clients of the
+//! `Cluster`, log warnings, and can send a ping. The caller closes the connection.
 
 use super::{LinkRef, Links};
 use crate::base::ids::{ClusterId, NodeId};
@@ -24,7 +27,7 @@ fn is_rival(known: MemberStart, other: MemberStart) -> bool {
     is_same_directory && other.start != known.start && other.start.count <= known.start.count
 }
 
-/// A node of which the two servers know rivals, unless a common start shows that they are in one cluster.
+/// A node for which the two servers report conflicting starts. `None` if a common start shows that they are in one cluster.
 fn find_rival(known: &Starts, new: &Starts) -> Option<NodeId> {
     if known.members.iter().any(|start| new.members.contains(start)) {
         return None;

@@ -3,6 +3,8 @@
 //! A whole turn asks the poll what is ready, reads, and checks all connections and deadlines. For a moment after a turn that
 //! didn't wait, a call can read only its busy socket instead. A message then needs one system call, not two. The poll keeps all
 //! other events for the next whole turn.
+//!
+//! A *turn* here is one call of [`Links::run_once`]. A direct read has the same effects for its connection: it can also write or close it.
 
 use super::{Handler, LinkRef, Links};
 use crate::client::error::Error;
@@ -23,6 +25,7 @@ impl Links {
         handler: &mut impl Handler,
     ) -> Result<(), Error> {
         let Some(found) = self.get_mut(link) else { return Ok(()) };
+        // The poll was not asked, so assume that data has arrived, unless the handler has left a message in the inbox.
         found.readable |= !found.kept;
         self.process(link.slot, handler)
     }

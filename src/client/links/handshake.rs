@@ -3,6 +3,8 @@
 //! An address can belong to another cluster, to a copy of this cluster, or to a node that is already connected. A wrong list of servers
 //! should fail at once, but one wrong node must not end a running client. So a permanent refusal is an error only at a listed address,
 //! and only while the policy is `strict`. Otherwise the connection is closed, and retried later.
+//!
+//! A reply also updates the known cluster id, addresses and leader. An accepted connection gets the node's limits, and becomes `Ready`.
 
 use super::link::{Link, Stage};
 use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
@@ -47,6 +49,7 @@ impl Links {
         if self.policy.wants_shared_memory && stream.is_local() {
             offer.features |= REQUEST_SHARED_MEMORY;
         }
+        // Cluster id zero accepts any cluster.
         let hello = ClientMessage::Hello(ClientHello {
             offer,
             purpose: self.policy.purpose,
@@ -212,7 +215,7 @@ impl Links {
     }
 
     fn have_enough_refused(&self) -> bool {
-        /// These take 75 to 150 ms. A node that has not answered by then counts as frozen.
+        /// This many retries take 75 to 150 ms. A node that has not answered by then counts as frozen.
         const RETRIES_MIN: u32 = 4;
         let (refusing, others): (Vec<&Link>, Vec<&Link>) =
             self.servers().partition(|link| link.refusal.is_some());

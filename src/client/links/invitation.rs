@@ -1,4 +1,7 @@
 //! Moves a connection into shared memory, between the hello and its reply. After any failure, the same connection stays on TCP.
+//!
+//! A client that spins asks a node on its machine for this, because shared memory is faster than a socket. The node's offer is the
+//! *invitation*, and a *ring* is the buffer of one direction. This file changes only the link's stage and stream, and can send a ping.
 
 use std::io;
 

@@ -1,4 +1,6 @@
 //! Takes the nodes' reports of the leader, and connects to a new leader at once. `leadership.rs` decides which report counts.
+//!
+//! The `note_…` methods change the known leader, store its address, and make its next connection attempt due. They send nothing.
 
 use super::{LinkRef, Links};
 use crate::base::ids::{NodeId, Term};

@@ -1,6 +1,8 @@
 //! The leader, as the client knows it from all nodes.
 //!
 //! Reports arrive on several connections, so the latest report can be outdated. Their terms decide instead.
+//!
+//! [`Leadership`] changes only its own fields; `leader.rs` connects to the leader.
 
 use crate::base::ids::{NodeId, Term};
 

@@ -1,4 +1,6 @@
 //! The state of one connection: its stage, its buffers, its last failure, and when a silent node gets a ping or is left.
+//!
+//! TCP doesn't report a frozen node, so silence has a limit. This file only computes what is due; `mod.rs` pings and closes.
 
 use std::net::SocketAddr;
 
@@ -90,7 +92,7 @@ pub(super) struct Link {
     pub(super) has_tls_failed: bool,
     /// The node refuses this client until the configuration changes.
     pub(super) refusal: Option<Error>,
-    /// The program knows that the node refuses it.
+    /// A warning about this address was logged.
     pub(super) has_warned: bool,
     pub(super) received_ns: u64,
     pub(super) pinged_ns: Option<u64>,

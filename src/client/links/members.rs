@@ -4,6 +4,9 @@
 //!    always remains, because behind a NAT only that one works.
 //! 2. Most clients also connect to the members that aren't listed.
 //! 3. Subscribers don't. But when none of their servers can be reached, they ask the other members for the new addresses.
+//!
+//! So a client continues when nodes move. This file adds and replaces links, chooses their next address, and stores reported addresses for
+//! all clients of the `Cluster`. A *slot* is the index of a link; the first `policy.given` slots are the user's list.
 
 use super::link::{Link, Stage};
 use super::{LinkRef, Links};
@@ -74,6 +77,7 @@ impl Links {
         link.resolver_mut().note_failure();
         let Some(node) = link.node else { return };
         // A reported address can belong to someone else by now (PITFALLS 47).
+        // The id zero is a placeholder: this only asks whether any cluster id is known.
         let can_check = self.cluster_id.is_some()
             || self.addresses.is_same_cluster(self.policy.purpose, ClusterId(0)).is_some();
         if !self.policy.all_addresses && can_check && now_ns.saturating_sub(link.lost_ns) >= RESTART_NS {
@@ -121,7 +125,7 @@ impl Links {
         }
     }
 
-    /// If there are too many, the one that failed most often makes way.
+    /// Adds a link. At the limit, it replaces the unlisted, unconnected link that has failed most often.
     pub(super) fn add_link(&mut self, node: NodeId, address: Address) {
         let mut link =
             Link::new(Resolver::new(address, Vec::new(), self.policy.look_up), self.policy.inbox_bytes);

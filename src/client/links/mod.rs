@@ -161,7 +161,7 @@ pub(super) struct Links {
     signalled: bool,
     /// The links of [`Links::watch_other`] have something new.
     is_other_ready: bool,
-    /// The handler would keep its messages again, so they don't end a wait.
+    /// The handler can't take messages now, so messages that it has left in an inbox don't end a wait.
     is_busy: bool,
     /// The end of [direct reads](direct). `None`: the next call needs a whole turn.
     direct_until_ns: Option<u64>,
@@ -276,7 +276,7 @@ impl Links {
         self.is_busy = is_busy;
     }
 
-    /// From now on there is always a thread that waits.
+    /// Ends the current pause between calls, so that the time counts towards timeouts. A shared publisher needs this.
     pub(super) const fn never_idle(&mut self) {
         self.idle.since_ns = None;
     }

@@ -1,4 +1,6 @@
-//! Writes events to a socket from where the publisher keeps them.
+//! Writes events to a socket directly from the publisher's buffers, which saves a copy of each event.
+//!
+//! Bytes that the socket doesn't accept go to the link's queue. A failed write closes the connection; the publisher still has the events.
 
 use std::io::IoSlice;
 
@@ -23,6 +25,7 @@ impl Links {
         let Some(stream) = &mut found.stream else { return };
         self.heads.clear();
         frames.clone().for_each(|frame| frame.encode_head(GROUP, &mut self.heads));
+        // All frame headers have the same length.
         let heads = self.heads.chunks(self.heads.len() / count);
         let mut parts = [[IoSlice::new(&[]); 2]; PUBLISHES_MAX];
         for (part, (head, frame)) in parts.iter_mut().zip(heads.zip(frames)) {

@@ -2,6 +2,9 @@
 //!
 //! A handler can close the connection while it reads a message. So each step compares the connection's generation afterwards, and
 //! drops the remaining messages of a closed connection.
+//!
+//! Handshakes and reports of the leader are handled here, so they change [`Links`] itself. An error or a goodbye closes the connection. A
+//! link's *generation* counts its closed connections. `kept` means that the handler has left a message in the inbox for later.
 
 use super::link::Stage;
 use super::{Flow, GROUP, Handler, LinkRef, Links};

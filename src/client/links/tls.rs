@@ -1,4 +1,7 @@
-//! Connections that fail because of TLS.
+//! Closes a broken connection, and adds advice if TLS was the reason.
+//!
+//! One node can have a wrong certificate, so one failure is only retried. If TLS fails with all servers, the call fails at once. That
+//! applies only while the policy is `strict`; publishers, subscribers and consumers end that once they are open.
 
 use std::io;
 

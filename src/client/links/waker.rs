@@ -1,4 +1,7 @@
 //! A wait, and what ends it: the network, a timer, a signal, or another thread.
+//!
+//! A wait only sets flags in [`Links`] and its connections, and reads no message. A flag stays set until a `take_…` method clears it. So a
+//! call that ignores wakers, such as `flush`, leaves the wake for the next `poll`.
 
 use std::io;
 use std::sync::Arc;
@@ -61,7 +64,7 @@ impl Links {
                         link.readable |= readiness.readable;
                         link.writable |= readiness.writable;
                         link.is_closing |= readiness.closed;
-                        // A ping or a TLS record can need many rings. Each move of a ring shows that the node runs.
+                        // In shared memory, a ping can wait for many refills of the buffer. Each change shows that the node runs.
                         if self.policy.wants_shared_memory && link.uses_shared_memory() {
                             link.note_received(self.started.elapsed_ns());
                         }
@@ -72,7 +75,7 @@ impl Links {
                     self.woken = true;
                 }
                 Wakeup::OtherPoll => self.is_other_ready = true,
-                // The caller may have to react to it.
+                // The program may have to react to the signal, so its check is due at once.
                 Wakeup::Signal => {
                     self.signalled = true;
                     self.check_due_ns = 0;
@@ -90,7 +93,7 @@ impl Links {
         self.poll.add(other.poll.descriptor()).map_err(Error::system("open a poll"))
     }
 
-    /// Whether they had something since the last call.
+    /// Whether the links of `watch_other` had something new since the last call.
     pub(in super::super) const fn take_other_ready(&mut self) -> bool {
         std::mem::replace(&mut self.is_other_ready, false)
     }

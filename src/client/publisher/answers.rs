@@ -2,6 +2,8 @@
 //!
 //! They set the producer's identity, and move acknowledged events out of the outbox. An `Err` ends the publisher. For a temporary
 //! refusal, they return an [`Answer`] that makes the queue reconnect and send the events again.
+//!
+//! The *identity* is the producer's id and epoch. The *outbox* holds the unacknowledged events, so that they can be sent again.
 
 use super::core::{Core, Identity};
 use crate::base::ids::Sequence;
@@ -23,6 +25,7 @@ impl Core {
         self.open_request = None;
         self.identity = Some(Identity { producer_id: opened.producer_id, epoch: opened.epoch });
         let next_sequence = opened.next_sequence.max(Sequence(1));
+        // Sequences begin at 1, so zero means that this publisher has not opened the producer before.
         let is_first_time = self.first_new_sequence == Sequence::ZERO;
         if is_first_time {
             self.first_id = opened.producer_id;
@@ -36,7 +39,7 @@ impl Core {
         Ok(self.note_progress())
     }
 
-    /// The cluster forgets names without events when it needs their place.
+    /// A full producers' table drops names without events. If no event can have been written, the publisher opens its name again.
     fn on_unknown_producer(&mut self) -> Result<Answer<'static>, Error> {
         if !self.may_reopen || self.first_new_sequence > Sequence(1) {
             return Err(Error::IdentityExpired { waiting: self.outbox.len() });

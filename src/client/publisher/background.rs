@@ -13,6 +13,8 @@
 //! quiet for a moment, it waits for the network instead (*polling*).
 //!
 //! If the thread of a shared publisher sleeps, a caller that waits polls in its place. So only that caller must wake up.
+//!
+//! Without the thread, a buffered event would wait for the program's next call. The thread and the calls change the engine under one lock.
 
 use std::fmt;
 use std::mem::ManuallyDrop;
@@ -55,7 +57,7 @@ impl Shared {
     }
 
     fn wait_for_network(&self, spin: Duration, limit: Duration) {
-        // If this fails, the thread only looks too early.
+        // If the wait fails, the next turn only comes early.
         let _ = wait_for_any(&[self.as_fd()], spin, limit);
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! The producer is opened only once: its id and epoch are part of the replicated state. The only exception is a name that the
 //! cluster has forgotten before its first event.
+//!
+//! `requests/queue.rs` calls [`Core`] to send, and to *rewind* after a lost connection. All events in the *outbox*, which holds the
+//! unacknowledged events, then count as unsent. Besides publishing, `release` deletes an anonymous producer in the cluster.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -78,7 +81,7 @@ pub(super) struct Core {
     pub(super) first_id: ProducerId,
     system: Arc<dyn System>,
     leader: NodeId,
-    /// The features that the leader lacks. It would store duplicates, or rows that don't count.
+    /// One bit for each feature that the leader lacks. Such a leader would store duplicates, or rows that don't count.
     missing_features: u64,
     /// The only event is stored only if its key has this version.
     pub(super) condition: Option<Offset>,
@@ -163,6 +166,7 @@ impl Core {
             return self.push_as_it_is(&event.with_attributes(&attributes), false);
         }
         self.check_leader(id.is_some(), row.is_some(), has_time)?;
+        // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
         let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
         warn_of_direct_write(event.topic, row.as_ref());
         self.last_with_id = id.map_or(self.last_with_id, |_| sequence);

@@ -46,7 +46,7 @@ pub(super) struct Engine {
     pub(super) unnoticed: usize,
     /// The caller takes acknowledgements.
     pub(super) is_polled: bool,
-    /// The caller knows how many events are left.
+    /// `close` has reported the unacknowledged events, so dropping the publisher neither waits nor warns.
     is_closed: bool,
     /// Threads that share this publisher and wait.
     pub(super) waiters: Waiters,
@@ -115,7 +115,7 @@ impl Engine {
             core.notice.restart();
         }
         let sequence = match core.push(event, timing) {
-            // That leader may be gone, or upgraded.
+            // The leader that lacked the feature may be gone or upgraded, so receive once and retry.
             Err(Error::NeedsUpgrade { .. }) => {
                 self.turn(Duration::ZERO)?;
                 self.queue.for_adding().push(event, timing)?

@@ -1,4 +1,6 @@
 //! Events and their acknowledgements.
+//!
+//! These are plain values. The publisher keeps consecutive acknowledgements as one [`AckRange`], so that they need little memory.
 
 use std::time::SystemTime;
 

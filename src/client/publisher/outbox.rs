@@ -10,6 +10,9 @@
 //! Slots before `cursor` were sent on the current connection. `awaiting_*` counts those of them that aren't acknowledged.
 //! Events are removed only at the front. So acknowledgements are returned in order, and after a rewind all unacknowledged
 //! events are sent again, in order.
+//!
+//! A *rewind* follows a lost connection. The bytes are in *chunks*, so removing events moves no other bytes. The *credit* is the node's
+//! limit for unacknowledged events. The outbox only changes memory; `core.rs` sends the frames.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,6 @@
 //! Counts a publisher's unacknowledged events, for the warning at its end or at the [end of the process](exit).
+//!
+//! The exit handler must not wait for the publisher's lock, so the counts are separate atomics. `new` registers them with that handler.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

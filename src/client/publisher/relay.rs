@@ -1,4 +1,7 @@
 //! Publisher calls for a gateway, which passes on the batches of other programs, and does the thread's work in its own loop.
+//!
+//! `send` would send the first event of a batch alone. So `add` only buffers the events in the publisher, until a frame is full.
+//! `expiring_publisher` opens the producer in the cluster, which fences an earlier publisher with that name.
 
 use super::outbox::{FRAME_BYTES, FRAME_EVENTS};
 use super::{Event, Publisher};
@@ -9,6 +12,7 @@ use crate::client::error::Error;
 impl Cluster {
     /// Opens a producer that stays when its publisher closes. Like an anonymous one, it expires after `producers.window`.
     pub(crate) fn expiring_publisher(&self, name: &str) -> Result<Publisher, Error> {
+        // `true`: the cluster treats the producer as anonymous.
         let publisher = Publisher::open(self, name, true)?;
         publisher.handle.lock()?.queue.requests.outlives_publisher = true;
         Ok(publisher)

@@ -57,7 +57,7 @@ impl SharedPublisher {
             engine.queue.links.never_idle();
             engine.queue.requests.acks = VecDeque::new();
             engine.waiters = Waiters::of_shared_publisher();
-            // The program may be idle for long.
+            // The thread starts now, because it must maintain the connections while the program is idle.
             handle.leave_to_thread(&mut engine);
         }
         Self(Arc::new(handle))

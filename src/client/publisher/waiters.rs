@@ -1,4 +1,7 @@
-//! The threads that share a publisher and wait.
+//! The threads that wait for acknowledgements of a shared publisher.
+//!
+//! Each thread registers its sequence, so an acknowledgement wakes only the threads that it concerns. Nobody polls a shared publisher, so
+//! `wake` also removes the acknowledgements that no thread needs from the queue. All calls run under the publisher's lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

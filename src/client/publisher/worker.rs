@@ -1,4 +1,7 @@
 //! The state of the publisher's thread. Calls read it to decide whether they must wake the thread; `background.rs` has the transitions.
+//!
+//! The thread is `Sleeping` while all events are acknowledged, `Pausing` while calls do its work, and `Polling` while it waits for the
+//! network.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +18,7 @@ pub(super) const LINGER: Duration = Duration::from_millis(1);
 pub(super) struct Worker {
     pub(super) state: State,
     pub(super) thread: Option<JoinHandle<()>>,
-    /// The program knows that the system has refused a thread.
+    /// The warning that no thread could be started was logged.
     pub(super) has_warned: bool,
     /// A caller waits for the network in place of the thread, which sleeps. `state` describes that caller.
     pub(super) is_replaced: bool,
@@ -35,11 +38,11 @@ pub(super) enum State {
     Polling(Left),
 }
 
-/// What calls have left since the thread began to wait for the network. Events also leave with the next acknowledgement.
+/// How many events calls have added since the thread began to wait. The next acknowledgement also causes them to be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Left {
     Nothing,
-    /// One event, which has left at once: the program is quiet.
+    /// One event, which was sent at once: the program is quiet.
     One,
     /// Several. The client's timer ends the wait soon.
     More,

@@ -17,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The counter of a node's status with the number of voters that it has never connected to.
 const VOTERS_UNMET: &str = "batcher_voters_unmet";
 
-/// Such a node refuses subscribers.
+/// Whether the node has not yet connected to all voters of its new cluster. Such a node refuses subscribers.
 fn waits_for_cluster(status: &NodeStatus) -> bool {
     status.counters.iter().any(|(name, count)| name == VOTERS_UNMET && *count > 0)
 }

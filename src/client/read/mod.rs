@@ -3,6 +3,8 @@
 //! The library, the commands, HTTP and the clients in other languages each have a way to say 'from 9 o'clock until now'. The offsets
 //! depend on retention, the archive and the leader's clock, so separate computations would differ in rare cases. Each interface
 //! therefore only fills in a [`Read`], calls [`Cluster::open_read`], and shows the warnings in its own way.
+//!
+//! Opening a read asks the nodes and subscribes. In this folder, only `reset.rs` changes what the cluster stores.
 
 mod log_end;
 mod reset;
@@ -79,11 +81,11 @@ impl<'a> Read<'a> {
 /// A read that has begun.
 #[derive(Debug)]
 pub struct Reading {
-    /// It has the end of the read.
+    /// The subscriber, which stops at the end of the read.
     pub subscriber: Subscriber,
     /// Events from the start's time on may be missing, up to this offset.
     pub deleted_before: Option<u64>,
-    /// The first offset that was given up, and that may be from the start's time or later.
+    /// The first lost offset that an operator has given up, and that may be from the start's time or later.
     pub first_lost: Option<u64>,
     /// Lines for the user, without the word 'warning'.
     pub warnings: Vec<String>,

@@ -1,7 +1,10 @@
-//! Where a consumer continues after a reset.
+//! Resets a consumer: chooses where it continues, and stores that position in the cluster.
 //!
 //! The error of a consumer that retention has stopped advises a reset to the earliest event. If the archive has years of its topics,
 //! that must not repeat them. So such a consumer stays where it is, and from then on passes what is missing.
+//!
+//! A consumer is *stopped* if its position is before the end of the missing events. The `plan_…` functions only read. `move_consumer`
+//! writes, with one request for each partition, so a failed reset can have moved some partitions.
 
 use super::ReadFrom;
 use super::start::{Start, explain_losses, explain_unfiltered};
@@ -108,6 +111,7 @@ impl Cluster {
 
     fn plan_reset_to_earliest(&self, admin: &mut Admin, names: &[String]) -> Result<Reset, Error> {
         let reader = Reader::Consumer(&names[0]);
+        // Offset zero and time zero ask for all stored events.
         let answer = admin.fetch_stored(reader, Offset::ZERO, 0)?;
         let Some(StoredAnswer { stored, can_pass: true, .. }) = answer else {
             return self.plan_reset_without_passing(admin, names, answer.map(|answer| answer.stored));
@@ -217,7 +221,7 @@ fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<
     Ok(stopped)
 }
 
-/// Resets one name, and returns its position.
+/// Resets one name, and returns its position. If the cluster is too old for passing, this moves `start` behind the missing events.
 fn move_consumer(admin: &mut Admin, name: &str, offset: u64, start: &mut Start) -> Result<u64, Error> {
     if !start.passing.is_none() {
         match admin.place_consumer(name, Offset(offset), start.passing, false) {

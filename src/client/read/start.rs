@@ -2,6 +2,8 @@
 //!
 //! Starting at the log's first event would skip the events that the archive keeps. So a reader that names its topics starts at its
 //! first stored event, and skips (*passes*) the missing events. A reader of all topics starts after the last missing event.
+//!
+//! *Lost* spans are parts of the archive that no node had, and that an operator has *given up*.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,7 +19,7 @@ use crate::client::system::unix_ns;
 use crate::entry::{Passing, Span, Stored};
 use crate::protocol::archive::StoredAnswer;
 
-/// A subscriber needs no leader, so it waits only this long for a warning.
+/// A subscriber needs no leader, so it waits only this long for the archive's rules, which only decide a warning.
 const RULES_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Start {
@@ -120,6 +122,7 @@ impl Cluster {
 
         let mut start = Start { deleted_before: Some(complete_from), ..Start::complete(complete_from) };
         let mut has_deleted = true;
+        // With offset zero, only the time limits the search.
         if let Some(answer) = Admin::new(self)?.fetch_stored(reader, Offset::ZERO, unix_ns(time))? {
             let StoredAnswer { stored, .. } = &answer;
             if answer.can_pass {
@@ -136,7 +139,7 @@ impl Cluster {
             start.warnings.extend(self.explain_old_start(filter, complete_from));
         }
 
-        // This time asks for the oldest event.
+        // `UNIX_EPOCH` only asks for the oldest stored event, so it needs no warning.
         if time != UNIX_EPOCH && (has_deleted || start.warnings.is_empty()) {
             let exception = if start.offset < complete_from { ", except those that are kept" } else { "" };
             start.warnings.insert(0, explain_deleted_time(time, complete_from) + exception);

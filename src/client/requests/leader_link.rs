@@ -3,6 +3,8 @@
 //! All requests go over one connection, to the newest known leader. If that connection is lost or another leader is
 //! elected, the connection is closed, and all unanswered requests must be sent again, in order. A closed connection isn't read any
 //! more, so an answer always belongs to the current one.
+//!
+//! Calls that get `&mut Links` can close a connection, and change its silence limit and its reconnect pause. They send no request.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! The loop that asks nodes until an answer settles the question, or the time is over.
+//!
+//! Administrative requests, status requests and service queries share this loop. It blocks, and drives the connections: it connects, writes
+//! and reads. Each [`Question`] decides what is sent, and so whether the cluster changes.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //!    those that it has already.
 //! 3. A wait fails if the leader has answered nothing for the cluster's timeout. The requests stay, so it can be repeated.
 //! 4. An error in an answer ends the queue.
+//!
+//! The queue owns the connections and the timeout, so that publishers and consumers share one failover logic. [`Requests`] keeps the
+//! requests themselves. A *step* only sends; a *turn* also receives, and passes the answers to [`Requests`].
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Applies an [`End`] to a subscriber: checks each event against it, and asks the leader when its time has come.
+//!
+//! On a quiet log, no event shows that the end time has passed, so the leader must say it. This file changes only the subscriber.
 
 use std::time::{Duration, SystemTime};
 

@@ -7,6 +7,9 @@
 //! from it. The node gets new credit only for finished frames, so a slow caller needs no growing buffer.
 //!
 //! If one node can't continue at `position`, another node may have the events. So most such errors wait until the others were tried.
+//!
+//! *Credit* is the number of bytes that the node may send ahead. Calls that get `&mut Links` can subscribe, send credit, and close the
+//! connection. They change nothing that the cluster stores.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -183,7 +186,7 @@ pub(super) struct Feed {
     from: SubscribeFrom,
     /// The missing events that it passes. `None`: those of `stored`.
     pub(super) passing: Option<Passing>,
-    /// What the first node has said, for a start at the earliest event.
+    /// For a start at the earliest event: which events are stored, as the first node has reported it.
     pub(super) stored: Option<Stored>,
     /// The next offset, once the first node has reported it.
     pub(super) position: Option<Offset>,
@@ -330,7 +333,7 @@ impl Feed {
             return false;
         };
         links.send(link, &ClientMessage::Unsubscribe { subscription: self.subscription });
-        // The next jump drops what the node has sent ahead.
+        // The credit is small, because the next jump drops what the node has sent ahead.
         self.position = Some(offset);
         self.last = None;
         self.credit_bytes = CREDIT_BYTES / 16;

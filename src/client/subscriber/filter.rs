@@ -1,4 +1,7 @@
-//! Which topics a reader wants.
+//! Parses a reader's topic filters, and matches topics against them. Parsing logs a warning for a likely mistake.
+//!
+//! Nodes can send whole entries with events of other topics, so the client must filter too. Consumers get the rows of timers only if a
+//! filter names their table, so such filters are also kept separately.
 
 use crate::base::limits::FILTERS_MAX;
 use crate::client::error::Error;

@@ -1,4 +1,6 @@
 //! A node that was removed or is cut off still answers, but gets no new events. Its subscriber would take that for a quiet log.
+//!
+//! So the subscriber warns if its nodes know no leader for long. This file only measures that time; `mod.rs` logs the warning.
 
 use crate::base::clock::NS_PER_S;
 

@@ -1,4 +1,6 @@
 //! Reads single events by their offsets, in any order, on one connection.
+//!
+//! A lookup moves the subscriber's position. It reads forward to a near offset, and subscribes again (*jumps*) for any other offset.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +32,7 @@ impl Subscriber {
             let has_event = self.has_event()?;
             match self.position().offset {
                 next if next > offset => return Ok(None),
-                // It stays the next one, for a second call.
+                // The event is not consumed, so a second lookup of this offset needs no jump.
                 next if next == offset && has_event => return Ok(self.event()),
                 next if next < offset && passed_bytes > PASSED_BYTES_MAX => self.jump(offset),
                 _ if has_event => passed_bytes += self.take_event().map_or(0, |event| event.body.len()),

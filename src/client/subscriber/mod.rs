@@ -144,7 +144,7 @@ impl Subscriber {
         Ok(subscriber)
     }
 
-    /// Ends the subscription. Waits still notice the links that it watches.
+    /// Ends the subscription. A wait still ends for a consumer's other connections (`Links::watch_other`).
     pub(super) fn pause(&mut self) {
         self.links.close_all();
         self.feed.unsubscribe();
@@ -168,7 +168,7 @@ impl Subscriber {
         self.feed.passed
     }
 
-    /// No position depends on what it has read so far.
+    /// Stops checking that the log still has the entries read so far. Call this only if no position depends on them.
     pub(super) fn forget_passed(&mut self) {
         self.feed.passed = Passed::default();
     }
@@ -322,6 +322,7 @@ impl Subscriber {
     }
 
     fn close_outputs(&mut self) {
+        // Standby consumers of this process learn how far their outputs were read (`consumer/standby.rs`).
         self.outputs.close(self.position().offset, &self.feed.filter);
     }
 
@@ -480,7 +481,7 @@ impl Subscriber {
 }
 
 impl Cluster {
-    /// The subscriber can also return events with other keys.
+    /// Subscribes to the changes of a table's keys with this prefix. The subscriber can also return events with other keys.
     #[doc(hidden)]
     pub fn subscribe_to_keys(&self, from: StartAt, table: &str, prefix: &[u8]) -> Result<Subscriber, Error> {
         let mut filter = Filter::parse(&[table])?;

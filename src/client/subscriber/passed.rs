@@ -3,6 +3,9 @@
 //!
 //! Offsets can't show this, because the new events get the same offsets. So the reader compares the entry's term with the terms of a
 //! node's log.
+//!
+//! Here, *passed* means read or skipped. A loss is *accepted* if an operator lets the cluster continue without acknowledged entries. This
+//! file only remembers and compares; its callers fetch the terms, and end the reader.
 
 use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::client::error::Error;
@@ -39,7 +42,7 @@ impl Passed {
     pub fn check(self, terms: &[EntryId]) -> Result<(), Error> {
         let (begun, later) = terms.split_at(count_begun(terms, self.entry.index));
         let is_replaced = match begun.last() {
-            // It is deleted.
+            // The entry is older than all terms that the node still has, so it can't be checked.
             None => false,
             // The node may only be behind.
             Some(last) if later.is_empty() => last.term > self.entry.term,

@@ -1,4 +1,4 @@
-//! Places in the log.
+//! [`Position`]: an offset with its cluster's id, so that a stored offset can't be used in another cluster by mistake.
 
 use std::fmt;
 

@@ -1,4 +1,7 @@
 //! The real [`System`]: this machine's clocks, and a poll for sockets, shared memory, a timer and a waker.
+//!
+//! A poll can't see changes in shared memory. So before it sleeps, the client asks the node for a *bell*: one byte on a socket at the next
+//! change. A *slot* is the part of a poll token that names the kind of source. This file reads certificates, and writes no file.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -43,7 +46,7 @@ impl Clock for Os {
 }
 
 impl System for Os {
-    /// The standard library gets it from the system. Forked processes have the same state, but another id.
+    /// `RandomState` has a seed from the system. A forked child has the same seed, so the process id is hashed too.
     fn random(&self) -> u64 {
         RandomState::new().hash_one((std::process::id(), Instant::now()))
     }

@@ -1,4 +1,6 @@
 //! A precise timeout for a poll, whose own timeout is rounded up to milliseconds.
+//!
+//! A `timerfd` is registered with the poll, and ends the wait when it expires.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};

@@ -1,4 +1,7 @@
 //! Detects that a client was copied into a forked child. Both processes would use the same connections.
+//!
+//! Asking for the process id would cost a system call for each event. So the first use installs a fork handler, which increments a global
+//! counter in the child. A client compares that counter with its value at the client's creation.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, TryLockError};

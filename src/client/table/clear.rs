@@ -1,4 +1,6 @@
 //! Deletes all rows with a prefix: reads them page by page, and publishes a delete for each row.
+//!
+//! The cluster deletes only single keys, so this is not atomic. Opening a producer again *fences* it: the cluster refuses its older writes.
 
 use super::{RowPage, Table, send_change};
 use crate::base::checksum::hash64;
@@ -32,6 +34,7 @@ impl Table {
 
     /// `on_progress` gets the number of rows that are deleted so far.
     pub(crate) fn delete_rows(&self, prefix: &[u8], on_progress: impl FnMut(u64)) -> Result<u64, Error> {
+        // An earlier write without a result must not arrive after the deletes, so it is fenced first.
         self.pool.settle(&self.name)?;
         // A repeated call has the same producer. So it fences the deletes of a failed one, which could remove later rows.
         let name = self.cluster().anonymous_name(hash64(0, self.name.as_bytes()), hash64(0, prefix));

@@ -2,6 +2,9 @@
 //!
 //! Two programs must never both believe that they hold it, even if one can't reach the cluster. So the holder counts the expiry on its
 //! own clock, from before its request. The cluster counts from a later moment, and the holder always gives up first.
+//!
+//! [`Holder`] puts, renews and deletes the row in the cluster, always with compare-and-set. It shares the end time with the program's
+//! [`Lock`] through a [`Lease`].
 
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -142,7 +145,7 @@ impl Holder {
             // The conflict can come from this holder's own write, whose answer was lost. The row's value shows that.
             let (row, offset) =
                 self.table.pool.read(|reader| reader.get(&self.table.name, &self.key, None))?;
-            // Otherwise a row with this value is a copy, and another program may have had the lock meanwhile.
+            // Without such a write, a row with this value is a copy, and another program may have had the lock meanwhile.
             let own = row.as_ref().filter(|row| self.has_unknown_write && row.value == self.value.as_bytes());
             self.version = own.map(|row| row.offset);
             if self.version.is_none() {
@@ -185,7 +188,7 @@ impl Holder {
             cluster.check.iter().try_for_each(|check| check.run())?;
             let until_check = cluster.check.as_ref().map_or(Duration::MAX, |_| CHECK_INTERVAL);
             let event = match log.next(left().min(until_check)) {
-                // The row shows what the deleted events have done.
+                // The delete may be among the missing events, so the caller tries the put again.
                 Err(Error::Trimmed { .. } | Error::EventsLost { .. }) => return Ok(true),
                 event => event?.filter(|event| event.attributes.get(KEY_ATTRIBUTE) == Some(&self.key)),
             };

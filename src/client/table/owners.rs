@@ -1,4 +1,7 @@
 //! Warns a program that writes a table which is the state of a consumer.
+//!
+//! That consumer (the *owner*) caches the rows, so it can overwrite the change. This check only asks the leader and logs. It stops no
+//! write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +49,7 @@ impl OwnerCheck {
         let is_answered = links.credit_of(link).features & FEATURE_STATE_WRITERS != 0;
         for table in std::mem::take(&mut self.written) {
             if is_answered && self.asked.len() < TABLES_MAX && !self.asked.contains(&table) {
+                // The answer names its table, so the request needs no id. A warning needs no current answer, so any offset will do.
                 let request_id = 0;
                 let read = TableRead::new(ReadKind::Owners, &table, &[]);
                 links.send(

@@ -2,6 +2,8 @@
 //!
 //! Each answer names the last event that it includes. A long list needs several answers, and different nodes can give them. So each
 //! further request asks for at least the offset of the page before. `watch.rs` brings the pages to one offset.
+//!
+//! With the offset `None`, an answer includes all acknowledged writes. The calls only read; they need `&mut` for the connections.
 
 use std::time::Duration;
 

@@ -71,7 +71,7 @@ struct Rows {
     partitions: Vec<Partition>,
     bytes: usize,
     bytes_max: usize,
-    /// An offset after all openings, and after all writes that are forgotten. `None`: only the leader knows one.
+    /// Reads must include this offset, which follows all openings and all puts that the cache has dropped. `None`: ask the leader.
     offset: Option<Offset>,
     /// The cluster has not answered during this attempt.
     failure: Option<Error>,
@@ -156,10 +156,12 @@ impl State {
             rows.pending.clear();
         }
         let is_full = rows.bytes > rows.bytes_max;
+        // The set has one bit for each partition, so `u64::MAX` selects all.
         for partition in partitions_in(if is_full { u64::MAX } else { partitions }) {
             let Some((opening, unacknowledged)) = find(partition) else { break };
             rows.partitions[partition].unacknowledged = unacknowledged;
             if std::mem::replace(&mut rows.partitions[partition].opening, opening) != opening {
+                // Each sequence is below this one, so all rows of the partition are dropped.
                 rows.forget(partition, Sequence(u64::MAX));
             } else if is_full {
                 rows.forget(partition, unacknowledged);

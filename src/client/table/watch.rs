@@ -3,6 +3,8 @@
 //! A large table is read in pages, and can change between them. So the pages alone may show a state that never existed. The client
 //! reads the log from the first page's offset to the last page's offset, and applies those changes. A [`Watcher`] then continues with
 //! the same subscription, so it misses no change.
+//!
+//! Lists and watchers change nothing in the cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -101,6 +103,7 @@ impl Change {
     ) -> Option<Self> {
         let row = RowChange::find(topic, attributes, body)?;
         let key = check_key(row.key).is_ok().then(|| row.key.to_vec())?;
+        // An event carries its delay, not a time of the log, so zero is subtracted.
         let expiry = row.time_of(producer).map(|time| DueTime::of_row(time, 0));
         Some(match row.value {
             Some(value) => Self::Put(Row { key, value: value.to_vec(), offset, expiry, delayed: Vec::new() }),
@@ -230,7 +233,7 @@ impl Table {
 }
 
 impl Watcher {
-    /// The next row, the mark, or the next change. `None`: there was none within `timeout`, or a [`Waker`] has ended the wait.
+    /// The next row, [`Change::CaughtUp`], or the next change. `None`: there was none within `timeout`, or a [`Waker`] has ended the wait.
     ///
     /// # Errors
     /// Those of [`Subscriber::next`]. After [`Trimmed`](Error::Trimmed), retention has deleted changes: forget all rows, and watch
@@ -248,7 +251,7 @@ impl Watcher {
             let waited = Duration::from_nanos(self.log.links().now_ns() - started_ns);
             self.was_expiry = false;
             let Some(event) = self.log.next(timeout.saturating_sub(waited))? else { return Ok(None) };
-            // Events that never end must not keep the caller from its other work.
+            // A steady stream of other keys must not keep the caller from its other work.
             match change_of(&event, &self.prefix) {
                 None if waited <= timeout.max(Duration::from_millis(1)) => {}
                 change => {

@@ -5,6 +5,10 @@
 //! An *attempt* lasts from `begin` to `commit` or `fail`. A program that an event kills can't report the failure. So for events that
 //! may have killed an earlier program, `prepare` stores a count before the attempt begins; `../retry_policy.rs` has the rules. This file
 //! changes the held events and the progress of their partitions, and adds requests to the leader's queue.
+//!
+//! A *mark* is such a count that covers the first events of a program, not one event. A *dead letter* is the copy of a failed event in
+//! `NAME.dead-letter`. A set of partitions is a `u64` with one bit for each partition. Calls that get `&mut Readers` can move the
+//! subscriptions, and keep copies of failed events there.
 
 use std::time::Duration;
 
@@ -76,7 +80,7 @@ impl Held {
 }
 
 impl Engine {
-    /// Returns the event for `next`, and passes it.
+    /// Finds the event for `Consumer::next`, and counts it as returned.
     pub fn next(&mut self, readers: &mut Readers, deadline: Deadline) -> Result<Option<Found>, Error> {
         if self.held.stage != Stage::Returned {
             self.put_back();
@@ -110,6 +114,7 @@ impl Engine {
         size: Size,
         deadline: Deadline,
     ) -> Result<Option<Found>, Error> {
+        // Each offset is below `u64::MAX`, so all events that `next` has returned are done.
         self.finish_returned(u64::MAX);
         if self.held.is_attempt() {
             let text = "the program has called neither `commit` nor `fail`, for example because of a panic";
@@ -329,7 +334,8 @@ impl Engine {
             && all.iter().zip(&self.held.events).all(is_own)
     }
 
-    /// The attempt ends. False: the state could not be read, so it doesn't count, whatever the program has made of that.
+    /// The attempt ends. False: the consumer's table could not be read, so the attempt doesn't count, even if the handler ignored the
+    /// error.
     fn end_attempt(&mut self) -> Result<bool, Error> {
         self.leader.check().and_then(|()| self.follow()).inspect_err(|_| self.put_back())?;
         let Some(error) = self.state.as_ref().and_then(|state| state.take_failure()) else { return Ok(true) };
@@ -364,7 +370,8 @@ impl Engine {
         if due == 0 { Ok(()) } else { self.leader.send_soon(due) }
     }
 
-    /// The event is done, and its outputs are written with the new position. Returns its partition if that must be sent now.
+    /// The event is done, and its outputs are written with the new position. Returns the partition's bit if its request must be sent now,
+    /// otherwise zero.
     fn finish(&mut self, readers: &mut Readers, found: Found, mut outputs: Outputs) -> u64 {
         let partition = found.partition;
         let has_outputs = !outputs.is_empty();
@@ -399,7 +406,7 @@ impl Engine {
         self.search.note_failure(count, is_rejected);
         if count > 1 {
             self.reports.on_failed_batch(now_ns, self.leader.requests().worker().name(), found, error);
-            // So the smaller batches have the same order.
+            // All partitions are read again from their positions, so the smaller batches get the events in the same order.
             self.partitions.detach(self.partitions.all_in(State::Open));
         }
         if count > 1 || self.partitions.all_in(State::Open) & 1 << found.partition == 0 {
@@ -479,6 +486,7 @@ impl Engine {
     /// The events that aren't done come again.
     pub fn put_back(&mut self) {
         if self.held.stage == Stage::Returned {
+            // No offset is below zero, so the last event that `next` has returned comes again.
             self.finish_returned(0);
         } else if self.held.stage != Stage::Empty {
             // The reader of a borrowed event has not passed it.
@@ -524,6 +532,7 @@ impl Engine {
 
     /// The program's events aren't done, and have not failed.
     pub fn give_back(&mut self) -> Result<(), Error> {
+        // No offset is below zero, so the last event that `next` has returned comes again.
         self.finish_returned(0);
         if self.held.is_attempt() { self.abandon() } else { Ok(()) }
     }

@@ -5,6 +5,10 @@
 //! (waits for all answers) after an opening, when others may have changed the positions, and when an attempt must be stored first.
 //!
 //! The files of this folder all change the one [`Engine`], under the lock of `background.rs`.
+//!
+//! A set of partitions is a `u64` with one bit for each partition. A *mark* is a count of attempts that is stored in advance, so that the
+//! next program notices a crash (`../retry_policy.rs`). The `store…` methods queue requests that change the positions in the cluster, and a
+//! *turn* sends requests and receives answers. `end_deleted` also deletes names in the cluster.
 
 mod attempt;
 mod next_event;
@@ -68,7 +72,7 @@ enum Takeover {
     Begun,
 }
 
-/// Calls without a timeout are asking the leader what the consumer passes.
+/// An unanswered question to the leader: which missing events may the consumer skip? Calls with a timeout of zero keep it here.
 struct PassingQuestion {
     admin: Admin,
     pending: Pending,
@@ -364,7 +368,7 @@ impl Engine {
         if let Some(standby) = self.standby.upgrade() {
             standby.note_takeover();
         }
-        // Otherwise a restart could begin elsewhere.
+        // A new partition stores its start at once. Otherwise a restart could begin elsewhere.
         self.store_each(1 << partition);
     }
 
@@ -460,7 +464,7 @@ impl Engine {
         self.leader.add(partition, self.partitions.requested(partition), done, outputs);
     }
 
-    /// Requests all positions without marks, because the program may end now. `extra` is added to the attempt that it has.
+    /// Requests all positions without marks, because the program may end now. `extra` is added to the count of a running attempt.
     fn store_all(&mut self, extra: u32) {
         for partition in partitions_in(self.partitions.all_in(State::Open)) {
             self.forget_erased_attempts(partition, self.partitions.position(partition));
@@ -530,6 +534,7 @@ impl Engine {
 
     /// The consumer is dropped. A panic counts as a failed attempt, but long after the start, the leader takes one back.
     pub fn close(&mut self, is_panic: bool) {
+        // Offset zero is before all events, so only the time since the opening decides.
         let is_early = |it| self.partitions.inherited(it, Offset::ZERO, self.leader.now_ns()).is_some();
         let is_late = !partitions_in(self.partitions.running()).any(is_early);
         self.store_last(u32::from(is_panic && is_late));

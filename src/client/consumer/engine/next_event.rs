@@ -5,6 +5,9 @@
 //!
 //! If a reader reaches deleted events (a *gap*), the call doesn't fail at once, because an operator may have reset the consumer. The
 //! engine first confirms its positions, and asks the leader which missing events the consumer may skip (*pass*).
+//!
+//! The *lease* is the time for which the leader's assignment of partitions is valid. The *plan* divides the partitions between the readers,
+//! which are subscriptions. While it waits, the engine also opens and leaves partitions, and stores positions in the cluster.
 
 use std::time::Duration;
 
@@ -20,7 +23,7 @@ use crate::entry::{Passing, partitions_in};
 
 /// A call with a short timeout waits this long for the leader to say what the consumer passes.
 const PASSING_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// A call without a timeout doesn't wait for that. The program's descriptor doesn't show the answer, so it calls again after this time.
+/// A call with a timeout of zero doesn't wait. The program's descriptor doesn't show the answer, so it calls again after this time.
 const PASSING_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Engine {
@@ -225,7 +228,7 @@ impl Engine {
     }
 
     /// The leader has confirmed the positions. `Ok`: the consumer passes the deleted events, or they belong to partitions that this
-    /// program doesn't have any more. Or the readers still have the gap, because a call without a timeout can't wait for the leader.
+    /// program doesn't have any more. Or the readers still have the gap, because a call with a timeout of zero can't wait.
     pub(super) fn explain_gap(
         &mut self,
         readers: &mut Readers,

@@ -1,4 +1,7 @@
 //! Waits for the leader's first assignment, and for the first subscription.
+//!
+//! So the call that opens a consumer already reports a refusal or deleted events. Meanwhile the engine opens the assigned partitions in the
+//! cluster, stores the start of new partitions, and moves the readers to the positions. The `Admin` only reads positions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +33,7 @@ impl Engine {
         self.wait_for_subscription(readers)?;
         self.leader.tolerate_refusals();
         self.worker_mut().end_creation();
+        // `all_in` returns one bit for each partition, so zero means that no partition is open.
         let stands_by = !self.worker().is_shared() && self.partitions.all_in(State::Open) == 0;
         // A state in a table is read again after a takeover, so only a state in memory needs the check of `Standby`.
         if !stands_by || self.state.is_some() {
