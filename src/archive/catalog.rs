@@ -2,6 +2,12 @@
 //!
 //! Files can overlap after a crash, damage or a new rule. The catalog chooses one for each offset. Each file that it uses only in
 //! part is written again, so at rest the files follow each other.
+//!
+//! The *rules* say which topics are kept and which events are erased. Their *index* is that of the entry that last changed them. A file is
+//! *clean* up to an index if it has no event that the rules of this index remove. The rules drop old erasures; `forgotten_index` is the
+//! index of the newest dropped one. A file that is not clean up to there is *refused*: nobody may read it.
+//!
+//! A *gap* is a span of kept events that no usable file has. An *own* file is one that nobody has copied in by hand (`marks.rs`).
 
 use std::cmp::Reverse;
 
@@ -11,7 +17,7 @@ use super::keep_filter::{forgotten_index, list_removals};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 
-/// A merged file spans at most this part of the shortest age, so that its events can be deleted together.
+/// A merged file spans at most the shortest age of the rules divided by this number, so that its events can be deleted together.
 pub(super) const MERGED_AGE_PARTS: u64 = 8;
 
 /// Whether a file's events belong to this cluster's log. After an accepted loss, other events get the same offsets. So a file names an
@@ -35,7 +41,7 @@ pub(super) struct File {
     pub clean_index: LogIndex,
     /// The clean index in its name. Only this one survives a restart.
     pub named_index: LogIndex,
-    /// As in its name.
+    /// See [`FileName::clock_lag_ns`].
     pub clock_lag_ns: Option<u64>,
     /// The file is to be written again.
     pub is_outdated: bool,
@@ -65,7 +71,7 @@ impl File {
         FileName { header: self.header, clean_index: self.named_index, clock_lag_ns: self.clock_lag_ns }
     }
 
-    /// A later index than that of the rules is from a log that was given up, and says nothing.
+    /// The file's clean index, or zero if it is higher than the index of the rules. Such an index is from a log that was given up.
     pub fn clean_index_under(&self, rules: &ArchiveRules) -> LogIndex {
         if self.clean_index > rules.index { LogIndex::ZERO } else { self.clean_index }
     }
@@ -125,7 +131,7 @@ impl Catalog {
         &self.parts[self.parts.partition_point(|part| part.span.next <= offset)..]
     }
 
-    /// Files in which nothing has changed stay clean.
+    /// Raises the clean index of the files from which the new rules remove nothing, and chooses the files again.
     pub fn change_rules(&mut self, old: &ArchiveRules, new: &ArchiveRules) {
         let removals = list_removals(old, new);
         let knows_all_removals = forgotten_index(new) <= old.index;
@@ -241,7 +247,7 @@ impl Catalog {
         unchecked
     }
 
-    /// A part whose file has other events too.
+    /// A part to write again, because its file is outdated or only partly used.
     pub fn find_outdated(&self) -> Option<Span> {
         let is_outdated = |part: &&Part| {
             let file = &self.files[part.file];

@@ -1,14 +1,17 @@
-//! Finds the files that have removed events, and remembers how far the others are clean.
+//! Finds the files that have removed events, and remembers how far the others are clean. A file is *clean* up to an index if it has no
+//! event that the archive's rules at this log index remove. An *erasure* is the record of a `tercet topic erase` in the rules.
 //!
 //! An erasure concerns few files, but only their events can tell which. So the archive reads the blocks of the erased topic, and writes
 //! only the files with a match again. One pass over a file checks all erasures up to then.
 //!
 //! The rules can't keep each erasure for ever. Once a record is dropped, nobody can check a file against it, so a file that is not
-//! known to be clean of it is refused. That knowledge must survive restarts and travel with backups, so it is in the file's name. One
-//! marker for all files would also vouch for an old file that somebody has copied in, and its loss would cost the whole archive.
+//! known to be clean of it is no longer read. That knowledge must survive restarts and travel with backups, so it is in the file's name.
+//! One marker for all files would also vouch for an old file that somebody has copied in, and its loss would cost the whole archive.
 //!
 //! A rename of each file for each erasure is too expensive. So a name may lag behind by [`ErasureLimits::lag`] erasures, and the leader
 //! allows for that before it drops a record.
+//!
+//! This module updates the catalog, and renames files. It only flags a file with removed events as outdated; `work.rs` replaces that file.
 
 use super::catalog::File;
 use super::file::FileName;
@@ -68,7 +71,8 @@ impl<D: Disk> Archive<D> {
         self.rules().erasures.partition_point(|erasure| erasure.since <= index)
     }
 
-    /// Renames some files whose names lag behind. It begins at half of the limit, so that reports need not wait for it.
+    /// Renames some files whose names lag behind. Renaming begins at half of the allowed lag, so that the names don't hold back the
+    /// reported clean index.
     pub(super) fn update_names(&mut self) -> Result<Option<Step>, Stop> {
         if self.rules().history.is_none() {
             return Ok(None);
@@ -121,7 +125,7 @@ impl<D: Disk> Archive<D> {
         Ok(removal)
     }
 
-    /// Finds out for some files whether the rules remove events from them. False: all are known.
+    /// Finds out for some files whether the rules remove events from them. Returns `false` if no file needed a check.
     pub(super) fn check_files(&mut self) -> Result<bool, ArchiveError> {
         let rules_index = self.rules().index;
         let unchecked = self.catalog.find_unchecked(self.rules(), FILES_MAX);

@@ -7,7 +7,7 @@ use std::io::IoSlice;
 
 /// Compression is worth its time if it saves at least one of this many bytes.
 const SAVING_MIN: usize = 8;
-/// After a block that saves less, this many are stored without a search, unless a sample of theirs saves enough.
+/// After a block that saves less, this many are stored without a search, unless a sample of the block compresses well.
 const SKIPPED_BLOCKS: u32 = 15;
 const SAMPLE_BYTES: usize = 8 << 10;
 /// LZ4 counts this many literals in its first byte, and then 255 in each further one.
@@ -48,6 +48,7 @@ const fn is_worth_compression(input: &[u8], compressed_bytes: usize) -> bool {
 /// The start of a block that has only literals.
 fn encode_literal_count(count: usize, out: &mut Vec<u8>) {
     out.clear();
+    // The upper four bits of LZ4's first byte count the literals. The lower four are for a match, and this block has none.
     out.push((count.min(LITERALS_IN_TOKEN) as u8) << 4);
     if let Some(rest) = count.checked_sub(LITERALS_IN_TOKEN) {
         out.resize(1 + rest / 255, 255);

@@ -3,6 +3,9 @@
 //!
 //! Each block has its own compression and checksum. So a read needs only one block, and damage in a block costs only its events. This
 //! module has the format, its checks, and [`FileWriter`], which writes only the file `draft`.
+//!
+//! A *run* has consecutive events of one entry and one producer. The *directory* is the index at the end of the file. The *rules* say which
+//! events are kept; a file names them by the index of the entry that last changed them.
 
 use std::fmt;
 use std::io::IoSlice;

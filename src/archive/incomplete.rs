@@ -1,10 +1,14 @@
 //! Notes that say that an erasure is incomplete.
 //!
 //! An erasure removes only what precedes it in the log. If the tables still have an erased event as a row or a timer, later snapshots
-//! have a copy, also when that is deleted by now. Only another erasure removes those, and until then nobody may report 'gone'.
+//! have a copy, even if the row is deleted by now. Only another erasure removes those snapshots. Until then, the event must not be reported
+//! as gone.
 //!
 //! A note is itself an erasure, of a topic that has no events. So each release stores it, and it follows its erasure through backups
 //! and restores. A repeated erasure moves to the end of the list, and then no note follows it.
+//!
+//! An *erasure* is the record of a `tercet topic erase` in the archive's rules. Its *selector* is a hash that says which events it removes.
+//! This file does no I/O. Only [`add_restore_note`] changes anything: the rules that it gets.
 
 use super::Erased;
 use crate::base::ids::Offset;
@@ -27,7 +31,7 @@ fn hash_restore_note(before: Offset) -> ErasureHash {
 pub fn add_restore_note(rules: &mut ArchiveRules, next_offset: Offset) {
     let ErasureHash { topic_crc, selector } = hash_restore_note(next_offset);
     rules.erasures.retain(|erasure| erasure.selector != selector);
-    // At the limit, only the warning of the restore says so.
+    // If the list is full, no note is stored. Then only the restore's warning says that the erasures are incomplete.
     if rules.erasures.len() < ERASURES_MAX {
         rules.erasures.push(Erasure { topic_crc, selector, before: next_offset, since: rules.index });
     }

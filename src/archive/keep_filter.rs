@@ -2,6 +2,9 @@
 //!
 //! An erasure has only a hash, so it costs up to five hashes to check an event. The filter avoids them for the topics without an
 //! erasure, and for files that were checked before. It changes only its own cache of topics.
+//!
+//! An *erasure* is the record of a `tercet topic erase`. Its hash, the *selector*, stands for a whole topic, or for one key or offset in
+//! it. A `clean_index` says that the erasures up to this log index are already applied. With zero, the filter checks all erasures.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -34,6 +37,7 @@ impl Erased<'_> {
 
     fn to_selector(self, topic: &str) -> [u8; 16] {
         let hasher = Sha256::new().chain_update(topic);
+        // A zero byte ends the topic, and the next byte distinguishes the three kinds of erasure.
         let hash = match self {
             Self::All => hasher.chain_update([0, 1]),
             Self::Key(key) => hasher.chain_update([0, 2]).chain_update(key),
@@ -193,7 +197,7 @@ pub(super) fn list_removals(old: &ArchiveRules, new: &ArchiveRules) -> Vec<Span>
     old.rules.iter().map(find_aged).chain(erased).filter(|span| !span.is_empty()).collect()
 }
 
-/// Files that are not clean up to this index can have erased events whose records are gone.
+/// The index of the newest erasure that the rules have dropped. A file that is not clean up to this index can have its events.
 pub(super) fn forgotten_index(rules: &ArchiveRules) -> LogIndex {
     rules.history_or_worst_case().forgotten
 }

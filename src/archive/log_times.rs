@@ -1,7 +1,7 @@
-//! The log time of single events.
+//! Estimates the log time of archived events, to find those that are older than their rule allows.
 //!
 //! Events age in log time, which stands still while no node runs. A file has the log time only of its first event and of its end. That
-//! is too coarse if it was merged under a long rule, and the rule is shortened later. But each event has the Unix time at which a
+//! is too coarse if it was merged under a rule with a high age, and that age is lowered later. But each event has the Unix time at which a
 //! leader wrote it, and both times run at the same speed while nodes run. So there are two estimates:
 //!
 //! * Count on from the first event of the file. That is too late if all nodes were down in between, and too early in files of release
@@ -10,7 +10,9 @@
 //!
 //! An event is deleted only if both estimates say so. A leader's clock that is behind would make both too early. So the writer of a
 //! file compares the two times of each event, and the first estimate includes the largest lag. A file from before cluster version 9
-//! has no such bound, and waits for its last event.
+//! has no such bound, so it stays whole until its last event is too old.
+//!
+//! This module only returns offsets and times, and changes no file. Its reads fill the archive's cache, and record damage in the catalog.
 
 use std::collections::BTreeMap;
 
@@ -139,7 +141,7 @@ impl<D: Disk> Archive<D> {
         }
     }
 
-    /// The log time of the event at this offset, which a leader wrote at this Unix time. An inexact result is too early.
+    /// The log time of the event at this offset, which a leader wrote at this Unix time. The estimate errs towards an earlier time.
     pub fn estimate_log_time_ns(&mut self, offset: Offset, written_unix_ns: u64) -> Option<u64> {
         let at = self.find_part(Span::new(offset, NEVER)).ok()?.file;
         let header = self.catalog.files[at].header;
@@ -163,7 +165,7 @@ impl<D: Disk> Archive<D> {
         rules.rules.iter().map(|rule| find(&rule.pattern).unwrap_or_default()).collect()
     }
 
-    /// The offset after the events from before this log time, also if their file will wait for its last event.
+    /// The offset after the events from before this log time, even if their file stays until its last event is too old.
     pub fn find_all_older(&mut self, log_time_ns: u64) -> Offset {
         self.find_older(log_time_ns, 0)
     }
@@ -173,7 +175,7 @@ impl<D: Disk> Archive<D> {
         let next_own = self.catalog.parts_from(after_files).iter().find(|part| self.catalog.is_own(part));
         let Some(part) = next_own.copied() else { return after_files };
         let header = self.catalog.files[part.file].header;
-        // Deleting a part of a file costs a rewrite, so a short file waits for its last event.
+        // Deleting a part of a file costs a rewrite, so a file that covers a short time stays until its last event is too old.
         let is_long = header.last_time_ns.saturating_sub(header.first_time_ns) > age_ns / MERGED_AGE_PARTS;
         if !(is_long && header.has_events() && header.first_time_ns < oldest_ns) {
             return after_files;

@@ -1,8 +1,11 @@
-//! Tells the own files of a node or a backup from those that somebody has copied into its archive.
+//! Distinguishes the own files of a node or a backup from those that somebody has copied into its archive.
 //!
 //! A file doesn't name its cluster or its history, so a node can't check a copied one. It can't refuse that file either, because
 //! operators of release 0.4 fill gaps that way. So each own file has a *mark:* an empty file in a directory beside the archive. A file
 //! with events of an unmarked one gets no mark, also on a peer or in a backup.
+//!
+//! Release 0.4 writes no marks. *Adoption* gives marks to the files of such an archive, when [`Marks::begin`] creates the directory.
+//! [`Marks`] creates and deletes only marks and their directory. Its checks only read, and return warnings.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -118,7 +121,7 @@ impl<'a, D: Disk> Marks<'a, D> {
     }
 
     fn check_rules(&self) -> Option<String> {
-        // A node ignores that file. Whoever needs it reports that it can't be read.
+        // A node ignores the file `rules`. If a backup's file can't be read, the code that opens its archive reports that.
         let is_checked = self.is_backup && self.disk.exists(&self.dir).ok()?;
         let is_unknown = is_checked && !self.disk.exists(&self.mark_of_rules().ok()?).ok()?;
         is_unknown.then(|| {
@@ -148,7 +151,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         ))
     }
 
-    /// In a directory without marks, these are the files that release 0.4 can't have written.
+    /// The files without a mark. If the directory of marks is missing, only the files that release 0.4 can't have written.
     ///
     /// # Errors
     /// A directory can't be read.

@@ -11,6 +11,10 @@
 //! ```
 //!
 //! The reader of a node uses [`Archive`], and so do backups and restores. It has no thread, clock or socket, and changes no segment.
+//!
+//! The *catalog* says in memory which file has which events. A *gap* is a span of kept events that no file has, and the *draft* is the file
+//! that is being written. [`Archive::step`] writes, renames and deletes files. In this file, only [`Archive::set_rules`] changes the disk:
+//! it deletes a draft that the new rules make useless.
 
 mod catalog;
 mod clean;
@@ -66,7 +70,7 @@ pub struct ArchiveLimits {
     pub merged_bytes: u64,
     /// Bytes of the log, or of archived events, that one step reads.
     pub step_bytes: u64,
-    /// The pause between two scrubs.
+    /// The pause between two scrubs. A scrub reads all files to find damage.
     pub scrub_pause_ns: u64,
     pub erasures: ErasureLimits,
 }
@@ -102,7 +106,7 @@ pub struct Archive<D: Disk> {
     unreported_damage: Option<String>,
     /// The time of the last call of `set_time`.
     now: Option<Moment>,
-    /// The notes that hide parts of files.
+    /// Logs that a leader's checkpoint has replaced. Events that were archived from their ends are not read (`unconfirmed.rs`).
     replaced_logs: Vec<ReplacedLog>,
 }
 
@@ -203,7 +207,7 @@ impl<D: Disk> Archive<D> {
     }
 
     /// Compares the files that reach into the log with its entries. A file fails if the log has committed another entry, or if
-    /// `is_final` says that no further one is on its way.
+    /// `is_final` says that no further entry will arrive.
     ///
     /// # Errors
     /// The log is damaged.

@@ -1,7 +1,10 @@
 //! What the archive does with files that have no [mark](super::marks).
 //!
 //! Such a file can be from another cluster. So it only fills gaps before the log, it is never merged with an own file, and its times
-//! delete nothing. Then an operator can take it out again, and no own event is lost.
+//! make no event expire. Then an operator can take it out again, and no own event is lost.
+//!
+//! A *mark* records that this node or backup has written a file itself; such a file is an *own* file. This module changes no file. It flags
+//! unmarked files in the catalog, checks the own files of the same offsets for damage, and counts files that appear later.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +16,8 @@ use crate::base::ids::Offset;
 use crate::entry::Span;
 use crate::log::Disk;
 
-/// Between two listings of the directory, so that a large archive costs no more time than a small one.
+/// The pause between two listings of the directory grows by this much for each file, so that a large archive costs no more time than a
+/// small one.
 const PAUSE_PER_FILE_NS: u64 = NS_PER_MS;
 
 impl<D: Disk> Archive<D> {
@@ -21,7 +25,7 @@ impl<D: Disk> Archive<D> {
         self.has_marks.then(|| Marks::new(&self.disk, self.group_dir()))
     }
 
-    /// For the files that were just loaded. The log has the events from `first_stored` on; zero: the caller reads no log.
+    /// Flags the loaded files that have no mark. The log has the events from `first_stored` on; zero: the caller reads no log.
     pub fn note_unknown_origins(&mut self, first_stored: Offset) {
         // If the marks can't be read, the start of the node has warned of that.
         let unmarked = Marks::new(&self.disk, self.group_dir()).find_unmarked().unwrap_or_default();
@@ -37,7 +41,7 @@ impl<D: Disk> Archive<D> {
             }
         }
         self.note_files();
-        // An operator copies files to replace damaged ones. They would be deleted as needless before that damage is found.
+        // An operator copies files to replace damaged ones. Unless that damage is found now, the copies would be deleted as duplicates.
         for file in unmarked {
             self.scrub_own(file.header.span());
         }

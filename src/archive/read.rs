@@ -2,6 +2,9 @@
 //!
 //! A read changes no file. But it records damage in the catalog, so the damaged span becomes a gap, which later steps fill again. The
 //! directories of the last files stay in memory.
+//!
+//! A file's *directory* is its index of blocks and topics. A *part* is a span of offsets for which the catalog has chosen one file. A
+//! *piece* is a span of events for a peer or a backup. Reads apply the current rules, so they hide erased events that a file still has.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -62,7 +65,7 @@ impl<D: Disk> Archive<D> {
         self.dir.join(self.catalog.files[at].name().to_string())
     }
 
-    /// The part with this event, from there on.
+    /// The part that has the first event of `span`, limited to that span.
     pub(super) fn find_part(&self, span: Span) -> Result<Part, ArchiveError> {
         let part = self.catalog.parts_from(span.first).first().filter(|part| part.span.contains(span.first));
         part.map(|part| Part { span: part.span.clip(span), ..*part }).ok_or(ArchiveError::Missing(span.first))
@@ -87,7 +90,7 @@ impl<D: Disk> Archive<D> {
         ))
     }
 
-    /// Moves the file to the front of those that are open.
+    /// Returns the file's directory, and reads it if it is not cached. Afterwards the file is `self.opened[0]`.
     pub(super) fn open(&mut self, at: usize) -> Result<Arc<Directory>, ArchiveError> {
         let header = self.catalog.files[at].header;
         let known = self
@@ -220,7 +223,8 @@ impl<D: Disk> Archive<D> {
     /// The first event of a span that was written at this time or later, or the end of the span. Also returns whether an earlier
     /// event of the span is archived. The result is only as exact as the leaders' clocks.
     ///
-    /// It passes events from the future only if an event from before this time follows them. Readers are warned of such a step.
+    /// A wrong clock can give events a time in the future. The search skips those only if an event from before `unix_ns` follows them.
+    /// Readers are warned of such a jump.
     ///
     /// # Errors
     /// This archive lacks events that may be from that time, or they are damaged.

@@ -103,7 +103,7 @@ impl RunWriter {
         &self.bytes
     }
 
-    /// Keeps the memory.
+    /// Removes all runs, and keeps the allocated memory.
     pub(super) fn clear(&mut self) {
         self.last = None;
         self.bytes.clear();

@@ -50,7 +50,7 @@ pub enum Step {
 pub(super) enum Syncing {
     Draft(FileName),
     Name(FileName),
-    /// Files were deleted or renamed. Until that is durable, the archive is clean only up to this index.
+    /// Files were deleted or renamed. Until that is durable, a crash can bring back events that rules after this index remove.
     Directory(LogIndex),
 }
 

@@ -3,6 +3,8 @@
 //! While the node was away, the cluster may have given up the end of that log, and used its offsets for other events. A file can be
 //! compared only with entries that the log still has. So these events count as damaged: nobody reads them, and a peer sends them
 //! again. Their files stay until then, because they may be the last copy. A [`ReplacedLog`] remembers this across restarts.
+//!
+//! The log stores each [`ReplacedLog`] as an empty file, a *note*. This module hides the events in the catalog, and deletes only the notes.
 
 use super::Archive;
 use super::catalog::Catalog;

@@ -1,11 +1,15 @@
 //! What the archive does next. It works in small steps, because the reader has other work too.
 //!
-//! Deleting comes first, since it frees space. Then the log takes turns with all other work, so that neither starves. Of the other
-//! work, gaps come first: an event with too few copies can be lost, while an erased event is hidden already.
+//! Deleting comes first, since it frees space. Then copying from the log alternates with all other work, so that neither starves. Of the
+//! other work, gaps come first: an event with too few copies can be lost, while an erased event is hidden already.
 //!
 //! The rest is *maintenance:* checking files for removed events, writing them again, renaming and merging them. There is at most one
 //! *draft*, the file that is being written. It joins the catalog only when its bytes and its name are durable. So a crash can't lose
 //! the events of the files that it replaces.
+//!
+//! A *gap* is a span of kept events that no file has; a peer sends them in *pieces*. A *clean index* says that a file has no event that the
+//! rules at this log index remove. A *mark* shows that a file was not copied in by hand (`marks.rs`). Steps create, rename and delete the
+//! archive's files and marks. They only read the log.
 
 use std::sync::Arc;
 
@@ -40,7 +44,7 @@ pub(super) struct Work<F> {
     pub has_unknown_origin: bool,
     /// The directory exists, and its own name is durable.
     pub has_directory: bool,
-    /// The names of the files are durable, or `syncing` allows for them.
+    /// The names of the files are durable, or the sync in `syncing` makes them durable.
     pub is_synced: bool,
     pub has_pending_log_checks: bool,
     /// Files may have to be deleted, checked, renamed, written again or merged.
@@ -81,7 +85,7 @@ impl<F> Default for Work<F> {
 }
 
 impl<F> Work<F> {
-    /// For the files that are not in the catalog, but can be on the disk.
+    /// The lowest clean index of the files that are not in the catalog, but can be on the disk. Zero: they can have any erased event.
     pub fn clean_index(&self) -> Option<LogIndex> {
         let of_sync = self.syncing.as_ref().map(|pending| match &pending.of {
             Syncing::Draft(name) | Syncing::Name(name) => name.header.oldest_rules,
@@ -174,6 +178,7 @@ impl<D: Disk> Archive<D> {
         if !self.work.is_synced {
             // A killed process may have left a draft, or a name that is not durable.
             self.drop_draft();
+            // Until this sync ends, a deleted file could come back, so the clean index is zero.
             return self.sync_directory(Syncing::Directory(LogIndex::ZERO));
         }
 
@@ -257,7 +262,7 @@ impl<D: Disk> Archive<D> {
         Ok(Plan::Draft)
     }
 
-    /// Checks come last, because frequent erasures never let them end.
+    /// New checks for erased events come last. With frequent erasures they never end, and would starve the other work.
     fn plan_maintenance(&mut self, first_stored: Offset) -> Result<Plan, Stop> {
         if self.continue_scan()? {
             return Ok(Plan::Done(Step::Worked));
@@ -308,7 +313,7 @@ impl<D: Disk> Archive<D> {
     fn find_unarchived(&self, log: &LogSource<'_, D::File>) -> Option<Unarchived> {
         let stored = Span::new(log.reader.first_offset(), NEVER);
         let gap = self.gaps().iter().map(|gap| gap.clip(stored)).find(|gap| !gap.is_empty())?;
-        // The leader's segments end elsewhere.
+        // The leader trims where one of its own segments ends, which can be inside a segment of this node.
         let after_trim = LogStart { index: log.committed.next(), offset: log.start };
         let trimmed = (log.start > gap.first).then_some(after_trim);
         let next_segment = log.reader.segment_starts().find(|start| start.offset > gap.first);
@@ -329,7 +334,7 @@ impl<D: Disk> Archive<D> {
         }
     }
 
-    /// The next steps want all gaps again.
+    /// Makes the next steps ask peers for all gaps again.
     pub const fn retry_gaps(&mut self) {
         self.work.wanted_from = Offset::ZERO;
     }
@@ -359,7 +364,7 @@ impl<D: Disk> Archive<D> {
             Syncing::Draft(name) => {
                 result?;
                 self.disk.rename(&self.dir.join(DRAFT_NAME), &self.dir.join(name.to_string()))?;
-                // That name is the new file now, and the draft's is free.
+                // Neither name may be deleted as a leftover now: one belongs to the new file, and the other no longer exists.
                 self.work
                     .leftovers
                     .retain(|leftover| ![DRAFT_NAME, &name.to_string()].contains(&&**leftover));
@@ -396,7 +401,7 @@ impl<D: Disk> Archive<D> {
         Ok(())
     }
 
-    /// The name of a new file may not be durable, so the catalog can't have it. Then no erasure would reach it.
+    /// Deletes a new file whose name may not be durable. The catalog can't list that file, so no erasure would remove its events.
     fn abandon(&mut self, name: FileName) {
         if self.catalog.files.iter().all(|file| file.name() != name) {
             self.discard(name.to_string());

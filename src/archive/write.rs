@@ -3,6 +3,9 @@
 //!
 //! The source is the log, a peer, or the archive's own files. So new events, repairs, erasures and merges all survive a crash in the same
 //! way. This file fills the *draft*, in steps; `work.rs` chooses the span, and renames the finished file.
+//!
+//! A *piece* is a span of events from a peer. A finished draft also gets a *mark* (`marks.rs`), unless it has events of a file that was
+//! copied in by hand.
 
 use super::catalog::LogCheck;
 use super::file::{FileHeader, FileName, FileWriter};
@@ -18,7 +21,7 @@ use crate::protocol::archive::Piece;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// The next entry, once it is known.
+    /// The log, with the index of the next entry to read once that is known.
     Log(Option<LogIndex>),
     Own,
     Peer,
@@ -43,7 +46,7 @@ impl<F> Draft<F> {
         Span::new(self.header.next_offset, self.until)
     }
 
-    /// `None`: nothing of it is on the disk yet.
+    /// The draft has no event that the rules of this index remove. `None`: the draft has no file yet.
     pub fn clean_index(&self) -> Option<LogIndex> {
         self.writer.as_ref().map(|_| self.header.oldest_rules)
     }
@@ -99,7 +102,7 @@ impl<D: Disk> Archive<D> {
         })
     }
 
-    /// The rules have changed. A draft survives erasures, because its file is checked like any other.
+    /// Deletes the draft if changed rules make it useless. A draft survives erasures, because its file is checked like any other.
     pub(super) fn adapt_draft(&mut self) {
         let rules = self.keep_filter.rules();
         let Some(Draft { header, until, .. }) = &mut self.work.draft else { return };
@@ -162,6 +165,7 @@ impl<D: Disk> Archive<D> {
             visit_entry(
                 entry,
                 |offset, event| {
+                    // The log still has erased events. Index zero makes the filter check all erasures.
                     rest.contains(offset) && self.keep_filter.keeps(offset, event, LogIndex::ZERO)
                 },
                 |archived| {
@@ -208,7 +212,8 @@ impl<D: Disk> Archive<D> {
         Ok(Step::Worked)
     }
 
-    /// A piece from these rules, or later ones up to its own, has all kept events, and no erased ones that the filter would miss.
+    /// The index of the oldest rules that the sender of a piece may have. Under older rules, a piece could lack kept events. It could also
+    /// have events whose erasure the current rules have dropped.
     pub(super) fn oldest_usable_rules(&self) -> LogIndex {
         let rules = self.rules();
         rules.rules.iter().map(|rule| rule.keeping.since).fold(forgotten_index(rules), LogIndex::max)
@@ -250,7 +255,7 @@ impl<D: Disk> Archive<D> {
             }
         });
         visited.expect("the piece was checked");
-        // The sender's files are no larger than this archive's should be.
+        // The draft ends where the sender's file ends, which limits its size.
         let draft = self.draft_mut();
         draft.until = draft.until.min(piece.boundary.max(piece.span.next));
         draft.has_unknown_origin |= piece.boundary == Piece::UNKNOWN_ORIGIN;

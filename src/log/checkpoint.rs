@@ -4,7 +4,8 @@
 //! Retention deletes old entries, so replaying the log can't rebuild the producers' table and the membership. This file only encodes and
 //! decodes checkpoints; `checkpoint_writer.rs` writes them.
 //!
-//! The *image* is the same on disk and on the wire. A *file* also records where this node's own log starts.
+//! The *image* is the same on disk and on the wire. A *file* also records where this node's own log starts, and its *runs*: the first index
+//! of each term.
 //!
 //! A checkpoint is *ahead* if it was received from a leader and the log does not reach its index yet. Then the log
 //! starts at first_index, at the start of a segment, and the file has no runs. The entries up to the image's index are
@@ -187,7 +188,7 @@ impl Checkpoint {
 
 /// Encodes an image whose table of producers comes in pieces.
 pub struct ImageWriter {
-    /// Without that table.
+    /// The checkpoint without the producers' table.
     checkpoint: Checkpoint,
     bytes: Vec<u8>,
     crc: crc32fast::Hasher,

@@ -52,6 +52,7 @@ impl CheckpointFiles {
         let mut files = Self::default();
         for parity in 0..2 {
             let path = group_dir.join(checkpoint_name(parity));
+            // The extra 64 MiB are for the file's header and terms, which precede the image.
             let read = disk.read_file(&path, CHECKPOINT_BYTES_MAX + (64 << 20));
             let bytes = match read {
                 Ok(bytes) => bytes,

@@ -1,6 +1,6 @@
 //! The checkpoints on disk, which decide where the log starts, and the progress of the next one.
 //!
-//! A segment may be deleted only when both checkpoints can do without it. A checkpoint can be large, and appends would wait too long if it
+//! A segment may be deleted only when neither checkpoint needs it. A checkpoint can be large, and appends would wait too long if it
 //! were written at once.
 //!
 //! A checkpoint is written in three steps, with appends in between:
@@ -10,8 +10,11 @@
 //! 3. Rename it over the older checkpoint, sync the directory, and remove segments that neither checkpoint needs.
 //!
 //! Appends would wait while the system frees the pages and blocks of a large file, and finds new ones for the next. So step 3 first
-//! gives such a file a second name, and the next checkpoint overwrites it. After a crash it may still be in use, so a start deletes
-//! that name.
+//! gives such a file a second name, and the next checkpoint overwrites it. After a crash that file may still be a checkpoint, so a start
+//! deletes that name.
+//!
+//! This file creates, renames and deletes checkpoint files, but no segment. `store/checkpoints.rs` runs the steps. It writes the *image*
+//! (the encoded state), does the syncs, and removes the segments.
 
 use std::io::IoSlice;
 
@@ -23,7 +26,7 @@ use super::disk::{Disk, DiskError, DiskErrorKind, DiskFile};
 use super::files::Files;
 use super::layout::SegmentHeader;
 
-/// A checkpoint is large if it has this part of a segment's size.
+/// A checkpoint is large if it has at least the size of a segment divided by this number.
 const LARGE_SEGMENT_PARTS: u64 = 256;
 
 /// The progress of a checkpoint that is being written.
@@ -115,7 +118,7 @@ impl<F: DiskFile> Checkpoints<F> {
         }
     }
 
-    /// Starts again after the system has refused `request`. A waiting request is newer, so it takes the place.
+    /// Starts again after the system has refused `request`. A waiting request is newer, so it replaces `request`.
     pub fn retry(&mut self, request: CheckpointRequest) {
         self.stage = Some(Stage::Requested(self.waiting.take().unwrap_or(request)));
     }

@@ -1,8 +1,8 @@
 //! Finds all damaged entries below the watermark of a directory, so that `repair.rs` can replace them. Changes nothing.
 //!
 //! Recovery stops at the first damaged entry. This scan continues after it. If the entry's header is intact, its length
-//! leads to the next entry. Otherwise the scan tries every multiple of 8 bytes. The entries in between are a *lost
-//! run*.
+//! leads to the next entry. Otherwise the scan tries every multiple of 8 bytes, because entries are aligned that way. The entries in
+//! between are a *lost run*.
 //!
 //! The next entry, the next segment's header or the watermark gives the chain value of the run's last entry. So a copy
 //! from a peer can be verified: the chain covers both checksums of every entry, and the header's checksum covers its

@@ -182,6 +182,7 @@ impl Mapping {
         if start.checked_add(len).is_none_or(|end| end > self.raw.len()) {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
         }
+        // Rounds down to a page of 4 KiB, because `madvise` needs an aligned address.
         let aligned = start & !4095;
         self.raw.advise_range(Advice::PopulateRead, aligned, len + (start - aligned))
     }
@@ -313,7 +314,7 @@ pub trait Disk: Send {
     /// The operating system's boot id, if it has one.
     fn boot_id(&self) -> Option<String>;
 
-    /// Another number after each mount of this directory's file system; zero if unknown.
+    /// A number that changes with each mount of this directory's file system; zero if unknown.
     fn mount_number(&self, dir: &Path) -> u64;
 
     /// Opens a small file in memory that outlives the process and all mounts, but not the machine. `None` if the system has no

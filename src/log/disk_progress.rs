@@ -2,7 +2,7 @@
 
 use crate::base::sync::{Arc, AtomicU64, Ordering};
 
-/// Number of finished disk operations. The log writer's thread increases it, and the batcher reads it. A roll needs
+/// Number of finished disk operations. The log writer's thread increases it, and the batcher reads it. Starting a new segment needs
 /// several syncs before the writer can report anything.
 #[derive(Clone, Debug, Default)]
 pub struct DiskProgress(Arc<AtomicU64>);

@@ -5,6 +5,8 @@
 //! compare the log with it.
 //!
 //! The record is a file in `/dev/shm` with three u64: the number of the hard state, and term and index of the last stable entry.
+//!
+//! The number of the hard state grows with each write of that state. So it reveals a record that an earlier process has left.
 
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,7 +70,7 @@ impl<F: DiskFile> EndRecord<F> {
     pub fn write(&mut self, disk: &impl Disk, last: EntryId, hard_state: u64) {
         let record = Contents { hard_state, last };
         let changes_only_index = |old: Contents| old.hard_state == hard_state && old.last.term == last.term;
-        // A kill could come between two stores, so only a single number is changed that way.
+        // A kill could come between two stores, so the mapping is used only if nothing but the index (the third u64) changes.
         if let Some(mapping) = self.mapping.as_ref().filter(|_| changes_only_index(self.written)) {
             // SAFETY: the mapping starts at a page and contains the record. No other thread uses it.
             let index = unsafe { AtomicU64::from_ptr(mapping.as_mut_ptr().cast::<u64>().add(2)) };

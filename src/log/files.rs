@@ -1,8 +1,10 @@
 //! The data directory while the log writer has it: its paths, its hard state, and whether an error has ended the work.
 //!
 //! After a failed sync, nobody knows which bytes have reached the device, and a second sync can succeed without writing them. So the
-//! store passes its disk errors through [`Files`], which *poisons* the log: all later writes fail. Only a refused file or write, for
-//! example on a full disk, may be retried.
+//! store passes its disk errors through [`Files`], which *poisons* the log: all later writes fail. Only a file or write that the system has
+//! refused, for example on a full disk, may be retried.
+//!
+//! [`Files`] holds the directory's lock, writes the hard state, and deletes files on request. Other parts write through its disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,10 +2,12 @@
 //!
 //! A rate over a short time would take one large entry for a burst. So a leaky bucket compares the log with a writer that runs at the
 //! limit. The log is fast while it is more than [`BURST_NS`] ahead of that writer.
+//!
+//! [`Growth`] only counts. It does no I/O, and the caller passes the time.
 
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 
-/// A burst counts once it is so far ahead of the limit. Single large entries don't.
+/// A burst counts once the log is this far ahead of a writer at the limit. A single large entry stays below that.
 const BURST_NS: u64 = 250 * NS_PER_MS;
 /// After a long burst, the log is slow again when it has had no entries for this time.
 const PAUSE_NS: u64 = NS_PER_S;
@@ -27,7 +29,7 @@ impl Growth {
 
     /// Adds the bytes since the last call, which may be none.
     pub fn add(&mut self, bytes: u64, is_disk_quick: bool, now_ns: u64) {
-        // While the filling pauses, the disk may be quick only because it gets no zeros.
+        // While `spares.rs` writes no zeros, the disk may be quick for that reason alone.
         let factor = if is_disk_quick && self.fast_until_ns().is_none() { QUICK_DISK_FACTOR } else { 1 };
         let added_ns = bytes.saturating_mul(NS_PER_S) / self.limit_bytes_per_s / factor;
         let ahead_ns = self.caught_up_ns.saturating_sub(now_ns).saturating_add(added_ns);

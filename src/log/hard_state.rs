@@ -8,6 +8,9 @@
 //! goes to the block that may not be durable yet, and is synced before the call returns. Then it is copied into the
 //! other block; that copy is synced later. So a vote waits for one sync, and a torn write loses only state that was
 //! never sent.
+//!
+//! A *start* identifies one start of a node by a count and a random number. A *pin* is the incarnation and the latest start that this node
+//! has accepted from a peer. With the pins, peers notice a data directory that was reformatted, or replaced by an older copy.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -114,13 +117,14 @@ pub enum SlotFound {
 }
 
 /// Notes that the disk has failed before the node ran, perhaps during the flush of what the last process had only written. Then
-/// the cache may have lost it. So unless that process closed the log, the next start must count as the one after a power loss.
+/// the cache may have lost that data. So unless that process closed the log, the next start must count as the one after a power loss.
 pub fn note_possible_cache_loss<D: Disk>(disk: &D, file: &Path, error: &LogError) {
     if matches!(error, LogError::Disk(error) if !error.kind().is_refusal())
         && let Ok((mut file, stored)) = HardStateFile::open(disk, file, true)
         && !stored.closed
     {
         // If this fails too, nothing more can be done.
+        // A hash of zero matches no boot id, so the next start assumes a reboot.
         let _ = file.write(&StoredHardState { boot_id_hash: 0, ..stored });
     }
 }

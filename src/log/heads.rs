@@ -12,6 +12,9 @@
 //! | the first or the last file | nothing: an error |
 //!
 //! A wrong header cannot corrupt the log, because every entry is verified against it afterwards.
+//!
+//! A segment is *sealed* when its watermark slots contain the number of the next segment. This file overwrites damaged heads in place, and
+//! creates missing segments without entries. `repair.rs` then writes the entries.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -89,6 +92,7 @@ impl<D: Disk> Heads<'_, D> {
     fn read(&self, seq: u64, path: PathBuf) -> Result<Head, LogError> {
         let file = self.disk.open(&path, false)?;
         let len_bytes = file.len_bytes()?;
+        // The first bytes of three blocks: the header and the two watermark slots.
         let mut blocks = [[0; 96]; 3];
         for (block, bytes) in blocks.iter_mut().enumerate() {
             // Unreadable blocks count as damaged. Zeros never decode as a header.
@@ -148,6 +152,7 @@ impl<D: Disk> Heads<'_, D> {
         }
 
         // Intact slots are not overwritten.
+        // New slots get zero as their lower bound of the commit index, which is always safe.
         let fresh = Slot::fresh(&header, LogIndex::ZERO);
         let slot = heads[at].slot.unwrap_or(fresh);
         let bytes = encode_head(&header, &fresh);

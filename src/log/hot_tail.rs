@@ -1,5 +1,7 @@
 //! The newest entries in memory. The replication batcher owns them, so there are no locks. Entries are
 //! reference-counted, so senders and subscribers share them without a copy.
+//!
+//! Followers and subscribers that keep up get their entries from here, without a read from the disk. This file does no I/O.
 
 use std::collections::VecDeque;
 use std::collections::vec_deque::Iter;
@@ -84,7 +86,8 @@ impl HotTail {
         self.trim_to(self.bytes_limit, keep_from);
     }
 
-    /// Also makes space for the next entries. An old entry is in no CPU cache, so dropping it would delay them.
+    /// As [`HotTail::trim`], but also frees 1/1024 of the limit for the next entries. An old entry is in no CPU cache, so dropping it would
+    /// delay them.
     pub fn trim_ahead(&mut self, keep_from: LogIndex) {
         self.trim_to(self.bytes_limit - self.bytes_limit / 1024, keep_from);
     }

@@ -1,4 +1,6 @@
 //! The header and the watermark slots of a segment file, and the names of all files. `docs/PROTOCOL.md` has their positions.
+//!
+//! This file only encodes and decodes. A segment has two slots, which are written alternately, so a torn write leaves one intact.
 
 use std::path::{Path, PathBuf};
 
@@ -210,9 +212,10 @@ pub const HARD_STATE_NAME: &str = "hard_state";
 pub const ADDRESSES_NAME: &str = "addresses";
 /// The directory of the archive, beside the segments.
 pub const ARCHIVE_NAME: &str = "archive";
-/// A backup copies its archive after its log, perhaps under later rules. This file of the archive has them, and their CRC32.
+/// A backup copies its archive after its log, perhaps under later rules. This file of the archive has those rules, and their CRC32.
 pub const RULES_NAME: &str = "rules";
-/// The directory that tells the archive's own files from copied ones. `cp -r archive*` must not match this name.
+/// The directory with an empty file (a *mark*) for each archive file that was not copied in by hand. `cp -r archive*` must not match this
+/// name.
 pub const MARKS_NAME: &str = "marks";
 /// Shows at which event a service has ended the process.
 pub const SERVICE_NAME: &str = "service";

@@ -129,7 +129,7 @@ pub struct LogOptions {
     /// How much of the end of a log is read and verified at the start, even if the checkpoint needs less. The reader
     /// verifies the rest in the background.
     start_read_bytes: u64,
-    /// The next segment is filled with zeros only while the log grows at most so fast.
+    /// The next segment is filled with zeros only while the log grows at most at this rate.
     slow_bytes_per_s: u64,
 }
 

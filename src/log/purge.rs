@@ -1,9 +1,10 @@
-//! Removes the copies of erased events that recycling leaves behind.
+//! Removes the copies of erased events that recycling leaves behind. An *erasure* is the record of a `tercet topic erase`. *Recycling* uses
+//! the file of a trimmed segment for a new segment.
 //!
 //! A trimmed file keeps its entries while it waits to be recycled. As a segment, it still has old entries after its end. Nobody knows
 //! which events these are. So an erasure deletes all waiting files, and overwrites the unused rest of each recycled segment with zeros.
-//! Segments with erased events are deleted when they are trimmed. So are those up to the last dead letter of an event from before
-//! an erasure, which a consumer can write at any later time, and up to the last retried letter. All other files are recycled as before.
+//! Segments with erased events are deleted when they are trimmed. A consumer can copy such an event into a dead letter at any later
+//! time, and `consumer retry` can copy it again. So the segments up to the last such copy are deleted too. Other files are recycled.
 //!
 //! [`Purge`] only tracks the remaining work; `store/purge.rs` changes the files.
 //! Nothing of this is stored. After each start, the batcher asks for the newest erasure again.
@@ -20,7 +21,7 @@ use crate::entry::{Entry, Erasure};
 pub struct PurgeRequest {
     /// The index of the newest erasure.
     pub since: LogIndex,
-    /// They concern only events before this offset.
+    /// The erasures concern only events before this offset.
     pub before: Offset,
 }
 
@@ -36,7 +37,7 @@ impl PurgeRequest {
 /// Where the files of the log can still have erased events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Purged {
-    /// For the erasures up to this index, only the entries of segments can have them.
+    /// For the erasures up to this index, erased events remain only in the entries of segments, and not in unused space.
     pub since: LogIndex,
     /// The first event of all segments, also of trimmed ones that are not deleted yet.
     pub first_offset: Offset,
@@ -62,7 +63,7 @@ pub(super) struct Purge {
     last_seq: u64,
     /// The newest segment that may have an erased event, or a copy of one.
     unrecyclable_seq: u64,
-    /// The recycled segments with old entries, each with the position up to which it has none.
+    /// The recycled segments with old entries, each with the position up to which these entries are overwritten.
     stale_segments: BTreeMap<u64, u64>,
     stale_files: Vec<PathBuf>,
     /// A file that was deleted can come back after a power loss.
@@ -104,7 +105,7 @@ impl Purge {
         self.finished < self.request.since
     }
 
-    /// The segment with this number gets an entry.
+    /// Excludes the segments up to `seq` from recycling if this new entry may contain a copy of an erased event.
     pub fn note_entry(&mut self, entry: &Entry, seq: u64) {
         if !self.is_requested() {
             return;
@@ -145,7 +146,7 @@ impl Purge {
         }
     }
 
-    /// All changes so far are durable. Only trimmed segments that readers still use can remain.
+    /// Finishes the request, unless a reader still holds a trimmed segment with old entries. Call this when all changes are durable.
     pub fn finish_if_clean(&mut self) {
         assert!(self.stale_files.is_empty() && !self.needs_directory_sync, "files are deleted first");
         if self.stale_segments.is_empty() {

@@ -1,12 +1,15 @@
 //! Reads entries from the segments, on the reader's own thread.
 //!
-//! The last two segments are read through a memory map. Each range is populated first, so that a bad sector is an
+//! The last two segments are read through a memory map. Each range is *populated* (loaded) first, so that a bad sector is an
 //! error. Older segments, and ranges that cannot be populated, are read with `pread`. Every entry is verified: its
 //! checksums, and index, chain and offset against the entry before. Published tails and the caller's commit index limit
 //! each read.
 //!
 //! Entries differ in length, so an index doesn't give a position. To avoid a scan of the whole segment, a read starts at a point of the
 //! sparse index, or at a *cursor*: the end of a recent read. A reader changes only its own cursors, buffers and list of segments.
+//!
+//! A *published tail* is the end up to which the writer allows reads of a segment. The *sparse index* has the position of one entry (a
+//! *point*) about every 64 KiB. The reader writes no bytes, but [`LogReader::apply`] runs a sync that the log writer has passed on.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -275,6 +278,7 @@ impl<F: DiskFile> LogReader<F> {
         let mut others = self.views.len();
         while older < others {
             let middle = usize::midpoint(older, others);
+            // With the time 0, this finds the segment's first entry with events.
             match self.find_time_in(middle, 0, upto)? {
                 Some(first) if first.timestamp_unix_ns < unix_ns => older = middle + 1,
                 _ => others = middle,
@@ -319,7 +323,7 @@ impl<F: DiskFile> LogReader<F> {
         }
     }
 
-    /// A segment that the start did not read has no points, so the way to an offset can be long. This goes a part of it. True:
+    /// A segment that the start did not read has no points, so the scan to an offset can be long. This scans about 1 MiB. True:
     /// [`LogReader::find_index_of_offset`] is fast now.
     pub fn approach(&mut self, offset: Offset) -> Result<bool, ReadError> {
         self.walk_to(offset, WINDOW_BYTES_MAX).map(|end| end != WalkEnd::Paused)

@@ -8,6 +8,11 @@
 //! After a failed sync, the page cache may hold entries that never reached the device. The kernel counts their pages as
 //! clean, so a later sync succeeds without writing them (Rebello et al., ATC'20). So with `repair`, the accepted entries
 //! above the watermark are written again, from the verified bytes, and synced. Nothing may count as durable before that.
+//!
+//! That mode also rewrites the newest watermark slot. Without `repair`, this file writes nothing.
+//!
+//! A segment *supersedes* all earlier entries from its first index on; *live* segments still belong to the log. A *seal* is the number of
+//! the next segment in a watermark slot. The *commit hint* in a slot is a lower bound of the commit index.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -252,6 +257,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
         report: &mut RecoveryReport,
     ) -> Result<Live<D::File>, LogError> {
         let file = self.disk.open(&path, self.repair)?;
+        // The first bytes of three blocks: the header and the two watermark slots.
         let mut head = [[0; 96]; 3];
         for (block, bytes) in head.iter_mut().enumerate() {
             let position = block as u64 * BLOCK_BYTES;

@@ -1,4 +1,4 @@
-//! The decision tables of recovery. `tools/lab/tests/lab/log/recovery_rules.rs` tests every row on a simulated disk.
+//! The decision tables of recovery, without I/O. `tools/lab/tests/lab/log/recovery_rules.rs` tests every row on a simulated disk.
 //!
 //! **Entries.** An entry is *durable* if its index is at or below the segment's watermark, or if the segment is not the
 //! last one. It is *unproven* above the watermark of the last segment.

@@ -1,8 +1,10 @@
 //! Disk space that a node with an archive sets aside, so that an operator can shorten the archive of a full disk.
 //!
-//! A change of the rules is an entry, and removing events from a file needs a new file. So a node that has used its last byte could
-//! never free any. Empty files hold the space. The log gets one of them when the disk becomes full, and the archive borrows the others.
-//! A measurement of the free space would not do: other programs can take that space, and quotas don't show in it.
+//! A change of the archive's rules is a log entry, and removing events from a file needs a new file. So a node that has used its last byte
+//! could never free any. Allocated files without data hold the space. The log gets one of them when the disk becomes full, and the archive
+//! borrows the others. A measurement of the free space would not do: other programs can take that space, and quotas don't show in it.
+//!
+//! [`Reserve`] creates, renames and deletes the files `reserve-N`. It lends their space by deleting them.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -170,6 +170,6 @@ pub enum CatalogChange<F> {
     Sync(Arc<SyncTask>),
     /// The segment with this number was removed; the reader must drop it.
     Removed(u64),
-    /// Erased events have left further files.
+    /// The log writer has removed erased events from further files.
     Purged(Purged),
 }

@@ -2,6 +2,9 @@
 //!
 //! A reader may still use a segment that is trimmed or superseded, and recycling its file would change the bytes under that reader. So
 //! the segment waits in a list until nobody else holds it. [`Segments`] writes seals and watermark slots, but creates and deletes no file.
+//!
+//! A segment is *superseded* if a newer one replaces its entries, for example after a truncation. A *seal* is the number of the next
+//! segment, stored in both watermark slots. With it, recovery notices a missing file.
 
 use std::ops::RangeBounds;
 use std::sync::Arc;

@@ -5,6 +5,9 @@
 //! pauses while the log grows fast. A partly filled spare can be used too, because its space is allocated.
 //!
 //! A `memory` cluster writes no zeros. No entry waits for its flushes, but entries would wait for each slice.
+//!
+//! [`Spares`] creates, fills, renames and deletes these files. It also owns the *reserve*: files that hold disk space for the archive
+//! (`reserve.rs`). A *refusal* is an error that may pass: a full disk, too many open files, or a missing permission.
 
 use std::path::{Path, PathBuf};
 
@@ -219,7 +222,7 @@ impl<F: DiskFile> Spares<F> {
         Ok(())
     }
 
-    /// Uses no file with old entries any more. Returns those that the caller must delete.
+    /// Deletes the spare file if it has old entries. Returns the files that waited to be recycled, which the caller must delete.
     pub fn give_up_recycled<D: Disk>(&mut self, files: &Files<D>) -> Result<Vec<PathBuf>, DiskError> {
         if self.spare.as_ref().is_some_and(|spare| spare.is_recycled) {
             // The next spare needs its name.
@@ -229,7 +232,8 @@ impl<F: DiskFile> Spares<F> {
         Ok(std::mem::take(&mut self.free))
     }
 
-    /// Deletes one file, if there is one. While the reserve is short, the last file stays: the log needs it for a change of the rules.
+    /// Deletes one file, if there is one. While the reserve is short, the last file stays: the log needs it to append a change of the
+    /// archive's rules.
     pub fn free_disk_space<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
         if self.reserve.is_short() && self.count() <= 1 {
             return Ok(());

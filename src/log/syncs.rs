@@ -3,6 +3,8 @@
 //! In a `memory` cluster, an entry is stable once it is written. There the log writer passes its syncs to the reader, one at a
 //! time, and continues writing. The reader passes each to the thread `sync`, so that reads don't wait for it. Where the log
 //! writer needs the result, for example before a truncation, it waits.
+//!
+//! [`Syncs`] only tracks the sync in progress. The store supplies the function that does the I/O, and handles its result.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -51,7 +53,7 @@ impl fmt::Debug for SyncTask {
     }
 }
 
-/// How far the active segment is, while its file is still called `spare`.
+/// The progress of the active segment while its file is still called `spare`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Unnamed {
     Written,

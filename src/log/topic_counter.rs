@@ -1,7 +1,7 @@
 //! Counts the topics of a segment while the log writer appends its entries, so that the reader need not read them again.
 //!
-//! The counts are only a short cut. The writer gives them up if it has not seen exactly the entries of the segment, or if there are
-//! many topics. The reader then counts them [from the file](super::topics).
+//! The counts stay in memory, and only save time. The writer drops them if it has not seen exactly the entries of the segment, or if there
+//! are many topics. The reader then counts them [from the file](super::topics).
 
 use super::layout::SegmentHeader;
 use crate::entry::{Entry, EntryHeader, EntryView, Place, TopicCounts};

@@ -62,7 +62,7 @@ pub fn find_last_row<D: Disk>(disk: &D, data_dir: &Path, options: &LogOptions) -
     let cluster_id = Identity::read(disk, data_dir).ok()?.cluster_id;
     let log_directory = LogDirectory::new(disk, data_dir, options, cluster_id);
     let mut row = LastRow { standing: None, found: None };
-    // The row contains the information of the error.
+    // The error is not needed, because `row` describes the same damage.
     let _ = log_directory.survey(Depth::All, &mut row);
     row.standing.zip(row.found)
 }

@@ -5,13 +5,15 @@
 //!
 //! Every eighth flush also writes the watermark (64 bytes). It covers the previous flush. So it never covers bytes of its own
 //! sync, which may be written in any order. An idle log writes it by itself.
+//!
+//! A *slot* is the stored form of the watermark. It also has the *commit hint*, a lower bound of the commit index.
 
 use super::layout::Slot;
 use super::scanner::Tail;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::LogIndex;
 
-/// The number of flushes between two writes of the watermark. It costs as much as a small entry.
+/// The number of flushes between two writes of the watermark. One such write costs as much as a small entry.
 const FLUSHES_PER_WATERMARK: u32 = 8;
 /// The watermark is flushed by itself after this idle time.
 pub const IDLE_WATERMARK_NS: u64 = 5 * NS_PER_MS;

@@ -1,7 +1,11 @@
 //! The archive of a directory that no node uses: for backups, restores, and `tercet log`.
 //!
-//! A running node gives its archive the committed rules, runs its syncs, and asks peers for it. Here [`ArchiveNeeds`] gets the rules from
-//! the log, and [`fill_archive`] runs the same steps in a loop. Only that function, `copy_archive` and [`write_backup_rules`] change files.
+//! A running node gives its archive the committed rules, runs its syncs, and fetches missing events from peers. Here [`ArchiveNeeds`] gets
+//! the rules from the log, and [`fill_archive`] runs the same steps in a loop. Only that function, `copy_archive` and
+//! [`write_backup_rules`] change files.
+//!
+//! The *rules* say which topics are kept and which events are erased. A *gap* is a span of kept events that the archive lacks. The
+//! functions that read take `&mut Archive`, because a read records damaged parts as gaps in memory.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -120,6 +124,7 @@ pub fn open_archive<D: Disk>(
     let mut archive = Archive::new(disk, &group_dir(data_dir, GROUP), ArchiveLimits::default());
     archive.set_rules(rules);
     // The callers use no event that is in the log, so no file needs a comparison with the log.
+    // With the highest index as the log's start, all files count as older than the log.
     archive.load(LogIndex(COUNTER_MAX), Offset::ZERO).map_err(disk_failure)?;
     Ok(archive)
 }
@@ -166,7 +171,7 @@ pub fn visit_archive<D: Disk>(
 }
 
 /// Works until the archive has all kept events before `end`, and no other file. `fetch` returns `None` after it has changed the rules, or
-/// what the archive wants.
+/// the span that the archive asks for.
 ///
 /// # Errors
 /// Those of `fetch`, or the disk fails.
@@ -227,6 +232,7 @@ pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: 
     for rule in &mut rules.rules {
         rule.keeping.first_offset = rule.keeping.first_offset.min(next_offset);
         rule.keeping.since = index;
+        // `raised` is the index at which the rule's first offset last grew. Like all indexes here, it must not exceed `index`.
         rule.raised = rule.raised.min(index);
     }
     // The later offsets will belong to other events.
@@ -234,7 +240,8 @@ pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: 
         erasure.before = erasure.before.min(next_offset);
         erasure.since = index;
     }
-    // The input can have later rules than the restored point. The new files are clean up to `index`.
+    // The input can have later rules than the restored point. The new files are written under the rules of `index`. See `History` for the
+    // meaning of these indexes.
     if let Some(History { stopped, given_up, forgotten, shortened, unchecked }) = &mut rules.history {
         *unchecked = if has_unchecked { index } else { LogIndex::ZERO };
         for earlier in [stopped, given_up, forgotten, shortened] {
@@ -255,7 +262,8 @@ pub(super) fn copy_archive<D: Disk + Clone>(
     rules: Arc<ArchiveRules>,
     end: Offset,
 ) -> Result<(), NodeFailure> {
-    // Otherwise all files get their marks at the end.
+    // A mark shows that a file was not copied in by hand. With the directory of marks in place, each new file gets a mark only if its
+    // source has one. If the input has no copied files, `restore` creates the marks at the end.
     if input.count_unknown_files() > 0 {
         Marks::new(disk, &group_dir(data_dir, GROUP)).begin(|_| false).map_err(disk_failure)?;
     }

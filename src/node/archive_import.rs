@@ -2,6 +2,9 @@
 //!
 //! Copying whole files could replace intact blocks by damaged ones, and would miss the kept events that are still in the input's log.
 //! So the input acts as a peer: the archive asks for its gaps, and writes its own files.
+//!
+//! A *gap* is a span of kept events that the archive lacks, and a *piece* is the answer to one request. The input is only read. The node's
+//! archive also does its other pending work, so it can merge, rewrite and delete its own files.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -29,7 +32,7 @@ struct Input<'a> {
 }
 
 impl Input<'_> {
-    /// An empty piece has the next offset that the input may have as its boundary.
+    /// Reads from the input's archive, or else from its log. If the piece is empty, its `boundary` is the next offset to ask for.
     fn read_piece(&mut self, request: PieceRequest) -> Result<Piece, NodeFailure> {
         let is_wanted = |piece: &mut Piece| {
             piece.span.first == request.span.first && piece.span.next <= request.span.next
@@ -56,7 +59,8 @@ impl Input<'_> {
     }
 
     fn read_log(&self, rules: &Arc<ArchiveRules>, wanted: Span) -> Result<VecDeque<Piece>, NodeFailure> {
-        // An erasure whose record is dropped can match the events of earlier entries.
+        // `forgotten` is the index of the newest erasure that the rules have dropped. Earlier entries can have erased events that the
+        // filter no longer recognizes.
         let usable = rules.history_or_worst_case().forgotten..=self.committed;
         let mut keep_filter = KeepFilter::new(Arc::clone(rules));
         let mut pieces = VecDeque::new();
@@ -70,6 +74,7 @@ impl Input<'_> {
             let mut runs = RunWriter::default();
             visit_entry(
                 entry,
+                // Index zero makes the filter check all erasures.
                 |offset, event| span.contains(offset) && keep_filter.keeps(offset, event, LogIndex::ZERO),
                 |archived| runs.push(archived),
             );
@@ -99,7 +104,8 @@ pub fn import_archive(
     committed: LogIndex,
 ) -> Result<u64, NodeFailure> {
     let mut of_input = open_archive(RealDisk, dir, Arc::clone(archive.rules()))?;
-    // An input without marks can have copied files too.
+    // Files may have been copied into the input by hand, even if it has no record of its own files (`archive/marks.rs`). Offset zero: the
+    // files are not compared with a log.
     of_input.note_unknown_origins(Offset::ZERO);
     if of_input.newest_rules().max(archive.newest_rules()) > archive.rules().index {
         let what = "the node lacks the latest rules; start it, let it catch up, and stop it with SIGTERM";

@@ -6,6 +6,9 @@
 //! The old cluster may have continued after the copy, so the same offset can mean different events in both. A restore therefore gives the
 //! cluster a new id, which old nodes and clients refuse. It reads its input once to find the last entry, and again to copy the entries.
 //! It never changes the input. The hard state is written last, so an interrupted copy can be recognized.
+//!
+//! The *point* of a restore is the last entry that it copies. A restore writes the log, the archive and the topic lists of the new
+//! directory. Before that, it deletes the files that an interrupted run of the same restore has left there.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -97,7 +100,7 @@ impl<D: Disk + Clone> LogCopy<D> {
         let (mut store, _) = LogStore::open(disk, dir, options, &mut |_, _| ())?;
         if let Some(checkpoint) = checkpoint.filter(|_| first.index() > LogIndex(1)) {
             let header = first.header();
-            // The term of the entry before is not known. Any term that does not rise will do.
+            // The term of the entry before is not known. The first entry's term will do, because terms only must not fall.
             let base = LogBase {
                 id: EntryId::new(header.term, header.index.prev()),
                 chain: header.prev_chain,
@@ -113,6 +116,7 @@ impl<D: Disk + Clone> LogCopy<D> {
             let id = checkpoint.id;
             let runs = TermRuns::after(base.id);
             let order = CheckpointRequest { image, id, log_start: base.log_start(), runs };
+            // A store opens with generation 0, and an installation needs a higher one.
             store.install_checkpoint(&order, &base, 1)?;
         }
         Ok(Self { store, unflushed_bytes: 0, last: None })
@@ -205,7 +209,7 @@ pub struct Restored {
     pub was_restored: bool,
     /// Its node has run since then.
     pub is_used: bool,
-    /// As in [`Found`].
+    /// An event next to the point, whose publisher's clock gives another point.
     pub misplaced_event: Option<Offset>,
     /// A standby node of the old cluster that is a voter beside the old voters.
     pub promoted: Option<NodeId>,
@@ -246,6 +250,7 @@ pub fn restore(
     let wanted = settings.first_configuration(settings.cluster_id());
     let mut restored = restore_to(place, &RealDisk, &input, until, wanted)?;
 
+    // A mark shows that an archive file was not copied in by hand. `check_adoption` warns if the input has no marks at all.
     let marks_of = |dir: &Path| Marks::new(&RealDisk, &group_dir(dir, GROUP));
     let warnings = marks_of(&input).check();
     marks_of(&settings.data_dir).begin(|_| warnings.is_empty()).map_err(LogError::from)?;
@@ -266,7 +271,7 @@ pub struct NewNode<'a, D> {
     pub node_id: NodeId,
     /// A random number that identifies the directory.
     pub incarnation: Incarnation,
-    /// What it does with the kept events.
+    /// How the restore treats the kept events.
     pub archive_policy: ArchivePolicy,
 }
 
@@ -309,7 +314,7 @@ pub fn restore_to<D: Disk + Clone>(
     };
     let context = context_after(&point);
     let new_voters = || wanted.voters.iter().map(|voter| voter.node_id);
-    // A takeover has none of the old voters.
+    // If the standby nodes take over alone, no old voter remains, and no node counts as promoted.
     let has_old_voter = new_voters().any(|node| configuration.is_voter(node));
     let promoted = new_voters().find(|node| has_old_voter && configuration.is_standby(*node));
     let first = encode_configuration(&context, &first_configuration(wanted, cluster_id, &configuration))
@@ -368,7 +373,7 @@ struct InputSummary {
     is_from_node: bool,
     committed: LogIndex,
     archive: ArchiveNeeds,
-    /// The entry that begins the tables. Zero: it is deleted.
+    /// The entry that begins the tables. Zero: the checkpoint already has tables, and that entry was not seen.
     tables_since: Option<LogIndex>,
 }
 

@@ -53,7 +53,7 @@ impl From<BootError> for NodeFailure {
 }
 
 impl NodeFailure {
-    /// Adds the way out to damage that the node can't repair.
+    /// Adds a link to the playbook if the error is damage that the node can't repair.
     pub(super) fn with_playbook(self) -> Self {
         match self {
             Self::Log(damage @ (LogError::Corrupt(_) | LogError::MissingSegment { .. })) => {
@@ -74,7 +74,7 @@ impl NodeFailure {
         }
     }
 
-    /// The exit code of the process.
+    /// The exit code of the process: 2 for a wrong configuration or environment, 4 for damaged data, 6 for a disk error.
     #[must_use]
     pub fn exit_code(&self) -> i32 {
         match self {

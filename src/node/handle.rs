@@ -140,7 +140,7 @@ impl NodeBuilder {
         self
     }
 
-    /// An error is returned by [`start`](Self::start).
+    /// Sets the service. If `plan` is an error, or a service is already set, [`start`](Self::start) fails.
     pub(crate) fn with_service(mut self, plan: Result<ServicePlan, String>) -> Self {
         let second = "a cluster has only one service; put both state machines into one";
         let plan = if self.service.is_some() { Err(second.to_owned()) } else { plan };

@@ -1,6 +1,7 @@
 //! Whether two copies of a cluster's log have the same history. [`TermStarts`] says how that is known after retention.
 //!
-//! The chain values at one index would answer that, but the later copy may have deleted that entry. This module changes no file.
+//! The chain values at one index would answer that, but the later copy may have deleted that entry. So a [`Lineage`] compares the start of
+//! the term that contains the entry, which checkpoints remember. This module changes no file.
 
 use std::path::Path;
 

@@ -243,6 +243,8 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         Ok(report)
     }
 
+    /// Warns of archive files that were copied in by hand. The node's own files have *marks* (`archive/marks.rs`). If there are no marks
+    /// yet, this creates them for the files that the node can have written (*adoption*).
     fn warn_of_copied_files(&self, last: LogIndex, cluster_version: u32) {
         let marks = Marks::new(&self.disk, &group_dir(&self.settings.data_dir, GROUP));
         // Release 0.4 marks no files. But a node that was just formatted has written none.

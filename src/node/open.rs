@@ -21,7 +21,7 @@ pub(super) fn open<D: Disk + Clone>(
 ) -> Result<Booted<D>, NodeFailure> {
     let identity = Identity::read(disk, &settings.data_dir).map_err(LogError::from)?;
     check_owner(settings, identity.node_id, None)?;
-    // All others are voters until the log says more.
+    // For a log without a configuration: this node is a learner (`false`) without a known incarnation (0), and all others are voters.
     let own = Member { node_id: settings.node_id, incarnation: Incarnation(0) };
     let joining = settings.first_configuration(identity.cluster_id).with_member(own, false);
     let options = log_options(settings)?;
@@ -83,7 +83,7 @@ fn check_configuration(settings: &Settings, configuration: &Configuration) -> Re
     Ok(())
 }
 
-/// After a restore, the file of the old cluster can still be in place. Its retention would then delete the events of the new one.
+/// After a restore, the settings file of the old cluster can still be in place. Its retention would then delete the events of the new one.
 fn warn_of_other_nodes(settings: &Settings, configuration: &Configuration) {
     let strangers = settings.others().filter(|node| configuration.member(node.id).is_none());
     let strangers = Vec::from_iter(strangers.map(|node| node.id.to_string()));

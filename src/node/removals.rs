@@ -1,6 +1,8 @@
 //! The events of a backup or a data directory that other rules of the archive would remove.
 //!
 //! A restore and an update of a backup both apply later rules to earlier events. They use this module to show what that deletes.
+//!
+//! The *rules* say which topics are kept, for how long, and which events are erased. This module only reads; it deletes nothing itself.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -107,6 +109,7 @@ pub fn visit_kept<D: Disk + Clone>(
 ) -> Result<(), NodeFailure> {
     let mut keep_filter = KeepFilter::new(rules.clone().into());
     visit_stored(disk, dir, rules, end, |stored| {
+        // Index zero makes the filter check all erasures.
         if keep_filter.keeps(stored.offset, &stored.event, LogIndex::ZERO) {
             take(stored);
         }

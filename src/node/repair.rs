@@ -1,4 +1,7 @@
 //! Starts the repair of a damaged log: the node fetches the damaged entries from its peers before it joins the cluster.
+//!
+//! This file opens the log for repair, which locks the directory and can rewrite segment headers. It then collects the settings for the
+//! repair's threads. The members come from the settings and the hard state, because the configuration in the log may be damaged.
 
 use super::format::log_options;
 use super::{NodeFailure, conductor_settings, seed};
@@ -54,6 +57,7 @@ pub(super) fn repair_parts<D: Disk>(
             settings,
             &identity,
             start,
+            // The configuration from the settings counts as the log's first entry.
             LogIndex(1),
             configuration,
             seed(&identity),

@@ -1,10 +1,13 @@
 //! Finds out whether a wrong clock may have moved the point of `restore --until TIME`.
 //!
-//! An entry has the leader's wall clock, and the log's own time. The second never jumps, but it stands still between two terms. So the
+//! An entry has the leader's wall clock, and the log's own time. The log's time never jumps, but it stands still between two terms. So the
 //! clock that wrote one entry also says when another one was written. The point is uncertain if that puts an entry on the other side of
 //! the wanted time. A single jump long before the point proves nothing, because it may have corrected the clock.
 //!
 //! A leader whose clock was wrong for its whole term looks like an outage. Only the timestamps of the publishers can show that.
+//!
+//! The *point* is the last entry that the restore includes. [`ClockCheck`] only collects evidence; it does no I/O and never moves the
+//! point.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -56,6 +59,7 @@ pub(super) struct ClockCheck {
     excluded_event: Option<Witness>,
 }
 
+/// An event whose publisher's clock can be compared with the leader's.
 #[derive(Clone, Copy)]
 struct Witness {
     offset: Offset,
@@ -93,7 +97,7 @@ impl ClockCheck {
         let went_back = entry.unix_ns + TOLERANCE_NS < next.unix_ns || self.dates_before(entry, next);
         let Some((last, fastest)) = self.last.zip(self.fastest) else { return };
         let jumped_ahead = last.term == next.term && self.dates_before(last, next);
-        // After an outage, no earlier entry shows that the clock was behind. Then the leader's own correction must do.
+        // After an outage, no earlier entry shows that the clock was behind. Then a later entry of the same term is evidence enough.
         let is_suspect = entry.term == last.term || self.dates_after(fastest, last);
         let was_behind = is_suspect && self.dates_after(entry, last);
         self.has_contradiction |= went_back || jumped_ahead || was_behind;

@@ -143,7 +143,7 @@ pub struct PointSearch {
     chosen: Option<Candidate>,
     /// An entry was not included. Later ones aren't either, even if a wrong clock has given them an earlier time.
     is_past: bool,
-    /// The last entry that precedes the wanted time again.
+    /// The last entry that follows an excluded one, but whose time is not after the wanted time. A wrong clock causes this.
     later_point: Option<Point>,
     last_events: Option<Point>,
     clocks: ClockCheck,
@@ -221,7 +221,7 @@ impl PointSearch {
         self.oldest.and(self.last)
     }
 
-    /// The oldest point from which on all are possible.
+    /// The oldest entry such that the log can end there and at each later entry.
     pub fn oldest(&self) -> Result<Point, NoPoint> {
         let last = self.last.filter(|last| last.header.term > Term::ZERO).ok_or(NoPoint::Empty)?.header.index;
         self.oldest.ok_or(match self.checkpoints.first().map(|checkpoint| checkpoint.id.index) {

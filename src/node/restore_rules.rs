@@ -1,11 +1,15 @@
-//! The rules of the archive for a restored cluster.
+//! Chooses the archive's rules for a restored cluster: which topics are kept, and which events are erased. The *input* is the backup or
+//! data directory that is restored, and the *point* is the last restored entry.
 //!
 //! A restore to an earlier point has two sets of rules: those of the point, and the newest ones of the input. By default the newest ones
 //! apply, so that no erased event comes back. But they also repeat a mistaken erasure or `--stop`. So the restore shows what they
 //! delete, and the operator can choose the rules of the point.
 //!
-//! The files of the input may have been cleaned under the newest rules. So an earlier rule gets only the events that the files
+//! The newest rules may already have removed events from the input's files. So an earlier rule gets only the events that the files
 //! prove to have. Otherwise readers would miss events without an error.
+//!
+//! This module only reads the input, and writes no file. It returns the rules, the opened archive and warnings; `copy.rs` does the copying.
+//! Its `&mut` arguments are values in memory. Reading the archive records its damaged parts as *gaps*: kept events that are missing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -117,19 +121,21 @@ impl<D: Disk + Clone> Input<'_, D> {
         Ok(RestoredArchive { source: Some(source), rules: Arc::new(rules), cluster_version, warnings })
     }
 
+    /// Whether events were erased after the point. `forgotten` is the index of the newest erasure that the rules no longer list.
     fn has_later_erasure(&self, rules: &ArchiveRules) -> bool {
         let point_index = self.configuration.archive.index;
         rules.erasures.iter().any(|erasure| erasure.since > point_index)
             || rules.history.is_some_and(|history| history.forgotten > point_index)
     }
 
-    /// These rules for the entry after the point. The later indexes will belong to other entries.
+    /// Adapts the rules to the new cluster's first configuration, which follows the point. Later indexes will belong to other entries.
     fn restart(&self, rules: &ArchiveRules) -> ArchiveRules {
         let index = self.point.header.index.next();
         restart_rules(rules, index, self.point.header.next_offset())
     }
 
-    /// Zero if the new rules follow from those at the point. Otherwise equal logs don't make the same cluster.
+    /// A hash of the new rules for the cluster id, or zero if they follow from the rules at the point. So nodes that restore equal logs
+    /// with different rules don't form one cluster.
     pub(super) fn hash_change(&self, new: &ArchiveRules) -> u64 {
         if new.index == LogIndex::ZERO || *new == self.restart(&self.configuration.archive) {
             return 0;
@@ -150,6 +156,7 @@ impl<D: Disk + Clone> Input<'_, D> {
         let mut keep_filter = KeepFilter::new(Arc::new(second.clone()));
         visit_kept(self.disk, self.dir, first, self.point.header.next_offset(), |kept| {
             let is_given_up = |rules: &ArchiveRules| rules.lost.iter().any(|lost| lost.contains(kept.offset));
+            // Index zero makes the filter check all erasures.
             if keep_filter.keeps(kept.offset, &kept.event, LogIndex::ZERO) {
                 if kept.offset < self.log_start && is_given_up(second) && !is_given_up(first) {
                     difference.not_kept.add(kept);
@@ -194,7 +201,8 @@ impl<D: Disk + Clone> Input<'_, D> {
         Ok(warnings)
     }
 
-    /// A rule can have its age again, and the input can have deleted its events already. Then only its first offset shows the change.
+    /// Warns of rules whose first kept offset has grown since the point. An operator may have lowered a rule's age, and then set it back.
+    /// The ages are equal then, but the input may have deleted events in between.
     fn explain_shortened(&self, at_point: &ArchiveRules, newest: &ArchiveRules) -> Option<String> {
         let begins_later = |rule: &&KeepRule| {
             rule.keeping.first_offset < self.log_start.min(first_kept_offset(newest, &rule.pattern))
@@ -233,6 +241,7 @@ impl<D: Disk + Clone> Input<'_, D> {
                 continue;
             };
             rule.keeping.first_offset = first;
+            // `raised` is the index at which the rule's first offset last grew. Rules without a history store zero.
             rule.raised = rules.history.map_or(LogIndex::ZERO, |_| newest.index);
             warnings.push(format!(
                 "{} has already deleted archived events of '{}', so the new cluster keeps them only from offset {first} on. For \
@@ -342,11 +351,12 @@ struct Difference {
     not_kept: EventSummary,
 }
 
-/// Returns the lowest cluster version from `version` on that can store the rules without a loss, and gives them its form.
+/// Returns the lowest cluster version from `version` on that can store the rules without a loss. It also converts `rules` to the format of
+/// that version: only from `HISTORY_SINCE` on can they have a history of their changes.
 fn fit_to_version(rules: &mut ArchiveRules, version: u32) -> Result<u32, NodeFailure> {
     let mut plain = ArchiveRules { history: None, stops: Vec::new(), ..rules.clone() };
     plain.rules.iter_mut().for_each(|rule| rule.raised = LogIndex::ZERO);
-    // Without that index, files with erased events would be accepted again.
+    // Only the history has the index of the newest dropped erasure. Without that index, files with its events would be read again.
     let has_dropped_erasures = rules.history.is_some_and(|history| history.forgotten > LogIndex::ZERO);
     let is_plain_enough = !has_dropped_erasures
         && plain.is_within_limits()

@@ -21,7 +21,7 @@ use crate::metrics::{Counter, Counters, names, split_text};
 use crate::net::{CredentialFiles, Credentials, SharedCredentials};
 use crate::stream::Clients;
 
-/// A changed file counts within a second.
+/// A changed file takes effect within a second.
 const READ_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What the status shows of the security.
@@ -135,6 +135,7 @@ impl Security {
 
         let key = &files.key;
         let mode = std::fs::metadata(key).map_or(0, |metadata| metadata.permissions().mode());
+        // This bit allows all other users to read the file.
         if mode & 0o004 != 0 {
             let key = key.display();
             risks.push(format!("everybody on this machine can read the key in {key}; run chmod 600 {key}"));
@@ -206,7 +207,7 @@ impl Security {
         locks_out.then_some(ClientRefusal::NoClients)
     }
 
-    /// The node's threads have started with new counters.
+    /// Registers and sets the gauges. Call this after each start of the node's threads, because they get new counters.
     pub(super) fn show_in(&mut self, counters: &Counters, control: &Control) {
         self.gauges = Some(Gauges {
             registry: counters.clone(),
@@ -239,7 +240,7 @@ impl Security {
         let ends_soon = validity.is_some_and(|validity| validity.ends_soon());
         gauges.control.set_client_refusal(refusal.or(ends_soon.then_some(ClientRefusal::ExpiresSoon)));
 
-        // Zero stands for a node without certificates.
+        // The lowest bit is always set, because zero stands for a node without certificates.
         let checksum = |text: String| hash64(0, text.as_bytes()) | 1;
         let authorities = self.tls.as_ref().map(|tls| tls.credentials.get().root_authorities());
         gauges.authorities_checksum.set(authorities.map_or(0, |all| checksum(format!("{all:?}"))));

@@ -1,7 +1,7 @@
 //! Finds out whether a restore can rebuild the service and the tables from a log. Does no I/O.
 //!
-//! Each of them needs all entries that follow the state in its last snapshot. An intact log is not enough: a node that was too slow can
-//! have a log that begins later.
+//! The service and the tables each need all entries after the state in their last snapshot. An intact log is not enough: a node that was
+//! too slow can have a log that begins later.
 
 use crate::base::ids::{COUNTER_MAX, LogIndex, ProducerId};
 use crate::base::service::ServiceKind;

@@ -2,6 +2,9 @@
 //!
 //! A finished checkpoint also trims the segments that neither checkpoint needs. So on a full disk, only a checkpoint may be able to free
 //! space. It then gets the space of spare files, of the reserve, and at last of the older checkpoint.
+//!
+//! *Spare files* wait to become segments, and the *reserve* holds disk space for the archive. The *image* is the encoded state in a
+//! checkpoint. Installing a leader's checkpoint replaces both checkpoint files and all segments.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -55,7 +58,7 @@ impl<D: Disk> LogStore<D> {
     /// Does the next step of the checkpoint in progress. Returns `true` when it is durable.
     ///
     /// # Errors
-    /// Final. If the system refuses a file, the next call retries the step. A full disk also costs a spare file.
+    /// Final. If the system refuses a file, the next call retries the step. On a full disk, the step also deletes a spare file.
     pub fn checkpoint_step(&mut self) -> Result<bool, LogError> {
         self.files.check()?;
         self.finish_syncs()?;
@@ -174,7 +177,7 @@ impl<D: Disk> LogStore<D> {
         if self.spares.count() < spares {
             return Ok(true);
         }
-        // These files are needed, but a checkpoint that lets segments go gives their space back.
+        // The remaining files are needed. They are deleted only for a checkpoint that trims segments, and so frees their space again.
         let frees_segments = self.segments.has_files_before(first.seq);
         Ok(frees_segments
             && (self.spares.give_to_checkpoint(&self.files)?

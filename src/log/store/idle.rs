@@ -2,6 +2,9 @@
 //!
 //! Entries would wait for this work, so it is done in small steps. A busy log may never be idle. So the log writer also asks which steps
 //! are due, and does them between flushes.
+//!
+//! The steps write, sync, rename and delete files, but change no entry. To *seal* a full segment is to store the number of its successor in
+//! its watermark slots. To *prepare* the next segment is to create its file and fill it with zeros.
 
 use super::LogStore;
 use crate::log::disk::{Disk, DiskErrorKind};
@@ -47,6 +50,7 @@ impl<D: Disk> LogStore<D> {
         }
 
         self.spares.retry_if_due(now_ns);
+        // Adding no bytes only advances the time, so that a burst can end.
         self.spares.note_growth(0, false, now_ns);
         let preparing = self.prepare_slice()?;
         let deadlines =
@@ -98,7 +102,7 @@ impl<D: Disk> LogStore<D> {
     /// Final. A refused file only pauses the preparation.
     pub fn prepare_slice(&mut self) -> Result<bool, LogError> {
         self.files.check()?;
-        // The active segment may still have the name of the next file.
+        // The active segment may still be called `spare`, and the next file needs that name.
         Ok(!self.syncs.has_unnamed() && self.spares.prepare_slice(&mut self.files)?)
     }
 

@@ -9,6 +9,9 @@
 //! ```
 //!
 //! The state belongs to parts with private fields. The files of this directory only connect them.
+//!
+//! An append only *stages* an entry in memory, so that one write can take many entries. A *roll* starts a new segment, and the old one gets
+//! a *seal* with the new one's number. An error is *final* if the store accepts no more writes after it.
 
 mod checkpoints;
 mod idle;

@@ -9,6 +9,9 @@
 //! 5. Remove superseded and obsolete files and unfinished ones.
 //!
 //! Step 1 changes no byte, so a directory of an unknown version stays unchanged.
+//!
+//! A segment *supersedes* all earlier entries from its first index on. A *seal* is the number of the next segment in a watermark slot.
+//! *Obsolete* files precede the first segment that the checkpoint needs.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -49,7 +52,7 @@ pub struct Recovered {
     /// The terms of the log, for the Raft core.
     pub runs: TermRuns,
     pub log_start: LogStart,
-    /// Only one checkpoint file has the first segment of that start.
+    /// One checkpoint file is missing or damaged, or the two files need different segments.
     pub lacks_checkpoint_copy: bool,
     /// The start of each segment except the first, for retention.
     pub segment_starts: Vec<SegmentStart>,
@@ -187,6 +190,7 @@ impl<D: Disk> LogStore<D> {
         }
         self.spares.collect(&self.files)?;
         if is_cut || self.segments.live().is_empty() {
+            // Each start of a node begins with generation 0.
             self.start_segment(self.ends.written(), 0)?;
         } else {
             self.write_watermark(false)?;
@@ -202,7 +206,7 @@ impl<D: Disk> LogStore<D> {
     }
 }
 
-/// Names the spare file if it continues the log. Then a killed process of a `memory` cluster has written entries to it.
+/// Renames the file `spare` to a segment if it continues the log. In a `memory` cluster, a killed process can leave entries there.
 fn name_next_segment<D: Disk>(log: &LogDirectory<'_, D>) -> Result<(), LogError> {
     let spare = log.group_dir.join(SPARE_NAME);
     if !log.disk.exists(&spare)? {

@@ -1,6 +1,8 @@
 //! Carries out a [purge](crate::log::purge) in small steps, between the writes of entries.
 //!
 //! The steps delete the files that wait to be recycled, sync the directory, and write zeros after the last entry of each recycled segment.
+//!
+//! A recycled file keeps the bytes of its earlier entries. These can contain events that `tercet topic erase` has to remove.
 
 use std::sync::Arc;
 

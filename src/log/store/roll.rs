@@ -12,7 +12,7 @@
 //! 5. Remove files that the new segment fully supersedes. Recovery repeats this too.
 //!
 //! In a `memory` cluster, entries don't wait for steps 1 to 3. They go to the new file once it has its header, and the reader
-//! syncs both files. A killed process must not lose these entries, so the next start names the file.
+//! syncs both files. A killed process must not lose these entries, so the next start renames `spare` to a segment.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl<D: Disk> LogStore<D> {
         Ok(true)
     }
 
-    /// Does the next step for a segment without a name, if there is one. No sync may be in progress.
+    /// Does the next step for an active segment that is still called `spare`, if there is one. No sync may be in progress.
     pub(super) fn continue_naming(&mut self) -> Result<(), LogError> {
         let Some(unnamed) = self.syncs.take_unnamed() else { return Ok(()) };
         let [.., old, active] = self.segments.live() else { unreachable!("a segment continues another one") };

@@ -1,7 +1,10 @@
-//! Flushes and other syncs. In a `memory` cluster, the reader does them ([`syncs`](crate::log::syncs)).
+//! Flushes and other syncs. In a `memory` cluster, the reader takes them, so that entries don't wait ([`syncs`](crate::log::syncs)).
 //!
 //! [`LogStore::sync_later`] hides that difference from the rest of the store. The flushed end of the log advances only when the result of
 //! a sync is known.
+//!
+//! A flush also writes the appended entries, and sometimes the watermark. In a `memory` cluster, a new segment begins under the name
+//! `spare`. Taking the result of a sync can then rename that file (`roll.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,12 @@
 //! Copies the lists of deleted events between nodes.
 //!
 //! A new node can't make these lists, because it never had the events. Without them, it can't prove that a reader of a quiet topic has
-//! missed nothing. So it asks for the list that ends where its own knowledge begins, and repeats that. The files can't simply be
+//! missed nothing. So it asks for the list that ends where its oldest list or its log begins, and repeats that. The files can't simply be
 //! copied: each node ends its segments elsewhere, so the first requested place can be inside a list. That part is counted from
 //! the log. As for all lists, the chain value at its end proves that both nodes mean the same entries.
+//!
+//! A *place* is the boundary between two entries: index, offset and chain value. [`TopicLists::add_copy`] writes a list file.
+//! [`TopicLists::make_copy`] writes no file, but remembers its progress, and schedules a damaged list for deletion.
 
 use super::{
     BLOCK_BYTES, CountedPart, Disk, DiskError, ListHeader, LogReader, ReadError, RequestedPart, TopicLists,

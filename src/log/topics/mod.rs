@@ -5,6 +5,9 @@
 //!
 //! A list only repeats the log. So it is never synced, and one that is missing or damaged is made again. Its name contains
 //! its whole header, so a start opens no list.
+//!
+//! A list has one *row* for each topic, with the number of its events and their first and last offset. A *place* is the boundary between
+//! two entries. This module writes and deletes files only in the directory `topics`.
 
 mod copy;
 
@@ -136,7 +139,7 @@ impl ListHeader {
 /// Why a list can't be used.
 #[derive(Debug)]
 pub enum ListError {
-    /// It is deleted now, and made again if its segment exists.
+    /// A later step deletes the list, and makes it again if its segment exists.
     Damaged,
     /// The system refuses to open files for now.
     Refused(DiskError),
@@ -449,7 +452,7 @@ pub fn copy_deleted_lists<D: Disk>(
     write_durably(disk, group_dir, lists.map(read))
 }
 
-/// Nobody can make these lists again.
+/// Writes and syncs lists of deleted events. They need the sync, because the log no longer has the entries to make them again.
 fn write_durably<D: Disk, R: AsRef<[u8]>>(
     disk: &D,
     group_dir: &Path,

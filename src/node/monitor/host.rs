@@ -1,4 +1,4 @@
-//! What changes without the agents: free space, how fast the disk has been lately, and whether the data directory is there.
+//! Measures what no agent reports: free space, how fast the disk has been lately, and whether the data directory is there.
 //!
 //! The supervisor samples these values once a second, and sets gauges. It also watches the batcher's thread, which can't report that it
 //! hangs. An idle thread is silent too, so it is woken before it counts as stuck.
@@ -35,7 +35,7 @@ pub struct HostGauges {
     registry: Counters,
     disk_free_bytes: Counter,
     disk_size_bytes: Counter,
-    /// Of the log and of votes, which are flushed also without a leader. 0: there was no flush.
+    /// The mean time of recent flushes. It includes votes, because they are flushed also without a leader. 0: there was no flush.
     flush_mean_us: Counter,
     /// Client connections refused in the last seconds.
     refused_lately: Counter,

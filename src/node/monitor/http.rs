@@ -1,4 +1,6 @@
 //! The HTTP port: `/livez`, `/readyz` and `/metrics`. It has its own threads, so it never delays an event.
+//!
+//! Requests only read the [`Monitor`], and change nothing in the node.
 
 use std::io;
 use std::net::SocketAddr;
