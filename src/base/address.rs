@@ -1,4 +1,6 @@
 //! The address of a node: a host name or an IP address, and a port.
+//!
+//! This file only parses and prints addresses. It resolves no names.
 
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -9,7 +11,7 @@ use std::str::FromStr;
 pub enum Address {
     /// An IP address.
     Ip(SocketAddr),
-    /// A host name. What it means can change while the node runs.
+    /// A host name. Its IP address can change while the node runs.
     Name {
         /// The name.
         host: String,

@@ -36,7 +36,7 @@ impl Budget {
         Share { budget: Arc::clone(&self.0), bytes: 0 }
     }
 
-    /// More than the whole budget is granted when nothing else is used. `None`: the time is over.
+    /// More than the whole budget is granted when nothing else is used. `None`: the timeout has expired.
     pub fn wait_for(&self, bytes: usize, timeout: Duration) -> Option<Share> {
         let deadline = Instant::now() + timeout;
         let budget = &self.0;

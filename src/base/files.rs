@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-/// Settings, certificates and keys are much smaller.
+/// A larger file means a wrong path: settings, certificates and keys are much smaller.
 const BYTES_MAX: u64 = 4 << 20;
 
 /// Reads a small regular file. A pipe or a device could block the program, and has another content the next time.

@@ -197,7 +197,7 @@ wide_id!(
 );
 
 impl ClusterId {
-    /// The id for the clients of a new cluster whose data directories have this id.
+    /// Replaces the low 64 bits with `random`. This turns the id in the data directories into the id for clients.
     #[must_use]
     pub(crate) const fn with_random_half(self, random: u64) -> Self {
         Self(self.0 >> 64 << 64 | random as u128)

@@ -1,4 +1,4 @@
-//! Describes stored bytes of a fixed size. The struct, both directions and its table in `docs/PROTOCOL.md` follow from one
+//! Describes stored bytes of a fixed size. The struct, its encoder, its decoder and its table in `docs/PROTOCOL.md` follow from one
 //! [`layout!`]. Entry headers and events are not copied when they are read, so they use `zerocopy` instead.
 //!
 //! | in a layout | meaning |
@@ -15,7 +15,7 @@ use super::ids::{
     COUNTER_MAX, ClusterId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
 
-/// Why bytes don't have a layout.
+/// Why bytes can't be decoded with a layout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LayoutError {
     Short(ShortInput),

@@ -13,7 +13,7 @@ pub const TOPIC_BYTES_MAX: usize = 255;
 pub const FILTERS_MAX: usize = 32;
 /// The longest filter of a consumer that the cluster stores. A checkpoint must hold one for each name.
 pub const STORED_FILTER_BYTES_MAX: usize = 800;
-/// When the leader needs space, it deletes an anonymous producer only if that has been idle for this long, and it has led for this long.
+/// When the leader needs space, it deletes an anonymous producer only after this idle time. The leader must also have led for this long.
 pub const ABANDONED_AFTER_NS: u64 = 3 * super::clock::NS_PER_S;
 /// Longest producer name.
 pub const PRODUCER_NAME_BYTES_MAX: usize = 255;
@@ -31,7 +31,7 @@ pub const FRAME_BYTES_MAX: usize = ENTRY_BYTES_MAX + (128 << 10);
 pub const SEGMENT_BYTES_MIN: u64 = 8 << 20;
 /// Largest segment (positions fit in 32 bits).
 pub const SEGMENT_BYTES_MAX: u64 = 2 << 30;
-/// Greatest id of a node. The next one marks backups.
+/// Greatest id of a node. Backups have the id `u16::MAX`.
 pub const NODE_ID_MAX: u16 = u16::MAX - 1;
 /// Most nodes in a cluster, learners included.
 pub const NODES_MAX: usize = 7;

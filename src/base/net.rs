@@ -79,7 +79,8 @@ pub trait NetStream: io::Read + io::Write {
     /// Like [`keep_alive`](Self::keep_alive), but within seconds. It is for a stream on which the other end sends every second.
     fn keep_alive_strictly(&mut self) {}
 
-    /// If this process is killed, this stream closes before those of clients. It must not be registered. By default nothing happens.
+    /// If this process is killed, this stream closes before those of clients. Call this only while the stream is not registered. By
+    /// default nothing happens.
     fn close_first(&mut self) {}
 
     /// Discards what the other end has sent. True: it has closed the stream, or there is no need to wait for that.
@@ -119,7 +120,7 @@ pub trait NetStream: io::Read + io::Write {
     /// Ends an open invitation. The stream stays on TCP.
     fn cancel_invitation(&mut self) {}
 
-    /// Whether the stream has moved.
+    /// Whether the stream has moved into shared memory.
     fn uses_shared_memory(&self) -> bool {
         false
     }

@@ -1,5 +1,7 @@
 //! Prepares PEM files from other programs for the parser. Also recognizes other formats of keys and certificates, so that an
 //! error can name the command that converts them.
+//!
+//! These functions get the bytes of a file, and change no file.
 
 use super::foreign_formats::{BYTE_ORDER_MARK, ForeignFormat, detect_foreign_format, format};
 
@@ -51,8 +53,9 @@ pub fn detect_non_pem_format(bytes: &[u8]) -> Option<ForeignFormat> {
 /// The bytes after the header of the outer DER sequence. Empty if the file is no DER.
 fn der_content(bytes: &[u8]) -> &[u8] {
     match bytes {
-        // The length of the length.
+        // 0x30 begins a sequence. From 0x80 on, the next byte says how many bytes of length follow.
         [0x30, length @ 0x80..=0x84, rest @ ..] => rest.get(usize::from(length - 0x80)..).unwrap_or_default(),
+        // A short sequence could be text, so it must begin with an integer (tag 2) of one byte.
         [0x30, 0..0x80, rest @ ..] if rest.starts_with(&[2, 1]) => rest,
         _ => &[],
     }

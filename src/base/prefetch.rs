@@ -25,7 +25,7 @@ pub fn prefetch_shared<T: ?Sized>(shared: &Arc<T>) {
 #[inline]
 fn prefetch_bytes(start: *const u8, bytes: usize) {
     let bytes = bytes.min(BYTES_MAX);
-    // The last step reaches the end of a value that doesn't begin with a line.
+    // The last step reaches the end of a value that doesn't begin at the start of a cache line.
     for at in (0..bytes + CACHE_LINE_BYTES - 1).step_by(CACHE_LINE_BYTES) {
         prefetch_line(start.wrapping_add(at));
     }

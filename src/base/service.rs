@@ -27,7 +27,7 @@ pub enum ServiceCondition {
     /// The node has no service.
     #[default]
     None = 0,
-    /// The service waits until the cluster has its name.
+    /// The service waits until the cluster has stored the service's name.
     Waiting = 1,
     /// The service loads its snapshot.
     Loading = 2,
@@ -36,7 +36,7 @@ pub enum ServiceCondition {
     Paused = 4,
     /// The service is slow, or hangs.
     Behind = 5,
-    /// The node's log begins after the saved state, so it waits for the next one.
+    /// The node's log begins after the last snapshot, so the service waits for the next snapshot.
     LacksState = 6,
     /// The service has a defect.
     Stopped = 7,

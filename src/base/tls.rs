@@ -1,4 +1,7 @@
 //! Names in the certificates of a cluster, and why a connection with TLS fails.
+//!
+//! A certificate identifies a node or a client by a DNS name such as `node-1.tercet.internal`, which doesn't depend on its address.
+//! This file has only names and types; `net` does the handshake.
 
 use std::io;
 use std::time::{Duration, SystemTime};
@@ -40,7 +43,7 @@ impl Validity {
         self.end < SystemTime::now() + Duration::from_secs(60)
     }
 
-    /// From then on, it should have been renewed: a quarter of the validity is left, or 30 days.
+    /// When the certificate should be renewed: 30 days before its end, or a quarter of its validity if that is shorter.
     #[must_use]
     pub fn renewal(&self) -> SystemTime {
         let whole = self.end.duration_since(self.start).unwrap_or_default();
@@ -109,7 +112,7 @@ impl Certificate {
 /// Why a connection with TLS has failed. Each text continues a sentence that starts with the other end.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The other end has sent something else.
+    /// The other end has sent bytes that are not TLS.
     #[error("does not use TLS")]
     NotTls,
     /// The other end's certificate is signed by an unknown CA.

@@ -23,7 +23,7 @@ impl std::error::Error for UnitError {}
 const DURATION: &str = "a duration such as 250us, 250ms, 10s, 5m, 1h30m, 7d, 2w or 1y";
 const WITHOUT_MONTHS: &str = "clear, because m means minutes; write months as days, such as 1y183d";
 const SIZE: &str = "a size such as 512, 64KiB, 64MiB or 2GiB";
-/// Continues "is not", as the two above.
+/// Like the texts above, this follows "is not" in a [`UnitError`].
 const IN_RANGE: &str = "in the range of 64 bits; use a lower value";
 
 const DAY_NS: u64 = 86_400 * NS_PER_S;
@@ -156,7 +156,7 @@ pub fn age_text(age: Duration) -> String {
 /// A time in RFC 3339, to the second. The client is built without a library for dates.
 pub fn utc_text(time: SystemTime) -> String {
     let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    // The calendar repeats after 400 years.
+    // The calendar repeats after 400 years, which have 146,097 days.
     let mut year = 1970 + seconds / 86_400 / 146_097 * 400;
     let mut day = seconds / 86_400 % 146_097;
     let mut month = 1;
@@ -207,7 +207,7 @@ pub fn duration_text(ns: u64) -> String {
     in_units(ns, &DURATION_UNITS, "ns")
 }
 
-/// The same, but whole days are days.
+/// Like [`duration_text`], but a whole number of days has the unit `d`.
 #[must_use]
 pub fn days_text(ns: u64) -> String {
     if ns > 0 && ns.is_multiple_of(DAY_NS) { format!("{}d", ns / DAY_NS) } else { duration_text(ns) }

@@ -2,7 +2,9 @@
 //! of publishers whose events were duplicates by their ids.
 //!
 //! With outputs, the position is in an events entry instead: the last output has the attribute `tercet.position`, with
-//! the position in decimal digits. It counts only from consumers.
+//! the position in decimal digits. The cluster ignores this attribute in the events of publishers.
+//!
+//! *Outputs* are the events that a consumer publishes. This file only defines and decodes; `stream` applies the positions.
 
 use super::error::EntryError;
 use super::event::EventView;

@@ -3,6 +3,8 @@
 //! One entry for each event would pay for a header, checksums and replication each time. So up to 64 events share an entry. They
 //! arrive already encoded, and are copied straight into the buffer that becomes the entry. This file changes only the open batch;
 //! the batcher appends the sealed entry.
+//!
+//! To *seal* a batch is to add the header, the checksums and the trailer. A *slot* is a producer's index in the batch's list of producers.
 
 use super::error::EntryError;
 use super::event::{EVENT_BYTES_MIN, PRODUCER_SLOT_AT, declared_bytes};
@@ -240,7 +242,7 @@ impl BatchAccumulator {
         buffer[EntryHeader::BYTES..EVENTS_AT].copy_from_slice(&fixed);
 
         let total_bytes = buffer.len() + self.section.len() + TRAILER_BYTES;
-        // The hot tail keeps this buffer: return unused memory, so that its size is close to the sum of its entries.
+        // The cache of recent entries keeps this buffer. Free the unused capacity, so that the cache needs little more than its entries.
         buffer.reserve_exact(total_bytes - buffer.len());
         buffer.extend_from_slice(&self.section);
         if buffer.capacity() - total_bytes > total_bytes / 8 {

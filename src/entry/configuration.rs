@@ -8,6 +8,8 @@
 //! Entry version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
 //! from cluster version 3 on. They have 5 with `ids_max`, 6 with standby nodes, 7 with an archive, or 8 if its rules have a
 //! history.
+//!
+//! This file checks, encodes and decodes a configuration as a value. A changed copy has no effect until the leader appends it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -114,8 +116,9 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// The id for clients, if the cluster has started whose data directories have the id `formatted`. A node that joins a restored
-    /// cluster first receives the configurations of the old one.
+    /// The cluster id that clients get. `formatted` is the id in this node's data directory. `None`: the cluster has had no leader
+    /// yet, or this configuration belongs to another cluster. A node that joins a restored cluster first receives the configurations
+    /// of the old one.
     pub(crate) fn id_for_clients(&self, formatted: ClusterId) -> Option<ClusterId> {
         Some(self.cluster_id).filter(|id| self.has_started() && id.has_same_origin(formatted))
     }
@@ -235,6 +238,7 @@ impl Configuration {
 
     /// The size of the encoded body without addresses and rules, at most.
     pub(super) fn body_bytes(&self) -> usize {
+        // The 9 bytes are `producers_names_max`, `ids_max` and the bits of the standby nodes.
         ConfigurationHeader::BYTES + Member::BYTES * self.members().count() + self.cluster_name.len() + 9
     }
 
@@ -287,6 +291,7 @@ impl Configuration {
         let producers_names_max = if version == ENTRY_VERSION { 0 } else { reader.u32()? };
         let ids_max = if version >= ENTRY_VERSION_IDS { reader.u32()? } else { 0 };
         let standby_bits = if version >= ENTRY_VERSION_STANDBYS { reader.u8()? } else { 0 };
+        // Bit n stands for learner n, so no higher bit may be set.
         if standby_bits >> header.learner_count != 0 {
             return Err(EntryError::Malformed("a standby node is no learner"));
         }

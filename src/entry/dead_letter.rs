@@ -9,10 +9,10 @@ use crate::base::ids::Offset;
 
 /// The topic of a dead letter is the name of its consumer with this suffix.
 pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
-/// The offset of a letter's event, in decimal digits. The letter of a letter has this attribute twice.
+/// The offset of the original event, in decimal digits. If the original is itself a dead letter, the attribute occurs twice.
 pub const LETTER_OFFSET_ATTRIBUTE: &str = "tercet.offset";
 
-/// A retried copy doesn't name its original, so that can be the oldest event.
+/// A copy from `consumer retry` doesn't name its original event, so assume the first offset of all.
 const UNKNOWN_ORIGINAL: Offset = Offset(1);
 
 fn list_copied_offsets<'a>(letter: &EventView<'a>) -> impl Iterator<Item = Offset> + use<'a> {

@@ -213,6 +213,7 @@ impl<'a> EventsView<'a> {
         };
         let producers = ProducersView::parse(section, producer_count)?;
 
+        // Bit n is set if the producer in slot n has an event.
         let mut slots_used = 0u64;
         let mut at = 0;
         for _ in 0..event_count {
@@ -257,8 +258,8 @@ impl<'a> EventsView<'a> {
             .map(|(raw, _)| EventIdentity { slot: raw.producer_slot(), sequence: raw.sequence() })
     }
 
-    /// The first sequence, if it is known that all events have one producer and consecutive sequences. An
-    /// [`Entry`](super::Entry) knows that.
+    /// The first sequence, if it is known that all events have one producer and consecutive sequences. Only the view of an
+    /// [`Entry`](super::Entry) has this information.
     pub const fn single_run(&self) -> Option<Sequence> {
         self.summary.single_run
     }

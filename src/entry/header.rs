@@ -46,6 +46,7 @@ const _: () = assert!(HEADER_CRC_AT + 4 == EntryHeader::BYTES, "the checksum is 
 const _: () = assert!(EntryHeader::BYTES.is_multiple_of(8) && TRAILER_BYTES.is_multiple_of(8));
 const _: () = assert!(ENTRY_BYTES_MAX <= u32::MAX as usize, "the size of an entry fits into its field");
 
+/// Rounds up to a multiple of 8.
 pub(super) const fn pad8(bytes: usize) -> usize {
     (bytes + 7) & !7
 }
@@ -70,7 +71,7 @@ pub enum EntryKind {
     Advance = 7,
     /// Deletes a producer and its name.
     DeleteProducer = 9,
-    /// No body. Rows after it count for the tables.
+    /// No body. The tables apply only the rows after this entry.
     BeginTables = 10,
 }
 

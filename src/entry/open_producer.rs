@@ -2,6 +2,8 @@
 //!
 //! The id and the epoch follow from the log (rule 14). The id is the index of the first entry that opened the name;
 //! the epoch counts the entries that opened it.
+//!
+//! This file only encodes and decodes the bodies. The producers' table in `stream` applies them.
 
 use super::archive::Passing;
 use super::error::EntryError;
@@ -42,7 +44,7 @@ pub struct OpenProducer<'a> {
     pub consumer: Option<Offset>,
     /// For a consumer that continues: its filter, as in a request. Empty: not known. Only from cluster version 6 on.
     pub filter: &'a str,
-    /// For a consumer with a new position, which can also be new itself: the missing events that it passes. Only from cluster version 9 on.
+    /// For a consumer that is created or reset with a position: the missing events that it passes. Only from cluster version 9 on.
     pub passing: Passing,
     /// For a service: where it begins. Only from cluster version 4 on.
     pub service: Option<LogStart>,

@@ -5,7 +5,7 @@
 
 use crate::base::ids::Offset;
 
-/// Number of partitions of a shared consumer. A set of them is a `u64`.
+/// Number of partitions of a shared consumer. A set of partitions is a `u64`, with bit n for partition n.
 pub const PARTITIONS: usize = 64;
 /// Events with the same value of this attribute belong to the same partition.
 pub const KEY_ATTRIBUTE: &str = "key";

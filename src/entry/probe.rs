@@ -1,4 +1,7 @@
 //! Examines the bytes at a position of a segment, for recovery.
+//!
+//! Recovery must distinguish the end of the log, damage, and an entry from a newer build. This file only classifies the bytes that it
+//! gets. The caller reads the file, and decides what to cut off or repair.
 
 use super::error::EntryError;
 use super::header::EntryHeader;

@@ -18,10 +18,10 @@ pub const RETRY_SUFFIX: &str = "/retry";
 pub(super) const AFTER_ATTRIBUTE: &str = "tercet.after";
 pub(super) const AT_ATTRIBUTE: &str = "tercet.at";
 
-/// The clock on which a row is due. As a number, it is an index.
+/// The clock on which a row is due. Its number is its index in [`Self::ALL`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DueClock {
-    /// The log time. In an event, the time counts from its entry.
+    /// The log time. An event contains a delay, which starts at the log time of its entry.
     Log,
     /// The Unix time that the clocks of a majority of the voters have reached.
     Unix,
@@ -111,7 +111,7 @@ pub fn check_key(key: &[u8]) -> Result<(), String> {
 }
 
 impl<'a> EventView<'a> {
-    /// The change of a row that this event is.
+    /// The put or delete in this event. `None`: the event is no row, or its key is invalid.
     pub fn row(&self) -> Option<RowChange<'a>> {
         RowChange::find(self.topic, self.attributes, self.body).filter(|row| check_key(row.key).is_ok())
     }

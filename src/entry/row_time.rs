@@ -26,8 +26,8 @@ pub struct RowTime {
 }
 
 impl RowTime {
-    /// The value of its attribute: the nanoseconds, a space, and a checksum of the writer's name. So the time doesn't count in a copy
-    /// by another producer, and neither does any value that a program has chosen itself.
+    /// The value of its attribute: the nanoseconds, a space, and a checksum of the writer's name. A value without the right checksum
+    /// is ignored. So neither a copy by another producer nor a program's own attribute sets a due time.
     pub fn to_value(self, producer: &str) -> String {
         format!("{} {:08x}", self.ns, crc32fast::hash(consumer_of(producer).as_bytes()))
     }
@@ -67,7 +67,7 @@ impl ClockTimes {
         Some(i128::from(self.get(due.clock)?) - i128::from(due.ns))
     }
 
-    /// No row expires before this holds.
+    /// Whether the row's clock has reached the due time. False if that clock is missing.
     pub fn has_reached(self, due: RowTime) -> bool {
         self.get(due.clock).is_some_and(|now_ns| now_ns >= due.ns)
     }
@@ -77,7 +77,7 @@ pub fn is_time_attribute(name: &str) -> bool {
     matches!(name, AFTER_ATTRIBUTE | AT_ATTRIBUTE)
 }
 
-/// The topic whose permissions apply to this one.
+/// Removes [`LATER_PREFIX`]. A table of timers has the permissions of the resulting topic.
 pub fn strip_later(topic: &str) -> &str {
     topic.trim_start_matches(LATER_PREFIX)
 }
@@ -122,7 +122,7 @@ pub fn key_of_timer(of_row: AttributesView<'_>) -> Option<&[u8]> {
 
 /// The attributes of the delayed event that waits in a row with the attributes `of_row`.
 pub fn delayed_attributes(of_row: AttributesView<'_>) -> Vec<(&str, &[u8])> {
-    // The first key, mark and due time belong to the row. Later attributes with these names belong to the delayed event.
+    // The first key, `tercet.row` and due time belong to the row. Later attributes with these names belong to the delayed event.
     let mut own = [Some(KEY_ATTRIBUTE), Some(ROW_ATTRIBUTE), Some(AFTER_ATTRIBUTE)];
     let is_kept = |(name, _): &(&str, &[u8])| {
         let name = if *name == AT_ATTRIBUTE { AFTER_ATTRIBUTE } else { name };

@@ -91,6 +91,7 @@ fn finish_version(
     let checked = header.check();
     assert!(checked.is_ok(), "a new entry is invalid: {checked:?}");
     let encoded = header.encode();
+    // `encode` has computed the checksum, which is the header's last four bytes.
     header.header_crc = u32::from_le_bytes([encoded[76], encoded[77], encoded[78], encoded[79]]);
     buffer[..EntryHeader::BYTES].copy_from_slice(&encoded);
     buffer.extend_from_slice(&encode_trailer(&header));

@@ -1,7 +1,7 @@
 //! The body of a `service_state` entry: a part of a service's snapshot (decision 0022).
 //!
 //! A snapshot can be larger than an entry, so it is stored in parts. Writing can stop halfway, so only the last part makes the
-//! state valid. That part has the index of the first one.
+//! snapshot valid. That part has the index of the first one.
 
 use super::error::EntryError;
 use crate::base::bytes::ByteReader;
@@ -33,12 +33,12 @@ layout! {
 }
 
 impl StatePart {
-    /// Whether this part makes the state valid.
+    /// Whether this part completes the snapshot.
     pub const fn is_last(&self) -> bool {
         self.first_part.0 > 0
     }
 
-    /// Whether this part is valid in an entry with this index and `base_offset`: a state contains only what precedes its parts.
+    /// Whether this part is valid in an entry with this index and `base_offset`: a snapshot covers only entries before its first part.
     pub fn fits(&self, index: LogIndex, base_offset: Offset) -> bool {
         let is_in_order = !self.is_last() || (self.next_index..index).contains(&self.first_part);
         is_in_order && self.next_index <= index && self.next_offset <= base_offset

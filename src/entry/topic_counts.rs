@@ -2,6 +2,8 @@
 //!
 //! The rows of consecutive parts can be added up, so a count need not read their events again. This file adds, encodes and
 //! decodes rows in memory.
+//!
+//! A *row* here is the count of one topic ([`TopicRow`]), and no row of the key-value store.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -186,6 +188,7 @@ impl ArchivedTopics {
             *known = TopicRow { events, first_offset: known.first_offset, ..row };
             *known_bytes = known_bytes.saturating_add(bytes);
         } else {
+            // The 9 bytes are the field `bytes` and the length of the topic.
             self.encoded_bytes += TopicRow::BYTES + 9 + topic.len();
             self.rows.insert(topic.into(), ArchivedTopic { row, bytes });
         }

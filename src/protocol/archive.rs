@@ -3,15 +3,18 @@
 //! Nodes report what their archives lack ([`ArchiveReport`]), and fetch missing events from each other ([`Piece`]). Clients ask
 //! about the archive ([`ArchiveQuestion`]), and change its rules ([`ArchiveChange`]). This file has only the types and their
 //! encodings.
+//!
+//! A *gap* is a range of offsets that a node's archive lacks. An *erasure* removes the events of a topic, a key or an offset. The
+//! *index* of the rules is their version: the index of the entry that last changed them.
 
 use super::frame::{wire_choice, wire_struct};
 use crate::base::ids::{LogIndex, NodeId, Offset};
 use crate::base::limits::{ATTRIBUTES_BYTES_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, NODES_MAX};
 use crate::entry::{LOST_SPANS_MAX, Passing, Span, Stored};
 
-/// A report joins further gaps with its last one.
+/// Most gaps in one report. Further gaps are merged into the last one.
 pub const GAPS_MAX: usize = 32;
-/// Replies end early enough for the fields beside these bytes.
+/// Largest field of bytes in a reply. It leaves space in the frame for the other fields.
 const BYTES_MAX: usize = FRAME_BYTES_MAX - (32 << 10);
 const TEXT_BYTES_MAX: usize = 8 * KEY_BYTES_MAX + 1024;
 
@@ -103,7 +106,7 @@ impl Piece {
 pub enum ArchiveQuestion<'a> {
     /// The rules, and what each member has. Only the leader answers.
     State {},
-    /// Where a reader starts who wants the events from this time on. A consumer's name stands for its filter.
+    /// Where a reader starts who wants the events from this time on. If `consumer` is set, its stored filter is used.
     Start {
         filter: &'a str,
         consumer: &'a str,
@@ -265,7 +268,7 @@ wire_choice!(ArchiveAnswer {
 pub enum ArchiveChange<'a> {
     /// Adds or changes a rule. The age zero removes it. Without `may_delete`, the leader refuses a shorter age.
     Keep { pattern: &'a str, age_ns: u64, may_delete: bool },
-    /// Erases the matching events that the log has by now. The selector is that of an erasure, as two numbers.
+    /// Erases the matching events that the log has by now. `selector` is [`ErasureHash::selector`] as two numbers, the low half first.
     Erase { topic_crc: u32, selector: [u64; 2] },
     /// Gives up the events that no member has.
     AcceptLoss {},

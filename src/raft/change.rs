@@ -8,8 +8,11 @@
 //! Two consecutive memberships differ by at most one voter, so their quorums share a node. A change waits until the last
 //! one is committed, and until an entry of the leader's own term is (Ongaro 2015; PITFALLS 30, 32).
 //!
-//! A candidate counts votes by its own membership. A node votes even if its own membership names neither of them
-//! (PITFALLS 33), but not if that names another incarnation of the node itself.
+//! A candidate counts votes by its own membership. A node votes even if its own membership lacks the candidate or the node itself
+//! (PITFALLS 33), but not if that membership names another incarnation of the node itself.
+//!
+//! This file changes the membership in the core, and with it the node's role, its timers and the leader's list of peers. A change can
+//! also advance the commit index. The caller writes the configuration entry.
 
 use super::membership::{Membership, MembershipLog};
 use super::message::Message;

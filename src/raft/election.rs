@@ -10,6 +10,8 @@
 //! A node that is cut off would raise its term at each timeout, and depose a working leader when it returns. So it first asks for
 //! pre-votes, which change no term. This file changes the role, the term, the vote and the count of votes. `pre_vote.rs` decides
 //! when pre-votes are requested.
+//!
+//! It writes and sends nothing itself: the caller takes the hard state, the messages and the timer requests from `Raft::ready`.
 
 use super::hard_state::HardState;
 use super::message::Message;
@@ -100,7 +102,8 @@ impl Raft {
         } else if term > own && is_leader_suspected && last < self.last_id() {
             self.skip_pre_vote_wait();
         } else if term > own && self.leading.is_none() && !is_leader_suspected && self.could_vote_for(last) {
-            // Only the live leader is in the way. If it turns out to be down, `suspect_leader` answers this request again.
+            // The only reason to refuse is that the leader seems alive. If it turns out to be down, `suspect_leader` answers this
+            // request again.
             self.refused_pre_vote = Some(PreVoteRequest { from, term, last });
         }
         let term = if granted { term } else { own };

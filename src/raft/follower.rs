@@ -15,6 +15,9 @@
 //! The end of a follower's log may come from an earlier leader. So the follower commits and acknowledges only up to `matched`,
 //! the last index that it has compared with this term's leader. This file changes the terms of the log, `matched` and the commit
 //! index. The caller stores the entries, as the [`LogOp`]s say.
+//!
+//! A message from a leader can also change this node's term, role and timers. A truncation or a checkpoint can change its membership,
+//! and stable entries can clear its unconfirmed tail.
 
 use super::membership::MembershipLog;
 use super::message::{AppendOutcome, Message};

@@ -13,12 +13,12 @@ pub struct HardState {
     /// Latest term that this node has seen. It never falls.
     pub term: Term,
     pub voted_for: Option<NodeId>,
-    /// The [unconfirmed tail](super::unconfirmed_tail), until it is settled.
+    /// The [unconfirmed tail](super::unconfirmed_tail): the last entry that this node may have acknowledged and lost.
     pub unconfirmed_tail: Option<EntryId>,
 }
 
 impl HardState {
-    /// Whether another node than `own` has begun this term, and this term is later than `after`.
+    /// Whether the term is later than `after`, and the node `own` has not voted for itself in it. Then `own` has not led this term.
     pub fn has_other_leader(&self, own: NodeId, after: Term) -> bool {
         self.term > after && self.voted_for != Some(own)
     }

@@ -5,6 +5,9 @@
 //!
 //! This file changes the [`Progress`] of the peers, and decides what is committed. A leader that is cut off never receives a
 //! higher term, so it steps down by itself when no quorum answers (*check-quorum*).
+//!
+//! A *round* is one numbered heartbeat to all peers. A *probe* is an empty append that tests where a peer's log agrees with the
+//! leader's. A peer's *window* limits its entries and bytes in flight.
 
 use super::message::{AppendOutcome, Message};
 use super::node::Raft;
@@ -181,8 +184,8 @@ impl Raft {
         LogIndex(stable.reached_by_majority())
     }
 
-    /// Whether anybody waits for the next entries to become stable here. On a leader, that can be after others have stored
-    /// them.
+    /// Whether progress waits for this node's disk. On a follower, it always does. On a leader, it does if the own disk is behind the
+    /// commit index, or would complete a quorum.
     pub fn awaits_own_disk(&self) -> bool {
         self.leading.as_ref().is_none_or(|leading| {
             self.stable < self.commit || self.stable_on_quorum(leading, self.log.last_index()) > self.commit

@@ -53,8 +53,8 @@ impl Membership {
         Ok(Self { voters, learners, standbys: Vec::new(), replaced: None, is_waiting_for_voters: false })
     }
 
-    /// The same members, of which these learners are standby nodes. The next change can't make a standby node a voter, so it
-    /// has no say about an unconfirmed tail.
+    /// The same members, of which these learners are standby nodes. The next change can't make a standby node a voter, so a
+    /// recovering node doesn't ask it about an unconfirmed tail.
     ///
     /// # Panics
     /// If a standby node is no learner.
@@ -71,7 +71,7 @@ impl Membership {
 
     /// The same members, for a node that does not know all voters: the log does not name their incarnations, and the node
     /// has not contacted them all. It does not campaign, and votes only for candidates whose log goes beyond this
-    /// membership's entry, because that names them. Otherwise two reformatted nodes could elect each other.
+    /// membership's entry, because such a log names the incarnations. Otherwise two reformatted nodes could elect each other.
     pub fn waiting_for_voters(self) -> Self {
         Self { is_waiting_for_voters: true, ..self }
     }

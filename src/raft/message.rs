@@ -45,7 +45,7 @@ pub enum Message {
     },
     /// Reply to [`Message::Append`]. Also sent whenever the stable index rises.
     AppendReply { term: Term, outcome: AppendOutcome },
-    /// Shows that the leader is alive. The number serves check-quorum and reads.
+    /// Shows that the leader is alive. Replies repeat `round`, so the leader knows which heartbeat a quorum has answered.
     Heartbeat {
         term: Term,
         /// The leader's commit index, clamped to what this peer is known to have.
@@ -99,8 +99,8 @@ pub enum AppendOutcome {
     },
 }
 
-/// Number of slots. Only the newest message of each slot is kept for a peer. A refusal never replaces a grant, and a
-/// rejection never replaces an acknowledgement.
+/// Number of slots in the outbox. A slot is a kind of message. Only the newest message of each slot is kept for a peer. A refusal
+/// never replaces a grant, and a rejection never replaces an acknowledgement.
 pub(super) const MESSAGE_SLOTS: u8 = 14;
 
 fn is_in_range(index: LogIndex) -> bool {

@@ -42,8 +42,9 @@
 //! term. Entries of an older term are never committed by counting replicas. Learners neither vote nor campaign. If a
 //! message proves that another node has broken such a property, this node panics and names the property.
 //!
-//! 'Rule n' in a comment is a rule of `docs/CODE_STRUCTURE.md`. 'Raft paper' is Ongaro and Ousterhout, 'In Search of an
-//! Understandable Consensus Algorithm'. 'Raft thesis' is Ongaro, 'Consensus: Bridging Theory and Practice'.
+//! 'Rule n' in a comment is in `docs/CODE_STRUCTURE.md`, and 'PITFALLS n' in `docs/PITFALLS.md`. 'Raft paper' is Ongaro and
+//! Ousterhout, 'In Search of an Understandable Consensus Algorithm'. 'Raft thesis' is Ongaro, 'Consensus: Bridging Theory and
+//! Practice'.
 
 mod change;
 mod election;

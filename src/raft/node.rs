@@ -67,7 +67,7 @@ pub struct Raft {
     pub(super) acknowledged: LogIndex,
     pub(super) tally: Tally,
     pub(super) pre_vote_campaign: PreVoteCampaign,
-    /// The nodes that this node has already deferred to in this term, since the last message from a leader.
+    /// The nodes that this node has already given time to win an election in this term, since the last message from a leader.
     pub(super) deferred_to: Vec<NodeId>,
     /// The newest pre-vote request that was refused only because a leader was alive.
     pub(super) refused_pre_vote: Option<PreVoteRequest>,
@@ -87,9 +87,9 @@ pub struct Raft {
 impl Raft {
     /// Restores a node. It does nothing before [`Raft::start`].
     ///
-    /// Entries may reach the disk before their term does, so the term is raised to that of the last entry. An
-    /// unconfirmed tail is cleared if the log reaches it. A single voter clears it too, unless it is unknown: only an
-    /// operator may give that up.
+    /// Entries may reach the disk before their term does, so the term is raised to that of the last entry. An unconfirmed tail is
+    /// cleared if the log reaches it. A single voter clears it too, unless the node doesn't know which entries it lost: only an
+    /// operator may accept that loss.
     ///
     /// # Panics
     /// If a limit of `config` is zero.

@@ -19,7 +19,7 @@ struct Held {
     message: Message,
 }
 
-/// Ignores the version for the same reason as [`HardStateCell`](super::hard_state::HardStateCell).
+/// Ignores the version, so that the model checker treats equivalent states as equal.
 impl Hash for Held {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (self.to, &self.message).hash(hasher);

@@ -10,6 +10,9 @@
 //! node that asks grants a pre-vote only to a node with priority. That one has a longer log, or an equal log and a
 //! lower id. This order applies only to the first attempts, and a node defers to another only once. Otherwise a node
 //! that cannot win, because it receives no messages, could block the others forever (PITFALLS 10c).
+//!
+//! This file changes the role, the known leader, the campaign's counters and the timers, and queues messages. It changes neither the
+//! term nor the vote. A *round* is one period of the timer `PreVoteRetry`.
 
 use super::message::Message;
 use super::node::Raft;
@@ -28,9 +31,9 @@ const STAGGER_ROUNDS: u8 = 2;
 const DEFER_ROUNDS: u8 = 12;
 
 impl Raft {
-    /// Reports that the process of `peer` is certainly down: it closed its connections and refuses a new one. If
-    /// `peer` is the leader, this node grants pre-votes from now on, and asks for them after a delay that depends on
-    /// its rank.
+    /// Reports that the process of `peer` is certainly down: it closed its connections and refuses a new one. If `peer` is the
+    /// leader, this node grants pre-votes from now on, and asks for them after a delay that grows with the number of remaining voters
+    /// with lower ids.
     pub fn suspect_leader(&mut self, peer: NodeId) {
         if self.role != Role::Follower || self.leader != Some(peer) {
             return;

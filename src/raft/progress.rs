@@ -36,7 +36,8 @@ struct InFlight {
     bytes: u64,
 }
 
-/// The state when `round` was the newest heartbeat round. A reply to a later round shows what has happened since.
+/// A *mark* records the peer's progress when `round` was the newest heartbeat round. A reply to a later round shows what has happened
+/// since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 struct Mark {
     round: u64,
@@ -239,7 +240,7 @@ impl Progress {
         if round <= self.mark.round {
             return true;
         }
-        // This heartbeat was sent after the mark was set. A peer that knows less than at the mark has restarted. If
+        // This heartbeat was sent after the mark was set. A peer with a lower `matched` than at the mark has restarted. If
         // none of the entries in flight at the mark has arrived, they are lost. Safety does not depend on this guess.
         let has_restarted = matched < self.mark.matched;
         let has_lost_entries = matched <= self.mark.matched && matched < self.mark.sent_last;

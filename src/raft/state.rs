@@ -1,4 +1,6 @@
 //! The parts of a node's state that only some roles use.
+//!
+//! These are plain data inside `Raft`. The files for elections, replication, reads, transfers and the unconfirmed tail change them.
 
 use std::hash::{Hash, Hasher};
 
@@ -13,7 +15,7 @@ pub(super) struct Tally {
     pub own_version: u64,
 }
 
-/// Ignores the version for the same reason as [`HardStateCell`](super::hard_state::HardStateCell).
+/// Ignores the version, so that the model checker treats equivalent states as equal.
 impl Hash for Tally {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.granted.hash(hasher);

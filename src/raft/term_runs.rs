@@ -1,5 +1,7 @@
 //! The part of a log that Raft needs: the term of each index. Terms change only at elections, so the log is stored as
 //! runs of equal terms. A billion entries written under a hundred leaders need a hundred pairs.
+//!
+//! Appending, truncating and trimming change only this list in memory, and no file.
 
 use crate::base::ids::{EntryId, LogIndex, Term};
 
@@ -111,7 +113,7 @@ impl TermRuns {
         self.last_index
     }
 
-    /// Whether the log has this entry, or starts after it.
+    /// Whether the log has this entry, or starts directly after it.
     pub fn contains(&self, id: EntryId) -> bool {
         self.term_at(id.index) == Some(id.term)
     }

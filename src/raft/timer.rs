@@ -1,4 +1,6 @@
 //! Timers. The core has no clock: it requests timers, and the layer around it reports when they expire.
+//!
+//! Only the last request for each kind of timer is kept, until `Raft::ready` takes it.
 
 /// The kinds of timers. At most one of each kind runs.
 ///

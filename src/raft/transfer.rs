@@ -3,6 +3,9 @@
 //! The leader stops taking proposals. Once all entries are committed, and stable at the target, it sends
 //! `TimeoutNow`, and the target campaigns at once. So each client still gets its answers. If the `Transfer` timer
 //! expires first, the leader gives up and accepts proposals again.
+//!
+//! Without a transfer, the followers would first have to notice that the leader is gone. This file changes the transfer in progress,
+//! its timer and the flag `disk_stalled`. With a stalled disk, the leader steps down at once.
 
 use super::message::Message;
 use super::node::Raft;

@@ -1,6 +1,7 @@
-//! The unconfirmed tail (rule 11): the last entry above the durable watermark that has a valid header but damaged
-//! bytes. This node may have acknowledged it. Until that is settled, the node votes only for candidates whose logs
-//! reach at least as far, and does not campaign. The tail is part of the hard state, so it survives restarts.
+//! The unconfirmed tail (rule 11): the last entry above the durable watermark that has a valid header but damaged bytes. This node
+//! may have acknowledged it. Until that is settled, the node votes only for candidates whose logs reach at least as far, and does not
+//! campaign. The tail is part of the hard state, so it survives restarts. This file lowers or clears the tail, and can adopt a higher
+//! term. It changes no entry.
 //!
 //! # How it is settled
 //!
@@ -137,7 +138,7 @@ impl Raft {
     }
 
     /// Number of replies that settle the tail. With plain learners, all witnesses must reply: the lost entries may
-    /// contain a promotion and entries that the promoted node helped to commit. Without them, two lost promotions are not
+    /// contain a promotion and entries that the promoted node helped to commit. Without plain learners, two lost promotions are not
     /// covered, nor a lost change of an even number of voters.
     fn tail_replies_needed(&self) -> usize {
         let membership = self.memberships.newest();

@@ -1,14 +1,16 @@
 //! The places where the times of events go backward.
 //!
-//! A search by time assumes that the times in the log don't decrease. They do if a leader's clock was ahead and was corrected, or if
-//! it was behind. Nobody can tell afterwards which of the two times was right. So the cluster remembers each step back, and a reader
-//! whose start or end lies within one gets a warning.
+//! A search by time assumes that the times in the log don't decrease. They do decrease if a leader's clock was ahead and was
+//! corrected, or if it was behind. Nobody can tell afterwards which of the two times was right. So the cluster remembers each step
+//! back, and a reader whose start or end lies within one gets a warning.
+//!
+//! The steps are in memory, beside the producers' table, and checkpoints store them. Only applied entries add steps.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::Offset;
 use crate::base::layout::{LayoutError, layout};
 
-/// A further step is joined with another one. Readers then get more warnings than needed, but never fewer.
+/// Beyond this number, the two oldest steps are merged. Readers then get more warnings than needed, but never fewer.
 const STEPS_MAX: usize = 32;
 
 layout! {
@@ -42,7 +44,7 @@ impl ClockStep {
 #[derive(Clone, Copy, Debug)]
 pub struct StepQuestion {
     pub unix_ns: u64,
-    /// No right clock has reached a later time than this yet.
+    /// A later time than this is still in the future, so it comes from a wrong clock.
     pub future_ns: u64,
     /// The first event in the archive or the log.
     pub first_stored: Offset,

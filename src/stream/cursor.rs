@@ -1,4 +1,6 @@
 //! The position and the filter of a subscriber. They decide which entries and events it gets next.
+//!
+//! Matching changes nothing. The caller moves the position with [`Cursor::advance_to`].
 
 use crate::base::ids::Offset;
 use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventView, Events, KEY_ATTRIBUTE};
@@ -13,7 +15,7 @@ use super::topics::TopicFilter;
 pub struct Cursor {
     next_offset: Offset,
     filter: TopicFilter,
-    /// If it is not empty, the attribute `key` of a matching event begins with it.
+    /// The attribute `key` of a matching event begins with this prefix. Empty: the key doesn't matter.
     key_prefix: Box<[u8]>,
 }
 

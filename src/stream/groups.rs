@@ -2,6 +2,9 @@
 //!
 //! A *run* is a series of events with consecutive sequences and offsets. With runs, the table and the overlay are updated once
 //! for each producer in a batch, and not for each event. This file changes neither of them.
+//!
+//! The *overlay* has the leader's uncommitted changes to the producers' table. A *slot* is a producer's index in the batch's list of
+//! producers.
 
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::limits::BATCH_EVENTS_MAX;
@@ -80,7 +83,7 @@ impl<'a> Groups<'a> {
     }
 }
 
-/// The last position that the events of each slot contain. Zero: none. It counts only for consumers.
+/// For each slot, the last consumer position (attribute `tercet.position`) in its events. Zero: none. Only consumers use the value.
 pub(super) fn last_positions(events: &EventsView<'_>) -> [Offset; BATCH_EVENTS_MAX] {
     let mut positions = [Offset::ZERO; BATCH_EVENTS_MAX];
     for (_, event) in events {

@@ -4,10 +4,10 @@
 //! limited, so old ids must be forgotten, and every node must forget the same ones. With a single queue, one large import would
 //! push out the ids of all other producers.
 //!
-//! So [`IdTable`] links the rows of each producer into a chain. A full table forgets its oldest row, unless the adding producer
-//! has reached its own limit: that producer loses its own oldest row. A *place* is the position of a row in the vector of all
-//! rows. Only applied entries add and forget ids. The leader keeps uncommitted ids in [`PendingIds`], and drops them with its
-//! leadership.
+//! So [`IdTable`] has one *row* for each id, and links the rows of each producer into a chain. A full table forgets its oldest row,
+//! unless the adding producer has reached its own limit: that producer loses its own oldest row. A *place* is the position of a row
+//! in the vector of all rows. Only applied entries add and forget ids. The leader keeps uncommitted ids in [`PendingIds`], and drops
+//! them with its leadership.
 //!
 //! Encoding all rows at once would pause the node, so a checkpoint visits them in steps. Meanwhile, the places of forgotten rows
 //! are not used again.
@@ -30,7 +30,7 @@ use crate::entry::{EventsView, TopicAndId, raw_events};
 /// Stands for a topic and an id. Nobody can find another id with the same key.
 pub type IdKey = [u8; 16];
 
-/// A topic contains no zero, so no other pair has the same bytes.
+/// Hashes the topic, a zero byte and the id. A topic contains no zero byte, so different pairs give different inputs.
 pub fn id_key(TopicAndId { topic, id }: TopicAndId<'_>) -> IdKey {
     // `chain_update` and `finalize` copy the hasher, which is slow.
     let mut hasher = Sha256::new();
@@ -57,7 +57,7 @@ impl IdRow {
         Original { offset: self.offset, producer: self.producer, sequence: self.sequence }
     }
 
-    /// The offset decides the other fields.
+    /// Covers only the key and the offset, because the offset determines the other fields.
     fn checksum(&self) -> u64 {
         fold64(u128::from_le_bytes(self.key) as u64, self.offset.0)
     }
@@ -214,11 +214,11 @@ pub(super) struct IdTable {
     index: Index<SHARDS>,
     /// The rows that a checkpoint has yet to take, the last producer first.
     unvisited: Vec<Chain>,
-    /// The places of the rows that were forgotten during that checkpoint. It may still read them.
+    /// The places of the rows that were forgotten during that checkpoint. The checkpoint may still read these rows.
     held_back: Vec<u32>,
     /// The XOR of the checksums of all rows.
     checksum: u64,
-    /// When the newest id was stored that this process has forgotten.
+    /// The log time of the newest id that this process has removed from the table.
     forgotten_ns: Option<u64>,
     /// The table has forgotten no id since the cluster began. Only known from `IDS_MAX_SINCE` on.
     pub(super) is_complete: bool,
@@ -383,7 +383,7 @@ struct PendingId {
     row: IdRow,
 }
 
-/// The ids of the leader's staged and uncommitted events.
+/// The ids of the leader's uncommitted events, including those in the open batch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingIds {
     /// In the order of the log, with their entries.

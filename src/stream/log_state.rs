@@ -2,6 +2,9 @@
 //!
 //! Limits and features come from configuration entries, and time comes from the entries' headers. Local settings or a local clock
 //! would make nodes expire different producers at the same entry.
+//!
+//! There are two copies: one in the producers' table, and one in the *overlay*, which has the leader's uncommitted changes. A method
+//! changes only its own copy. It says which producers have expired, but removes none.
 
 use super::ids::IdLimits;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
@@ -29,7 +32,7 @@ layout! {
 }
 
 impl TablesRow {
-    /// The last part of a state makes it valid, unless a newer one is valid already.
+    /// Records the snapshot that ends with the part `last`, if it belongs to the tables and is newer than the recorded snapshot.
     pub(super) fn complete_state(&mut self, last: &StatePart) {
         let StatePart { id, next_index, next_offset, first_part, position: bytes, .. } = *last;
         if id == self.id && self.next_index < next_index {
@@ -132,13 +135,15 @@ impl LogState {
         }
     }
 
-    /// Whether this is the producer of the leader's own events. It has no row, because nobody repeats its events.
+    /// Whether this is the producer of the leader's own events. The producers' table doesn't have this producer, because nobody
+    /// retries its events.
     pub(super) fn is_timers_producer(&self, id: ProducerId) -> bool {
         self.tables.is_some_and(|tables| tables.id == id)
     }
 
     pub(super) const fn id_limits(&self) -> IdLimits {
         match (self.ids_max, self.names_max as usize) {
+            // With `ids_max`, one producer can keep that many ids, and half as many rows again remain for the other producers.
             (Some(max), _) => IdLimits { rows_max: max as usize * 3 / 2, own_max: max as usize },
             (None, max) => IdLimits { rows_max: max, own_max: max.div_ceil(2) },
         }

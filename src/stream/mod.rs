@@ -12,7 +12,7 @@
 //!   committed state. The *overlay* contains the changes by entries that the leader has appended but not committed.
 //! - A consumer is a producer with a position, which moves together with its events. The position of a service moves with its
 //!   saved state.
-//! - Beside the producers stand the ids of recent events, in the table and in the overlay.
+//! - The table and the overlay also have the ids of recent events.
 //! - [`ClockSteps`] has the places where the times of events go backward.
 //! - [`TermStarts`] has the places where the latest terms begin.
 //! - [`TopicFilter`] selects topics for a subscriber.

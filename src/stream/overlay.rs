@@ -6,6 +6,10 @@
 //! steps down drops the whole overlay, and has nothing to undo.
 //!
 //! An event is *staged* while it is in the batch that is being filled. This file only reads the table.
+//!
+//! A *run* is a series of events with consecutive sequences and offsets. A *skip* is a sequence whose event is not stored, for
+//! example because its id is a duplicate. An `advance` entry *uses up* that sequence, so that the publisher can continue with the
+//! next one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -56,7 +60,7 @@ pub(super) struct Pending {
     next_sequence: Sequence,
     /// Staged events, which follow the appended ones.
     staged_count: u64,
-    /// Sequences after those, which the next `advance` entry uses up.
+    /// The number of sequences after the staged events, which the next `advance` entry uses up.
     pub(super) staged_skips: u64,
     pub(super) last_active_ns: u64,
     /// Also true for a service.
@@ -196,6 +200,7 @@ impl Overlay {
         let pending = self.get_or_insert(id, committed);
         let epoch = pending.epoch;
         let first_sequence = pending.next_sequence;
+        // The offset zero means that these sequences have no events.
         let run = Run { first_sequence, first_offset: Offset::ZERO, count: next.since(first_sequence) };
         pending.staged_skips = 0;
         self.advance(id, epoch, std::iter::once(run), at, committed);

@@ -6,6 +6,9 @@
 //! Each entry can expire producers, and nodes report a checksum of the table. A pass over all producers would be too slow for
 //! both. So sorted indexes answer such questions, and the checksum is the XOR of one hash for each producer. Every change of a
 //! producer must update both the indexes and the checksum.
+//!
+//! To *open* a name is to apply an `open_producer` entry: it creates the producer, or increases its epoch. A *run* maps consecutive
+//! sequences to their offsets. This file changes only the table in memory; `state.rs` encodes it for checkpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -58,7 +61,7 @@ layout! {
 pub struct ConsumerState {
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
     pub position: Offset,
-    /// How often that event was started, as far as it was stored.
+    /// The stored number of attempts to handle the event at `position`.
     pub attempts: u32,
     /// The consumer was reset since it was last opened.
     pub is_reset: bool,
@@ -111,7 +114,7 @@ pub(super) struct Producer {
     pub(super) next_sequence: Sequence,
     /// The offsets of the newest events.
     pub(super) runs: Runs,
-    /// The log time of the last event or open.
+    /// The log time of the last entry that changed this producer.
     pub(super) last_active_ns: u64,
     /// The name was random and will not be used again. It can be deleted after it has expired.
     pub(super) is_anonymous: bool,
@@ -161,7 +164,7 @@ impl Producer {
         self.consumer.map(|consumer| consumer.position)
     }
 
-    /// The attempts of a consumer that has started its event more than once.
+    /// The number of attempts, if this is a consumer that has tried its current event more than once.
     fn retry_attempts(&self) -> Option<u32> {
         self.consumer.map(|consumer| consumer.attempts).filter(|attempts| *attempts > 1)
     }
@@ -220,7 +223,7 @@ pub(super) struct ByPosition {
     pub id: ProducerId,
 }
 
-/// Orders consumers by how often they have started their event.
+/// Orders consumers by the number of attempts at their current event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 struct ByAttempts {
     attempts: u32,
@@ -407,6 +410,7 @@ impl ProducerTable {
     }
 
     /// Adds the runs of an applied entry to a producer. `position` returns the position in its last event.
+    /// A consumer moves to that position, with zero attempts.
     ///
     /// # Errors
     /// The producer is unknown, expired or fenced, or a sequence is missing or duplicated. The producer is unchanged.
@@ -464,7 +468,7 @@ impl ProducerTable {
             Some(consumer) => consumer.advance(to.position, to.attempts),
             None if to.position.0 <= producer.next_sequence.0 => {}
             None => {
-                // Only sequences after the start of a run are known to be used up.
+                // Skipped sequences are recognized only from the first run on, so add an empty run. Its offset is a placeholder.
                 if marks_start && producer.runs.len() == 0 {
                     producer.runs.push(Run {
                         first_sequence: producer.next_sequence,
@@ -478,7 +482,7 @@ impl ProducerTable {
         Ok(())
     }
 
-    /// The last part of a state makes it valid, unless a newer one is valid already.
+    /// Records the snapshot of the service or the tables that ends with the part `last`, if it is newer than the recorded snapshot.
     pub(super) fn complete_state(&mut self, last: &StatePart, now_ns: u64) {
         self.log_state.tables.iter_mut().for_each(|tables| tables.complete_state(last));
         let saved = self.get(last.id).and_then(Producer::saved_state);
@@ -634,7 +638,7 @@ impl ProducerTable {
 }
 
 impl ProducerTable {
-    /// The consumers that have started their event more than once, those with the most attempts first.
+    /// The consumers that have tried their current event more than once, those with the most attempts first.
     pub(super) fn retrying(&self) -> impl Iterator<Item = ProducerId> {
         self.retrying.iter().rev().map(|consumer| consumer.id)
     }

@@ -37,8 +37,8 @@ impl Run {
     }
 }
 
-/// The newest [`PRODUCER_RUNS_MAX`] runs, oldest first. Adjacent runs are merged. Sequences between two runs were
-/// used up by duplicates of ids.
+/// The newest [`PRODUCER_RUNS_MAX`] runs, oldest first. Adjacent runs are merged. Sequences between two runs have no stored events,
+/// for example because their ids were duplicates.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Runs {
     runs: VecDeque<Run>,
@@ -75,7 +75,7 @@ impl Runs {
         self.runs.get(at)?.offset_of(sequence)
     }
 
-    /// Whether the runs would contain this sequence, if an event had it.
+    /// Whether the sequence is at or after the start of the oldest run. If so, and no run contains it, it has no stored event.
     pub(super) fn cover(&self, sequence: Sequence) -> bool {
         self.runs.front().is_some_and(|oldest| oldest.first_sequence <= sequence)
     }

@@ -6,6 +6,9 @@
 //!
 //! The limits of names and ids, and the cluster version, are not part of these bytes. They come from the configuration in the
 //! same checkpoint.
+//!
+//! This file writes only to the caller's buffer. Encoding changes no producer and no id: `begin_state` and `continue_state` take
+//! `&mut self` to track which ids are still to be encoded.
 
 use thiserror::Error;
 
@@ -112,13 +115,13 @@ impl From<ShortInput> for StateError {
 }
 
 impl Producers {
-    /// Appends the encoded table to `out`, without the overlay.
+    /// Appends the encoded table to `out`, without the leader's uncommitted changes.
     pub fn encode_state(&self, out: &mut Vec<u8>) {
         self.encode_producers(out);
         self.table().ids.iter().for_each(|row| out.put(&row.encode()));
     }
 
-    /// The same, but [`Self::continue_state`] appends the ids. Entries may be applied meanwhile. Returns the bytes of the ids.
+    /// The same, but [`Self::continue_state`] appends the ids. Entries may be applied meanwhile. Returns the size that the ids will have.
     pub fn begin_state(&mut self, out: &mut Vec<u8>) -> usize {
         self.encode_producers(out);
         self.ids_mut().begin_visit();
@@ -249,6 +252,7 @@ fn decode_ids(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Result<
             _ => return Err(StateError::OutOfRange("the flag of the ids")),
         };
         // The limit may have been higher.
+        // The table shrinks only in steps, so accept as many rows as the highest limit allows.
         rows_max = rows_max.max(IDS_MAX as usize * 3 / 2);
     }
     let mut last = (ProducerId(0), Offset::ZERO);
@@ -281,7 +285,8 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
     let ProducerRow { id, epoch, name_bytes, run_count, flags, next_sequence, last_active_ns } =
         ProducerRow::parse(reader)?;
     let is_expired = flags & FLAG_EXPIRED != 0;
-    // A consumer is neither anonymous nor expired.
+    // A publisher can have only the two lowest flags: anonymous and expired. A consumer can have only reset, filter and passing
+    // besides its own flag. A service has exactly the flags consumer and service.
     let is_consumer = flags & !(FLAG_RESET | FLAG_FILTER | FLAG_PASSING) == FLAG_CONSUMER;
     let is_valid =
         flags <= FLAG_ANONYMOUS | FLAG_EXPIRED || is_consumer || flags == FLAG_CONSUMER | FLAG_SERVICE;
@@ -321,7 +326,7 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
 }
 
 /// Decodes and checks the runs of a producer. Without ids, their sequences must be contiguous and end at `next_sequence`.
-/// Adjacent runs are always merged. If expired names are kept, there can be no runs.
+/// Adjacent runs are always merged. If expired names are kept, a producer with events may have no runs.
 fn decode_runs(
     reader: &mut ByteReader<'_>,
     count: usize,

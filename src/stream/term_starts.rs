@@ -3,13 +3,15 @@
 //! A cluster that starts from an older copy keeps its id, and uses indexes and terms again. The chain value of an entry shows that,
 //! but only until retention deletes the entry. Two histories can part only where a term begins, because one leader writes all entries
 //! of a term. So the state remembers these places, and the update of a backup compares them.
+//!
+//! The list is in memory, beside the producers' table, and checkpoints store it. Only applied entries change it.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{LogIndex, Term};
 use crate::base::layout::{LayoutError, layout};
 use crate::entry::EntryHeader;
 
-/// A further term replaces the oldest one.
+/// Beyond this number of terms, the oldest term is dropped.
 const TERMS_MAX: usize = u8::MAX as usize;
 
 layout! {

@@ -73,7 +73,7 @@ impl TopicFilter {
         if let Self::Any(list) = self { list } else { std::slice::from_ref(self) }
     }
 
-    /// For the tables of timers: the filter of their topics. Otherwise this one.
+    /// Removes the prefix of the tables of timers from a single filter: `tercet.later.orders` becomes `orders`.
     pub fn without_later(&self) -> Self {
         match self {
             Self::Exact(topic) => Self::Exact(strip_later(topic).into()),
@@ -102,7 +102,7 @@ impl TopicFilter {
         }
     }
 
-    /// Not inlined, so that the usual single filter is.
+    /// This is a separate, cold function, so that `matches` can be inlined for the usual single filter.
     #[cold]
     #[inline(never)]
     fn matches_any(list: &[Self], topic: &str) -> bool {

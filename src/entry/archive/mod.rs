@@ -8,6 +8,10 @@
 //! and also higher limits. Clients of release 0.4 get the rules without a history.
 //!
 //! This module encodes, changes and queries the rules as a value. It touches no file.
+//!
+//! An *erasure* removes the events of a topic, a key or an offset. A *stop* is the removal of a rule. A *lost span* is a range of
+//! offsets that no node has, and that an operator has *given up*. A rule's `raised` is the version that last increased its first
+//! offset.
 
 mod rule;
 mod span;
@@ -67,7 +71,7 @@ layout! {
     }
 }
 
-/// A rule that was removed, with its events. Only readers of its topics must notice that.
+/// A rule that was removed, with its events. The pattern is recorded, so that readers of other topics get no error.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Stop {
     pub pattern: String,
@@ -97,7 +101,7 @@ pub struct ArchiveRules {
     pub stops: Vec<Stop>,
 }
 
-/// The parts of a filter, as in a request.
+/// Splits a filter at its spaces. An empty filter means all topics.
 fn split_filter(filter: &str) -> impl Iterator<Item = &str> {
     filter.split(' ').map(|part| if part.is_empty() { "*" } else { part })
 }
@@ -160,7 +164,7 @@ impl ArchiveRules {
         self.first_offset_of(|rule| rule.keeping.since > written)
     }
 
-    /// Without a history, the last change may have deleted anything.
+    /// The history. If the rules have none, this assumes that their last change has deleted events of any topic.
     pub fn history_or_worst_case(&self) -> History {
         let index = self.index;
         let worst_case = History {
@@ -178,7 +182,7 @@ impl ArchiveRules {
         self.history.is_some_and(|history| history.shortened > index)
     }
 
-    /// Forgets the losses that concern no event any more. The log begins at `log_start`.
+    /// Removes the lost spans that end before all events that the rules or the log keep. The log begins at `log_start`.
     pub fn drop_obsolete_losses(&mut self, log_start: Offset) {
         let first = self.first_offset().min(log_start);
         self.lost.retain(|lost| lost.next > first);
@@ -217,7 +221,7 @@ impl ArchiveRules {
         has_space && self.erasures.len() <= ERASURES_MAX && self.lost.len() <= LOST_SPANS_MAX
     }
 
-    /// The rules as a client of release 0.4 can decode them. They can promise fewer events than these, but never more.
+    /// The rules as a client of release 0.4 can decode them. The result can promise fewer kept events than `self`, but never more.
     pub fn without_history(&self) -> Self {
         let mut released = Self { history: None, stops: Vec::new(), ..self.clone() };
         released.rules.retain(|rule| is_keep_pattern(&rule.pattern));

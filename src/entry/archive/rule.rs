@@ -3,6 +3,8 @@
 //! A rule is complete only from its first offset on. So a wider rule that is added later can't simply begin where a narrow one does:
 //! it lacks the other topics there. When the narrow rule is stopped, it stays as a *remnant* instead. A remnant has no age of its own,
 //! so its events stay for as long as the rules that cover it say.
+//!
+//! This file only compares patterns, and changes no rule. The *age* of a rule is how long its events are kept.
 
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::layout::layout;
@@ -13,7 +15,7 @@ use crate::entry::row_time::matches_prefix;
 pub const FOREVER_NS: u64 = u64::MAX;
 /// The age of a remnant. The longest age of the covering rules applies, also in release 0.4.
 pub const REMNANT_NS: u64 = 1;
-/// The only pattern of users that names the end of topics.
+/// The only pattern with a suffix that users may set.
 pub const DEAD_LETTERS_PATTERN: &str = "*.dead-letter";
 
 layout! {
@@ -34,7 +36,7 @@ pub struct KeepRule {
     /// A topic, a prefix that ends in `*`, or [`DEAD_LETTERS_PATTERN`]. A remnant can also have a prefix before that pattern.
     pub pattern: String,
     pub keeping: Keeping,
-    /// The index of the rules that have last raised its first offset. Zero in rules without a history.
+    /// The index of the configuration entry that last increased `keeping.first_offset`. Zero in rules without a history.
     pub raised: LogIndex,
 }
 

@@ -4,6 +4,9 @@
 //! stands for 'earliest': from the first stored event on, others are missing; after the last missing one, stored events are skipped.
 //! A reader therefore starts at the first stored event, and carries a [`Passing`]. That lets it pass exactly what was missing when it
 //! began. An event that goes missing later is an error, as for any reader.
+//!
+//! This file only reads the rules, and opens no archive file. A span is *given up* when no node has it and an operator accepts the
+//! loss. Indexes here are versions of the rules: the index of the entry that changed them.
 
 use super::rule::have_common_topic;
 use super::{ArchiveRules, KeepRule, NEVER, Span, split_filter};
@@ -38,7 +41,7 @@ impl Passing {
 pub struct Stored {
     /// No earlier event is stored.
     pub first: Offset,
-    /// A reader that starts there needs this. `NONE`: no later event is missing.
+    /// The missing events that a reader must pass if it starts at `first`. `NONE`: no later event is missing.
     pub passing: Passing,
     /// The spans that are given up, and that may have had such events.
     pub lost: Vec<Span>,
@@ -56,6 +59,7 @@ impl ArchiveRules {
 
     /// Whether an erasure can match an event of this topic at this offset or later.
     pub fn may_erase_from(&self, topic: &str, offset: Offset) -> bool {
+        // Old erasures may have been dropped from the list. Their topics are unknown, so they can match any early event.
         let has_forgotten = self.history_or_worst_case().forgotten > LogIndex::ZERO;
         if has_forgotten && self.erasures.first().is_none_or(|oldest| offset < oldest.before) {
             return true;
@@ -77,6 +81,7 @@ impl ArchiveRules {
         let lost = self.lost.iter().map(|lost| lost.clip(archived)).filter(|lost| !lost.is_empty());
         let intact = archived.without(self.lost.iter().copied());
         let first = intact.first().map_or(log_start.max(offset), |part| part.first);
+        // The offset zero asks for the earliest start after which no event of the filter is missing.
         let complete_from = self.find_start(filter, Offset::ZERO).min(log_start);
         let passing = match first < complete_from {
             true => Passing { before: complete_from, rules_index: self.index },
@@ -99,6 +104,7 @@ impl ArchiveRules {
         let affects_reader = |pattern: &str| {
             split_filter(filter).filter(is_exposed).any(|part| have_common_topic(pattern, part))
         };
+        // After the reader began, a rule's first offset has moved beyond `offset`, and no wider rule keeps these events.
         let has_overtaken = |rule: &KeepRule| {
             is_later(rule.raised)
                 && affects_reader(&rule.pattern)

@@ -2,6 +2,8 @@
 //!
 //! A consumer opens its name, and gets its position and a new epoch. Each [`Advance`] then carries the new position together with
 //! the outputs. With two requests, a crash between them would lose or repeat outputs.
+//!
+//! *Outputs* are the events that a consumer publishes. This file has only the types and their encodings.
 
 use std::borrow::Cow;
 
@@ -32,7 +34,7 @@ pub struct ConsumerOpened {
     pub next_sequence: Sequence,
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
     pub position: Offset,
-    /// How often the event at `position` was started, as far as it was stored.
+    /// The stored number of attempts to handle the event at `position`.
     pub attempts: u32,
 }
 
@@ -48,7 +50,7 @@ pub struct Advance<'a> {
     pub next_sequence: Sequence,
     /// The offset of the first event that isn't done. A position never moves back within an epoch.
     pub position: Offset,
-    /// How often the event at `position` was started. Zero if there are outputs.
+    /// The number of attempts to handle the event at `position`. Zero if there are outputs.
     pub attempts: u32,
     /// Number of outputs: 0 to 64. The last one has the attribute `tercet.position`, with `position` in decimal digits.
     pub event_count: u16,
@@ -86,7 +88,7 @@ pub struct ConsumerRow<'a> {
     pub epoch: Epoch,
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
     pub position: Offset,
-    /// How often the event at `position` was started, as far as it was stored.
+    /// The stored number of attempts to handle the event at `position`.
     pub attempts: u32,
     /// Time since its position was stored or it was opened, in log time.
     pub idle_ns: u64,
@@ -99,7 +101,7 @@ pub struct ConsumerDetails<'a> {
     pub epoch: Epoch,
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
     pub position: Offset,
-    /// How often the event at `position` was started, as far as it was stored.
+    /// The stored number of attempts to handle the event at `position`.
     pub attempts: u32,
     /// Time since its position was stored or it was opened.
     pub idle_ns: u64,

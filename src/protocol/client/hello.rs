@@ -136,7 +136,8 @@ pub struct MemberStart {
     pub node_id: NodeId,
     pub incarnation: Incarnation,
     pub start: StartId,
-    /// Distinguishes the process from a copy that has the same start. Zero: the member is older than release 0.5.
+    /// A random number that distinguishes two processes with the same `start`, from copies of one data directory. Zero: the member is
+    /// older than release 0.5.
     pub tag: u16,
 }
 

@@ -14,7 +14,7 @@ pub const HISTOGRAMS_MAX: usize = 64;
 /// Most times in one histogram.
 pub const HISTOGRAM_TIMES_MAX: usize = 1024;
 
-/// The way of one event through the leader. Batches have one of these, for their first event.
+/// The time that one event spent in each stage at the leader. Only the first event of a batch is measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EventTimes {
     pub offset: Offset,

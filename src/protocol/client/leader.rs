@@ -1,4 +1,4 @@
-//! Who leads, and the result of a leadership transfer.
+//! The parts of replies that tell a client which node leads, and how a leadership transfer has ended.
 
 use std::borrow::Cow;
 

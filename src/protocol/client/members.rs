@@ -1,4 +1,6 @@
 //! Requests for the members of the cluster, and changes of them.
+//!
+//! This file has only the types and their encodings. The leader's batcher checks and makes the changes.
 
 use std::borrow::Cow;
 

@@ -3,7 +3,8 @@
 //! A connection starts with a [`ClientHello`] and its reply, which set its [`Purpose`]. [`ClientMessage::requirements`] says
 //! which messages may follow.
 //!
-//! Decoded messages borrow from the receive buffer. Only rare ones, such as status replies, allocate.
+//! Decoded messages borrow from the receive buffer. Only rare ones, such as status replies, allocate. This module only encodes and
+//! decodes; the agents enforce the requirements and carry out the requests.
 
 mod consumers;
 mod hello;
@@ -369,7 +370,7 @@ wire_messages! {
     }
 }
 
-/// What a client must be allowed to send a message.
+/// The permission that a client needs to send a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Permission<'a> {
     /// Nothing.
@@ -604,14 +605,14 @@ impl<'a> ClientMessage<'a> {
             Self::Subscribe(subscribe)
             | Self::SubscribeKeys { subscribe, .. }
             | Self::SubscribeStored { subscribe, .. } => (&[Subscriber], Permission::Read(subscribe.filter)),
-            // Its events come from a subscription.
+            // A consumer reads through a subscription, whose topics are checked separately.
             Self::OpenConsumer { name, .. } => (&[Publisher, Control], Permission::UseConsumer(name)),
             Self::DeleteConsumer { name, .. }
             | Self::PlaceConsumer { name, .. }
             | Self::ListWorkers { name, .. } => (&[Control], Permission::UseConsumer(name)),
             Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
             Self::ReadTable { read, .. } => match read.kind {
-                // Other tables are left out.
+                // The reply leaves out tables that the client may not read.
                 ReadKind::Tables | ReadKind::Timers => (&[Control], Permission::None),
                 ReadKind::Owners => (&[Control, Publisher], Permission::None),
                 _ => (&[Control], Permission::ReadTable(read.table)),

@@ -1,4 +1,4 @@
-//! The list of producers that a cluster remembers.
+//! One producer in the reply to `ListProducers` or `DeleteProducer`, and its encoding.
 
 use std::borrow::Cow;
 

@@ -2,6 +2,8 @@
 //!
 //! A publisher doesn't wait for each reply, and the leader's batches don't follow its frames. So replies name events by producer
 //! and sequence, and not by a request id.
+//!
+//! *Credit* limits the unacknowledged events of a connection. This file has only the types and their encodings.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, Epoch, GroupId, Offset, ProducerId, Sequence};

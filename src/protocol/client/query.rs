@@ -8,7 +8,7 @@ use super::super::frame::wire_choice;
 /// Longest reason. It can contain the text of a panic.
 const REASON_BYTES_MAX: usize = 1024;
 
-/// What has become of a query.
+/// The result of a query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum QueryOutcome<'a> {
     Answered {

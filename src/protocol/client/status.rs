@@ -1,4 +1,4 @@
-//! Requests for a node's status and for the commit index.
+//! The replies to queries for a node's status and for the commit index, and their encodings.
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{LogIndex, NodeId, Offset, Term};

@@ -2,6 +2,8 @@
 //!
 //! *Credit* is the number of bytes that the client is ready to receive. Whole [`Entries`] need no encoding, but can contain other
 //! topics. So a client that may not read all topics, or wants only some keys, gets [`Events`] instead.
+//!
+//! This file only encodes and decodes. The *tail* of a frame is the part after its fields.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
@@ -202,7 +204,7 @@ impl<'a> Entries<'a> {
     /// Appends the header and the fixed part for the entries in `self.bytes`.
     ///
     /// # Panics
-    /// If the entries exceed [`Entries::ENTRY_BYTES_MAX`].
+    /// If the entries don't fit into a frame.
     pub fn encode_header(&self, group: GroupId, out: &mut Vec<u8>) {
         self.encode_header_for(self.bytes.len(), group, out);
     }
@@ -211,7 +213,7 @@ impl<'a> Entries<'a> {
     /// entries, for example from shared buffers.
     ///
     /// # Panics
-    /// If `tail_bytes` exceeds [`Entries::ENTRY_BYTES_MAX`].
+    /// If `tail_bytes` doesn't fit into a frame.
     pub fn encode_header_for(&self, tail_bytes: usize, group: GroupId, out: &mut Vec<u8>) {
         let mut frame = FrameWriter::begin(out, kind::ENTRIES, group);
         self.put(&mut frame);

@@ -78,7 +78,7 @@ impl<'a> TableRead<'a> {
     }
 }
 
-/// Where a row is among those that are due on its clock.
+/// The sort key of a timer: its due time, then its offset. A read of timers continues after such a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct DuePlace {
     pub ns: u64,
@@ -117,7 +117,7 @@ pub struct RecordHead {
 }
 
 impl<'a> Record<'a> {
-    /// Its number and both lengths.
+    /// The encoded size of `number` and of the two lengths.
     pub const HEAD_BYTES: usize = 14;
 
     pub fn put(self, out: &mut Vec<u8>) {
@@ -217,7 +217,7 @@ pub struct RowDue<'a> {
 }
 
 impl<'a> RowDue<'a> {
-    /// Its first byte is zero for a row without a time, and otherwise one more than the clock.
+    /// Appends the due time. The first byte is zero for a row without a time, and otherwise the clock's code plus one.
     pub fn put(due: Option<Self>, out: &mut Vec<u8>) {
         let Some(Self { time, event }) = due else { return out.push(0) };
         out.push(time.clock as u8 + 1);
@@ -233,7 +233,7 @@ impl<'a> RowDue<'a> {
     }
 }
 
-/// The flags in the first byte of an answer.
+/// A flag in the first byte of an answer: more items follow after this page.
 const HAS_MORE: u8 = 1;
 /// The log time of the node follows, and each row is followed by its [`RowDue`].
 const HAS_TIMES: u8 = 2;

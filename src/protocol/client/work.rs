@@ -1,6 +1,8 @@
 //! Messages of workers: the programs that use a consumer's name at the same time.
 //!
 //! Each worker reports its state again and again in a [`Work`]. The leader replies with an [`Assignment`] of partitions.
+//!
+//! The reports also show that the worker is alive. This file has only the types and their encodings.
 
 use std::borrow::Cow;
 
@@ -14,14 +16,14 @@ pub const WORKER_SILENCE_NS: u64 = 3 * NS_PER_S;
 /// Most workers in one reply.
 pub const WORKERS_MAX: usize = 256;
 
-/// A worker's report. Each set has a bit for each partition. A consumer that isn't shared has only the lowest one.
+/// A worker's report. In `assigned`, `held` and `running`, bit n stands for partition n. A consumer that isn't shared uses only bit 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Work<'a> {
     pub request_id: u64,
     /// The consumer.
     pub name: &'a str,
     pub is_shared: bool,
-    /// The consumer has no positions yet, so nobody can have got it from an earlier leader.
+    /// The consumer has no positions yet, so no worker can have partitions from an earlier leader.
     pub is_new: bool,
     /// The CRC32 of its filter.
     pub filter_crc: u32,
@@ -33,9 +35,9 @@ pub struct Work<'a> {
     pub assigned: u64,
     /// The assigned partitions, and those whose event or position it still has to finish.
     pub held: u64,
-    /// The partitions whose event the program has now.
+    /// The partitions whose events the program is handling now.
     pub running: u64,
-    /// The event that the program has now, or has had last. Zero: it must not count as slow.
+    /// The event that the program is handling, or has handled last. Zero: the worker must not count as slow.
     pub offset: Offset,
     /// The worker has nothing to do.
     pub is_free: bool,
@@ -68,7 +70,7 @@ pub struct WorkerRow<'a> {
     pub started_unix_ns: u64,
     /// The partitions that it has.
     pub partitions: u64,
-    /// The event that its program has. Zero: none.
+    /// The event that the worker is handling. Zero: none.
     pub offset: Offset,
     /// Time since it reported this event first.
     pub running_ns: u64,

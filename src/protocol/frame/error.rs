@@ -44,6 +44,7 @@ pub enum FrameError {
 fn describe_long_frame(length_bytes: u32, limit_bytes: usize) -> String {
     match &length_bytes.to_le_bytes() {
         b"GET " | b"HEAD" | b"POST" | b"PUT " => "not a Tercet client (looks like HTTP)".to_owned(),
+        // A TLS handshake record begins with the type 0x16 and the major version 3.
         [0x16, 3, ..] => "not a Tercet client (looks like TLS)".to_owned(),
         _ => format!("frame of {length_bytes} bytes exceeds the limit of {limit_bytes}"),
     }

@@ -1,4 +1,6 @@
 //! Reads and writes the fields of a frame's fixed part. They have no padding. Errors name the field.
+//!
+//! The *fixed part* has the fields of the message. The optional *tail* follows it, for example with entries.
 
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};

@@ -53,7 +53,8 @@ pub const FEATURE_CLUSTER_VERSION_6: u64 = 65_536;
 pub const FEATURE_UNSUBSCRIBE: u64 = 1 << 17;
 /// The client knows `AckKind::NotStored`.
 pub const FEATURE_NOT_STORED: u64 = 1 << 18;
-/// The node supports cluster version 7, which tables need, and its settings allow it. The client knows the refusals of rows.
+/// The node supports cluster version 7, which tables need, and its settings allow it. The client can decode the errors `TablesFull`
+/// and `TablesBehind`.
 pub const FEATURE_CLUSTER_VERSION_7: u64 = 1 << 19;
 /// Publishers may ask the node for the consumers with a state, and it reports when others have written such a table.
 pub const FEATURE_STATE_WRITERS: u64 = 1 << 20;

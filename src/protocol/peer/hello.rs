@@ -3,6 +3,9 @@
 //! An address doesn't identify a node: it can be reused by another cluster, or by a node with a reformatted data directory. Such
 //! a node must not vote or acknowledge. So the hello names the cluster, both nodes and the sender's incarnation, and
 //! [`PeerExpectation::check`] compares them. This file stores nothing.
+//!
+//! An incarnation is *pinned* once it is the accepted one for its member. A *start* identifies one start of a node, so that peers can
+//! detect a data directory that was restored from an older copy.
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
@@ -225,7 +228,7 @@ wire_choice!(PeerHelloReply<'a> {
 });
 
 impl<'a> PeerHelloReply<'a> {
-    /// Whether a release that doesn't know [`PEER_MAGIC`] refuses the hello. It sends the magic as text.
+    /// Whether a release that doesn't know [`PEER_MAGIC`] refuses the hello. Such a release quotes the unknown magic in its refusal.
     pub fn is_from_older_release(&self) -> bool {
         let magic = format!("{PEER_MAGIC:#018x}");
         matches!(self, Self::Refuse { code: RefuseCode::Malformed, text } if text.contains(&magic))

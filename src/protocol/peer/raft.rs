@@ -101,7 +101,7 @@ pub(super) fn read_message(f: &mut Fields<'_>) -> Result<Message, ProtocolError>
     let message = Message::read_fields(kind, f)?
         .ok_or(ProtocolError::UnexpectedKind { what: "a node's peer port", kind })?;
     match message {
-        // What is stable is also appended (PITFALLS 15).
+        // A peer can acknowledge as stable only entries that it has matched (PITFALLS 15).
         Message::HeartbeatReply { matched, stable, .. }
         | Message::AppendReply { outcome: AppendOutcome::Accepted { matched, stable }, .. }
             if stable > matched =>

@@ -1,4 +1,7 @@
 //! Messages to repair damaged entries with copies from other nodes. They are independent of Raft terms.
+//!
+//! A node asks a peer for a range of indexes. The peer replies with the entries, or says why it has none. This file only encodes and
+//! decodes; the repair agent writes the log.
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{GroupId, LogIndex};

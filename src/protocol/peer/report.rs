@@ -1,4 +1,7 @@
-//! What a node reports of itself and of its service to its peers. Raft needs none of it.
+//! The messages between nodes that Raft doesn't need, and their encodings.
+//!
+//! Most report a fact that only the sender knows: its clock, disk space, retention settings or the progress of its service. The
+//! others transfer archived events, topic lists and parts of snapshots. This file sends and stores nothing.
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{GroupId, LogIndex, NodeId, Offset, StartId};
@@ -75,9 +78,9 @@ pub struct ServiceReport {
     pub offset: Offset,
     /// The first entry that it needs. If it lacks the state: the first entry of the sender's log.
     pub index: LogIndex,
-    /// The sender, while it saves the state. From the leader also: the node that is to save it.
+    /// The sender's id, while it takes a snapshot. A leader also names the node that it asks to take the next snapshot.
     pub saver: Option<NodeId>,
-    /// The number of that request. A node saves once for each.
+    /// The number of the leader's request for a snapshot. A node takes one snapshot for each number.
     pub request: u64,
 }
 

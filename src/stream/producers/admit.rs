@@ -4,7 +4,8 @@
 //! enough: the original of a retry may be uncommitted, or still in the open batch. Such a duplicate must not be acknowledged
 //! before its original is committed.
 //!
-//! The `classify` functions change nothing. The `stage` functions change only the overlay.
+//! The `classify` functions change nothing. The `stage` functions record what the leader's next entries will contain. They change
+//! only the *overlay*, which has the leader's uncommitted changes to the producers' table.
 
 use super::Producers;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
@@ -30,9 +31,9 @@ pub enum Admit {
         /// The entry that contains the original.
         index: LogIndex,
     },
-    /// A duplicate of an id has used up the sequence, in this entry. Acknowledge it when that is committed.
+    /// The sequence has no stored event, for example because its id was a duplicate. Acknowledge it when the entry `index` is committed.
     Skipped {
-        /// `None`: the next `advance` entry. Zero: a committed one.
+        /// The `advance` entry that skips the sequence. `None`: it is not appended yet. Zero: it is already committed.
         index: Option<LogIndex>,
     },
     /// Earlier events are missing, or the sequence is zero. Refuse it.
@@ -119,6 +120,7 @@ impl Producers {
     pub fn stage_id(&mut self, key: IdKey, producer: ProducerId, sequence: Sequence, place: u64) {
         let index = self.tail().index.next();
         let offset = self.tail().next_offset.plus(place);
+        // The id gets its log time when the entry is applied.
         self.overlay.ids.add(index, IdRow { key, offset, producer, sequence, log_time_ns: 0 });
     }
 

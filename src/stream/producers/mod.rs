@@ -3,9 +3,12 @@
 //! A publisher that gets no reply sends its events again, perhaps to a new leader. A record in the old leader's memory would be
 //! gone by then. So every node derives each producer's next sequence from the committed entries.
 //!
-//! This file applies committed entries to the *table*, and adds the leader's uncommitted entries to the *overlay*. Both together
-//! give the *tail*: the state at the end of the log. By the tail, `admit.rs` decides about events, and `open.rs` about names.
-//! `queries.rs` only reads.
+//! This file applies committed entries to the *table*, and adds the leader's uncommitted entries to the *overlay*. Both together give
+//! the *tail*: the state at the end of the log. With the tail, `admit.rs` decides whether an event is new, and `open.rs` whether a
+//! name can be opened. `queries.rs` only reads.
+//!
+//! The overlay is separate because uncommitted entries can be truncated, and the table must be equal on all nodes. Both are only in
+//! memory. An event is *staged* while it is in the leader's open batch.
 
 mod admit;
 mod open;
@@ -26,7 +29,7 @@ use super::term_starts::TermStarts;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
 
-/// The result of a committed open.
+/// The result of a committed `open_producer` entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Opened {
     pub index: LogIndex,

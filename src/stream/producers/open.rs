@@ -3,6 +3,9 @@
 //! The numbers of active producers and of names are limited. The leader must decide before it appends the entry, so the counts of
 //! the committed table are not enough. They are corrected by the uncommitted changes, and by the producers that are due to
 //! expire. This file changes nothing.
+//!
+//! Opening a name creates its producer, or increases its epoch. `overlay` has the uncommitted changes, and `tail()` has the limits
+//! and the log time at the end of the log. An *anonymous* producer has a random name that will not be used again.
 
 use thiserror::Error;
 
@@ -36,7 +39,8 @@ pub enum OpenError {
 }
 
 impl Producers {
-    /// The result of an `open_producer` entry at the end of the log. The name must not belong to the other kind.
+    /// The result of an `open_producer` entry at the end of the log. The caller must check that a publisher doesn't open a consumer's
+    /// name, or the reverse.
     ///
     /// The leader must not append the entry if this returns an error.
     pub fn check_open<'a>(&self, open: impl Into<OpenProducer<'a>>) -> Result<OpenPlan, OpenError> {
@@ -96,14 +100,14 @@ impl Producers {
         }
         let is_unchanged = |id: &ProducerId| self.overlay.get(*id).is_none();
         if matches!(refusal, OpenError::TooMany { .. }) {
-            // Deleting an expired one would not help.
+            // An expired producer doesn't count as active, so deleting it would not help.
             return self.table.dispensable_since(log_state.oldest_active_ns()).find(is_unchanged);
         }
 
         // These producers are not marked as expired yet. The next entries will do that.
         let expiring = self.table.longest_idle().take(EXPIRED_PER_ENTRY_MAX);
         let expiring = expiring.take_while(|idle| !log_state.is_active(idle.last_active_ns));
-        // If an uncommitted entry enables that expired names are kept, all producers become anonymous when it is applied.
+        // The configuration that begins to keep expired names may be uncommitted. Applying it will make all producers anonymous.
         let are_all_anonymous = !self.table.log_state.remembers_names();
         let is_anonymous = |id: &ProducerId| {
             are_all_anonymous || self.table.get(*id).is_some_and(|producer| producer.is_anonymous)

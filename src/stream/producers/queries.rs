@@ -2,6 +2,12 @@
 //!
 //! A *committed* answer comes from the table. An answer *as of the end of the log* also includes the leader's uncommitted
 //! entries.
+//!
+//! Both views are needed. The leader's next entry follows its uncommitted entries, so a decision about that entry must include them.
+//! Otherwise the leader could, for example, begin the tables twice. But uncommitted entries can be truncated. So positions, snapshots
+//! and counts come from the committed table, which is equal on all nodes at the same index.
+//!
+//! `overlay` has the uncommitted changes; `tail` and `tail_view` combine them with the table. On a follower, both views are equal.
 
 use std::ops::Range;
 
@@ -79,7 +85,7 @@ impl Producers {
             .filter(|known| known.is_anonymous && known.is_active)
     }
 
-    /// The name of a producer as of the end of the log, or `None` if it does not exist. The open may still be uncommitted
+    /// The name of a producer as of the end of the log, or `None` if it does not exist. The `open_producer` entry may still be uncommitted
     /// on a new leader.
     pub fn name_of(&self, id: ProducerId) -> Option<&str> {
         self.tail_view(id)?;
@@ -145,6 +151,7 @@ impl Producers {
         }
         let TablesRow { id, next_index, next_offset, first_part, bytes } = self.table.log_state.tables?;
         let saved = SavedState { next_index, first_part, bytes };
+        // The tables have no outputs, so the next output is always the first one.
         Some(StoredService { id, name: TABLES_NAME, saved, next_offset, next_output: Sequence(1) })
     }
 
@@ -158,7 +165,7 @@ impl Producers {
         self.tail().may_have_times
     }
 
-    /// Whether the tables could begin at the end of the log, and haven't.
+    /// Whether the leader may append a `begin_tables` entry: the cluster version has tables, and no entry has begun them yet.
     pub fn can_begin_tables(&self) -> bool {
         self.tail().may_have_tables && self.tail().tables.is_none()
     }
@@ -168,12 +175,12 @@ impl Producers {
         self.table.ids.len()
     }
 
-    /// The log time of the newest id that this process has forgotten.
+    /// The log time of the newest id that this process has dropped to stay within the limit of ids.
     pub fn newest_forgotten_id_ns(&self) -> Option<u64> {
         self.table.ids.forgotten_ns()
     }
 
-    /// Whether an id that isn't known was never stored.
+    /// True if the cluster has never dropped an id. Then an unknown id was never stored.
     pub const fn remembers_all_ids(&self) -> bool {
         self.table.ids.is_complete
     }
@@ -208,7 +215,7 @@ impl Producers {
         self.table.log_state.names_max
     }
 
-    /// The committed consumers that have started their event more than once, those with the most attempts first.
+    /// The committed consumers that have tried their current event more than once, those with the most attempts first.
     pub fn retrying_consumers(&self) -> impl Iterator<Item = (&str, ConsumerState)> {
         self.table.retrying().filter_map(|id| self.table.describe_consumer(id))
     }
@@ -218,7 +225,7 @@ impl Producers {
         self.table.get(id)?.filter.as_deref()?.split('\n').next().filter(|filter| !filter.is_empty())
     }
 
-    /// The table with the state of a consumer.
+    /// The name of the key-value table in which a consumer keeps its state.
     pub fn state_of(&self, id: ProducerId) -> Option<&str> {
         let (_filter, table) = self.table.get(id)?.filter.as_deref()?.split_once('\n')?;
         Some(table)
