@@ -1,4 +1,6 @@
 //! Settings from code, checked like those of a file.
+//!
+//! A program that embeds a node needs no configuration file. The builder reads neither files nor the environment.
 
 use std::fmt;
 use std::path::Path;

@@ -103,7 +103,7 @@ fn read_topics(text: &str) -> Option<TopicFilter> {
 }
 
 fn read_producer(name: &str) -> Option<String> {
-    // A prefix would be taken for a name.
+    // Names of producers have no wildcards. A final `*` is refused, because it would count as a part of the name.
     validate_name(name).ok().filter(|()| !name.ends_with('*')).map(|()| name.to_owned())
 }
 

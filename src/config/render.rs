@@ -1,4 +1,4 @@
-//! Writes settings as a configuration file.
+//! Turns settings into the text of a configuration file. It writes nothing to the disk.
 
 use crate::base::settings::{Row, SECTIONS, Settings, TOP_ROWS};
 
@@ -10,7 +10,7 @@ impl Settings {
     pub fn render(&self) -> String {
         let defaults = Self::defaults();
         let write_rows = |rows: &[Row]| -> String {
-            // Older builds may not know optional keys.
+            // A key with an `example` is optional. Older builds may not know it, so it is left out if it has its default.
             let is_written =
                 |row: &&Row| row.example.is_empty() || (row.write)(self) != (row.write)(&defaults);
             let line = |row: &Row| format!("{} = {}\n", row.name(), (row.write)(self));

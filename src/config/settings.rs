@@ -1,6 +1,8 @@
 //! Loads [`Settings`], and derives values from them: addresses, the cluster's id and the first log entry.
 //!
 //! The struct and its keys are in `src/base/settings/`, because lower layers need them too.
+//!
+//! Loading reads the configuration file. No function here writes a file or the log.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +19,7 @@ use super::raw::Flag;
 use super::sources::{Sources, read_settings};
 
 impl LogSettings {
-    /// Additional bytes to keep for members that are behind, with the default.
+    /// Additional bytes to keep for members that are behind. The default is four segments.
     #[must_use]
     pub fn retention_slack_bytes(&self) -> u64 {
         self.retention_slack_bytes.unwrap_or(4 * self.segment_bytes)

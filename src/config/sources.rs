@@ -1,4 +1,6 @@
 //! Reads the settings from the file, the environment and the flags.
+//!
+//! It merges them into unchecked settings, so that `validate.rs` checks all sources in the same way. It writes nothing.
 
 use std::path::PathBuf;
 

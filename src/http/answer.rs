@@ -142,7 +142,7 @@ pub struct Stream<'a> {
 }
 
 impl Stream<'_> {
-    /// Without this, the client sees that the answer is incomplete.
+    /// Sends the rest and ends the answer. Without this call, the client sees that the answer is incomplete.
     pub fn finish(mut self) -> io::Result<()> {
         self.flush()?;
         if !self.is_chunked {
@@ -162,7 +162,8 @@ impl Stream<'_> {
 }
 
 impl Drop for Stream<'_> {
-    /// A reset discards what the system has not sent yet, such as the reason for the end.
+    /// Waits briefly until an unfinished answer is sent. A TCP reset discards what the system has not sent yet, such as the reason
+    /// for the end.
     fn drop(&mut self) {
         let stream = &*self.exchange.stream;
         // With this, a socket is writable only if everything is sent.

@@ -6,6 +6,8 @@
 //!
 //! Any other port becomes *crowded*: idle connections close after about a second, and others after their next request. If all
 //! connections stay busy, the new client gets the status 503.
+//!
+//! The server changes only its own connections. The function that is passed to `HttpServer::start` decides what a request does.
 
 mod answer;
 mod reader;

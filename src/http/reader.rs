@@ -33,7 +33,7 @@ const fn bad_request(reason: &'static str) -> Head {
 pub(super) enum Head {
     Complete(Request),
     Invalid(Refusal),
-    /// Others wait for a connection.
+    /// The head has not arrived within `CROWDED_TIMEOUT`, while other clients wait for a connection.
     TooSlow {
         has_begun: bool,
     },
@@ -247,7 +247,7 @@ impl Reader {
     }
 }
 
-/// A read with a timeout fails after each signal, also after SIGCONT.
+/// Retries after `EINTR`, because a read with a timeout fails after each signal, also after SIGCONT.
 fn receive(stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
     Ok(rustix::io::retry_on_intr(|| rustix::io::read(stream, &mut *into))?)
 }

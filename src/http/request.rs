@@ -82,7 +82,8 @@ fn split_host(target: &str) -> Target<'_> {
 }
 
 impl Request {
-    /// Two programs that read a request with different lengths would see different requests after it. So each doubt is an error.
+    /// An ambiguous length is an error. Otherwise a proxy and this server could disagree where the next request begins (request
+    /// smuggling).
     fn framing(&self) -> Result<Framing, &'static str> {
         let lengths: Vec<&str> = self.headers("content-length").collect();
         let encodings: Vec<&str> = self.headers("transfer-encoding").collect();

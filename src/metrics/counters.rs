@@ -80,7 +80,7 @@ pub struct ConsumerGauges {
     pub behind_ms: u64,
     /// The same for the events that it has to handle. Zero: none waits. `None`: not known.
     pub waiting_ms: Option<u64>,
-    /// How often it has started this event.
+    /// How often the consumer has started to handle its current event.
     pub attempts: u32,
     /// Unread events that were deleted.
     pub deleted_unread: u64,

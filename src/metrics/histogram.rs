@@ -69,7 +69,7 @@ const fn bucket_of(ns: u64) -> usize {
         return ns as usize;
     }
     let shift = ns.ilog2() - PARTS_LOG2;
-    // The highest bit of `ns >> shift` stands for the first `PARTS`.
+    // `ns >> shift` is in `PARTS..2 * PARTS`. So the sum skips the first `PARTS` buckets, which are for the times below `PARTS`.
     shift as usize * PARTS + (ns >> shift) as usize
 }
 

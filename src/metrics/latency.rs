@@ -1,4 +1,6 @@
 //! Latency measurements in an HDR histogram.
+//!
+//! Benchmarks need more precise quantiles than the 3 % of a node's histograms (`histogram.rs`), and can afford the memory.
 
 use hdrhistogram::Histogram;
 

@@ -1,5 +1,8 @@
 //! Names of the counters that `tercet status` and `tercet top` read. A node of another release may answer, so the texts never
 //! change.
+//!
+//! The code that sets a counter and the code that reads it share these constants. For the meaning of a counter, see where it is
+//! registered.
 
 // Batcher.
 pub const BYTES_COMMITTED: &str = "batcher_bytes_committed";
@@ -12,6 +15,7 @@ pub const IS_STANDBY: &str = "is_standby";
 /// 1 on a standby node whose data directory can't be restored now.
 pub const IS_UNRESTORABLE: &str = "is_unrestorable";
 pub const OTHER_CLUSTER: &str = "batcher_other_cluster";
+/// The timeout for a silent leader if the node has increased it, or 0.
 pub const RAISED_DETECTION_MS: &str = "batcher_raised_detection_ms";
 pub const REFUSED_BY: &str = "batcher_refused_by";
 pub const RETENTION_AGE_NS: &str = "retention_age_ns";
@@ -19,6 +23,7 @@ pub const RETENTION_BYTES: &str = "retention_bytes";
 pub const RETENTION_SLACK_AGE_NS: &str = "retention_slack_age_ns";
 pub const PROCESS_NONCE: &str = "process_nonce";
 pub const UNKNOWN_TO: &str = "batcher_unknown_to";
+/// The voters of a new cluster that this node has not contacted yet.
 pub const VOTERS_UNMET: &str = "batcher_voters_unmet";
 
 // Gauges of the batcher.
@@ -39,7 +44,9 @@ pub const PRODUCERS: &str = "producers";
 pub const PRODUCERS_ACTIVE: &str = "producers_active";
 pub const PRODUCERS_MAX: &str = "producers_max";
 pub const PRODUCERS_NAMES_MAX: &str = "producers_names_max";
+/// Expired producers that are deleted when a new name needs their place.
 pub const PRODUCERS_UNNEEDED: &str = "producers_unneeded";
+/// Active producers that are deleted when a new name needs their place.
 pub const PRODUCERS_UNUSED: &str = "producers_unused";
 
 // The service. `SERVICE_NAME` and `SERVICE_PROBLEM` are followed by a number and a part of a text.

@@ -4,6 +4,7 @@
 
 const PART_BYTES: usize = 40;
 
+/// Returns the counters that carry this text. Their value 1 has no meaning.
 pub fn split_text(name: &str, text: &str) -> Vec<(String, u64)> {
     let mut parts = Vec::new();
     let mut rest = text;

@@ -2,6 +2,8 @@
 //!
 //! Linux closes the highest descriptors first. The peers of a dead leader elect a new one as soon as its connections and its port
 //! are closed. With low descriptors, they would wait until the connections of all clients have closed.
+//!
+//! So these functions *raise* a socket: they duplicate its descriptor to a high number. The duplicate replaces the original.
 
 use std::os::fd::{AsFd, OwnedFd};
 

@@ -374,7 +374,7 @@ pub(super) fn explain_certificate_error(error: &webpki::Error) -> String {
 pub(super) fn read_files(files: &CredentialFiles) -> Result<FileContents, CredentialsError> {
     let read = |file: &PathBuf| match read_regular_file(file) {
         Ok(bytes) => Ok(bytes.strip_prefix(BYTE_ORDER_MARK).map(<[u8]>::to_vec).unwrap_or(bytes)),
-        // It is a pipe, perhaps of a command that joins several files.
+        // The file is not regular. It can be the pipe of a command that joins several files.
         Err(error) if error.kind() == io::ErrorKind::Other => {
             let text = format!("{error}. Certificate, key and CA can be in three files");
             Err(CredentialsError::new(file, text))
@@ -486,7 +486,7 @@ impl Authorities {
     /// `number`: its place in the file.
     fn add(&mut self, certificate: &CertificateDer<'_>, number: usize) -> Result<(), CredentialsError> {
         let file = Path::new(&self.file);
-        // Its owner could create certificates for anybody.
+        // If an ordinary certificate were trusted as a CA, its owner could create certificates for anybody.
         if is_of_no_ca(certificate) {
             let text = format!(
                 "its certificate number {number} is neither that of the key nor that of a CA; remove it"

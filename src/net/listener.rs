@@ -1,4 +1,6 @@
 //! Opens listening ports.
+//!
+//! The node, the HTTP server and the Kafka gateway all use this file, so their ports have the same options and error messages.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

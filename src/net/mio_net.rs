@@ -2,6 +2,9 @@
 //!
 //! An agent sees only a non-blocking stream of bytes. [`MioStream`] hides whether TLS encrypts the bytes, and whether TCP or shared
 //! memory carries them. Several agents can share one poll, so each poll token also has the slot of its agent.
+//!
+//! The move into shared memory begins with the node's *invitation* (`shared_memory/invitation.rs`). A `Channel` then replaces the TCP
+//! socket. Its *doorbell* is a Unix socket that wakes the poll.
 
 use std::fmt;
 use std::io::{self, IoSlice, Read, Write};

@@ -40,7 +40,7 @@ impl Poller {
         Ok(MioNet::new(self.registry().try_clone()?, agent_slot).with_channels(Arc::clone(&self.channels)))
     }
 
-    /// One look of a thread that spins.
+    /// Reports the current events without waiting, for a thread that spins.
     pub fn look(&mut self, report: &mut impl FnMut(u32, Readiness)) -> io::Result<()> {
         // Bytes in shared memory shouldn't wait for a system call. But the sockets get at least every second look.
         self.has_skipped_sockets = !self.has_skipped_sockets && self.look_at_channels(report);

@@ -14,7 +14,7 @@ use crate::base::threads::spawn_without_signals;
 
 /// How often to check whether a host name still has the address that doesn't answer.
 pub const ADDRESS_CHECK_NS: u64 = 200 * NS_PER_MS;
-/// A lookup may take this long before addresses of an earlier process are used.
+/// A lookup may take this long before addresses of an earlier run of this program are used.
 const LOOKUP_FIRST: Duration = Duration::from_millis(200);
 
 /// Finds the addresses of `host:port`. Tests replace it.

@@ -1,4 +1,6 @@
 //! The carrier of a stream's bytes, below TLS: a TCP socket, or a channel in shared memory.
+//!
+//! One type stands for both, so a TLS session continues unchanged when its connection moves into shared memory.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};

@@ -174,8 +174,8 @@ impl Session {
             let count = self.take_plain(out);
             return Ok(Received { count, is_drained: false });
         }
-        // The records take the place of the plain bytes, which are shorter. At most the rest of one record stays in the buffer
-        // of rustls.
+        // The encrypted records are read into `out`. Their plain bytes are shorter, and overwrite them there. At most the rest of one
+        // record stays in the buffer of rustls.
         let received = match socket.read(out) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {

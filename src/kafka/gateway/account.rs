@@ -5,6 +5,9 @@
 //!
 //! Some requests need more permissions than a login has, for example for the table of topics. `with_rights` then uses the gateway's
 //! own certificate, but only after the leader has confirmed that the login may use that topic.
+//!
+//! A *store* (`PositionStore`) is a client that reads and changes the positions of consumers in the cluster. This file itself only
+//! reads from the cluster, but the `work` that callers pass can write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -67,7 +70,7 @@ impl Account {
         static LAST_ID: AtomicU64 = AtomicU64::new(0);
         let name = cluster.certificate_name.clone();
         let mut cluster = cluster.with_timeout(TIMEOUT);
-        // Many requests first try an account that may read nothing, and then use the other one.
+        // Many requests first try an account that may read nothing, and then use the gateway's account.
         cluster.accepts_majority_refusal = true;
         Self {
             id: LAST_ID.fetch_add(1, Ordering::Relaxed),

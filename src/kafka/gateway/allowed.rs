@@ -1,4 +1,5 @@
-//! Topics for which the nodes have accepted a client. This only saves attempts: the nodes still check each access.
+//! A cache in memory of the topics that the nodes have allowed an account to read, or to publish. It saves a test of the permission
+//! for each request. Clearing the cache is safe: the nodes still check each access.
 
 use std::collections::HashSet;
 

@@ -47,6 +47,7 @@ impl Brokers {
         addresses.sort_unstable();
         addresses.dedup();
         let broker = |address: &&Address| Broker {
+            // Kafka's broker ids must not be negative, so the mask clears the sign bit.
             id: (crc32(address.to_string().as_bytes()) & i32::MAX.cast_unsigned()).cast_signed(),
             host: match address {
                 Address::Ip(address) => address.ip().to_string(),
@@ -70,7 +71,7 @@ impl Brokers {
             .filter_map(|(broker, is_up)| is_up.load(Ordering::Relaxed).then_some(broker))
     }
 
-    /// The gateway for a topic or group. When a gateway fails or returns, only the names of that gateway move.
+    /// The gateway for a topic or group. When a gateway fails or returns, only the topics and groups of that gateway move.
     pub fn choose(&self, name: &str) -> &Broker {
         let best = self.up().max_by_key(|broker| hash64(broker.id.unsigned_abs().into(), name.as_bytes()));
         best.unwrap_or(&self.all[self.own])

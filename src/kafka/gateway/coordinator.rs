@@ -76,8 +76,8 @@ impl Coordinator {
         Self { groups: Mutex::default(), promised: Mutex::default(), cluster }
     }
 
-    /// Waits for the end of the joining. A new member may first get only its id, with the generation -1. If that response is lost,
-    /// the group doesn't wait for this member.
+    /// Adds the caller to the group, and waits until all members have joined or timed out. A new member may first get only its id,
+    /// with the generation -1. If that response is lost, the group doesn't wait for this member.
     pub fn join(
         &self,
         account: &Arc<Account>,

@@ -1,6 +1,8 @@
 //! The topics that clients have created. They are rows of a table, so all gateways agree, and they outlast their events.
 //!
 //! If the table is full or forbidden, a retry would not help. Such a topic exists only at this gateway, until the table takes it.
+//!
+//! `add`, `replace` and `remove` write the table `kafka/topics` in the cluster, with compare-and-set. All other state is in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,7 +60,7 @@ struct Access {
     retry_at: Duration,
 }
 
-/// Kafka Streams asks for compaction only if such a topic is unknown.
+/// Whether this is a changelog topic of Kafka Streams. Streams asks for compaction only if such a topic doesn't exist yet.
 pub fn is_changelog(topic: &str) -> bool {
     topic.ends_with("-changelog")
 }
@@ -119,7 +121,7 @@ impl CreatedTopics {
         Ok(all)
     }
 
-    /// A producer can write a topic without creating it.
+    /// Notes the topic for the check of retention in `topics/unkept.rs`. A producer can write a topic without creating it.
     pub fn note_written(&self, topic: &str) {
         let mut written = self.written.lock();
         if written.len() < WRITTEN_MAX && !written.contains(topic) {
@@ -157,7 +159,7 @@ impl CreatedTopics {
 
     /// False: the row has another version.
     pub fn remove(&self, topic: &str, version: u64) -> Result<bool, Error> {
-        // A full table allows this, so it doesn't repeat the error of a put.
+        // A full table allows a deletion, so it bypasses `with_table`, which could return the cached error of a put.
         has_no_conflict(self.cluster.table(TABLE)?.delete_if(topic, version))
     }
 

@@ -2,6 +2,8 @@
 //!
 //! All topics share one log, so the events of one can't be removed. A deletion is only a row with the topic's new start offset. Kafka
 //! clients get no record from before it.
+//!
+//! Only `Deletion::store` writes to the cluster. `Deletions` is a copy of the table at one time.
 
 use std::collections::HashMap;
 
@@ -29,7 +31,7 @@ impl Deletion {
         (start <= row.offset).then_some(Self { start, offset: row.offset })
     }
 
-    /// Hides the records before `start`. A request that is late never shows records again.
+    /// Hides the records before `start`. The stored start never decreases, so a late request can't uncover deleted records.
     pub fn store(cluster: &Cluster, topic: &str, start: u64) -> Result<Self, Error> {
         let mut table = cluster.table(TABLE)?;
         let row = table.get(topic)?;

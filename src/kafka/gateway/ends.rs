@@ -8,6 +8,9 @@
 //!
 //! Callers choose how recent the table must be. `update` includes all events that were acknowledged before the call. `keep_recent`
 //! accepts a table that is a little older, and `update_if_due` never waits for another thread.
+//!
+//! To *count* is to ask the nodes for the last offset of each topic in a range. A topic is *quiet* if it has no event from a given
+//! offset on. An `Account` is the access to the cluster for one login.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -87,7 +90,8 @@ impl Ends {
             self.cluster.open_read(&Read::new(&[topic], ReadFrom::At(StartAt::Latest)))?;
             // The permission may be new.
             self.update(&[])?;
-            // With this lock, no other node counts before the topic is added. A refusal keeps the counter.
+            // With this lock, no other node counts before the topic is added. The inner `Result` prevents `with_counter` from
+            // dropping the counter after a refusal.
             let mut updater = self.updater.lock();
             self.with_counter(&mut updater, |counter| Ok(counter.check_counted(&self.cluster, topic)))??;
             self.readable.add(topic);
@@ -190,7 +194,7 @@ impl Ends {
             return Ok(watermarks.has_counted_events(topic));
         }
 
-        // A limited client gets the rules without their erasures.
+        // A client with limited permissions gets the rules of the archive without the list of erased events.
         let may_be_gone = self.cluster.certificate_name.is_some()
             || watermarks.rules.may_erase_from(topic, last)
             || watermarks.rules.first_archived_from(last) > last;
@@ -229,6 +233,7 @@ impl Ends {
             // The count comes first: it confirms the leader, and a new one may not have applied the last trim before that.
             self.count(counter, topics)?;
             if reads_log_start {
+                // The first event at time 0 or later is the start of the log.
                 let log_start = counter.offset_at(0)?.max(self.watermarks().log_start);
                 if log_start > self.watermarks().log_end {
                     self.count(counter, topics)?;
@@ -299,7 +304,7 @@ impl Ends {
         Ok(())
     }
 
-    /// All deletions before this offset.
+    /// Returns the deleted topics for another account. It updates first, unless all deletions before `log_end` are known.
     fn share_deletions(&self, log_end: u64) -> Result<Arc<Deletions>, Error> {
         let mut updater = self.updater.lock();
         let is_recent = updater.ended.is_some_and(|ended| self.cluster.now() < ended + LOG_START_INTERVAL);

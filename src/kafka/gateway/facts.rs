@@ -37,7 +37,7 @@ struct Usage {
 }
 
 impl Facts {
-    /// Of different settings, the lowest ones count: they apply when the other nodes are down.
+    /// If the nodes have different retention limits, the lowest limits count: they apply when the other nodes are down.
     fn of(all: &[NodeStatus]) -> Option<Self> {
         let newest = all.iter().filter(|it| it.leader_id.is_some()).max_by_key(|it| it.commit_index)?;
         let lowest = |name: &str| {

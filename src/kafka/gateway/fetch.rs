@@ -6,6 +6,9 @@
 //!
 //! The pool is limited, and a client can read thousands of topics. So a *quiet* topic, which has no event from its cursor on, may
 //! lose its subscriber. The topic gets a new subscriber when its high watermark shows new events.
+//!
+//! A Fetch writes nothing to the cluster. It changes the cursors, the pool and the gateway's memory budget, and updates the account's
+//! high watermarks (`ends.rs`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +43,7 @@ struct Cursor {
     /// The topic has no event from `expected` up to this offset.
     position: u64,
     last_event: Duration,
-    /// The rules of the archive when its subscriber was opened.
+    /// The log index of the archive's rules when the subscriber was opened. A new cursor has zero until `adjust_subscribers` sets it.
     rules_index: LogIndex,
 }
 
@@ -208,7 +211,8 @@ impl<'a> Fetching<'a> {
             }
             let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
 
-            // A subscriber reads ahead, so it can have events that later rules erase. A limited client can't see which ones do.
+            // A subscriber reads ahead, so it can have events that later rules erase. A client with limited permissions can't see
+            // erasures, so any change of the rules closes the subscriber.
             let rules_index = account.ends.watermarks().rules_index();
             if rules_index > cursor.rules_index {
                 reading.subscriber = None;
@@ -234,7 +238,8 @@ impl<'a> Fetching<'a> {
             let of_last = || all.iter_mut().rev().find_map(|last| Some(last.subscriber.take()?.permit));
             let Some(permit) = pool.permit_new().or_else(of_last) else { continue };
             opened += 1;
-            // Kafka has no error for a gap, and a client would start again at the topic's first offset.
+            // `LOSSES` skips the archived events that an operator has declared lost. Kafka has no error for such a gap, and a client
+            // would start again at the topic's first offset.
             let from = ReadFrom::Passing(StartAt::Offset(cursor.position), Passing::LOSSES);
             match account.cluster.open_read(&Read::new(&[reading.topic], from)) {
                 Ok(opened) => {
@@ -270,7 +275,7 @@ impl<'a> Fetching<'a> {
 
         let end = watermarks.end(reading.topic);
         let log_start = watermarks.start(reading.topic);
-        // A client at the topic's end never gets to a later loss, which can have had the last records.
+        // Lost offsets after the topic's known end may have had its last records. A client stops before them, so log them now.
         let reached = quiet_until.unwrap_or(cursor.position);
         let passed_end = if reached >= end { reached.max(watermarks.log_start) } else { reached };
         watermarks.log_passed_losses(reading.topic, asked.unsigned_abs()..passed_end);
@@ -286,6 +291,7 @@ impl<'a> Fetching<'a> {
                 batches = BatchWriter::empty_until(end);
                 end
             }
+            // Tercet's offsets begin at 1, but a client of an empty topic can wait at offset 0.
             Some(_) if asked == 0 && cursor.expected == 1 => 0,
             Some(_) if !takes_empty_batches => cursor.expected,
             _ => end.max(cursor.expected),
@@ -318,7 +324,7 @@ struct Response {
 }
 
 impl Response {
-    /// Whether a large event has exceeded the budget. Its subscriber then holds as much again.
+    /// Whether a large event has exceeded the budget. The subscriber's buffer then holds a second copy of that size.
     fn has_overdrawn(&mut self) -> bool {
         self.share.grow_to(self.bytes.saturating_sub(RESPONSE_BYTES_FREE));
         self.bytes > self.share.bytes() + 4 * RESPONSE_BYTES_FREE
@@ -344,7 +350,7 @@ impl Reading<'_, '_> {
             Ok(is_full) => is_full || self.cursor.is_err(),
             Err(error) => {
                 self.subscriber = None;
-                // After events, the next request gets the error.
+                // If records were read, the client gets them now, and its next request subscribes again.
                 if self.batches.len_bytes() == 0 {
                     self.cursor = Err(read_error(&error));
                 }

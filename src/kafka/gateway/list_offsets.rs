@@ -2,6 +2,8 @@
 //!
 //! The first two come from the high watermarks. The nodes find a time only for the log as a whole. So a search by time reads on
 //! from there to the topic's next event.
+//!
+//! A request updates the account's high watermarks (`ends.rs`), and writes nothing to the cluster.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -47,7 +49,7 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     }
 
     let is_kept = account.ends.watermarks().is_kept(topic);
-    // A read from a future time would wait for it. The log's start is read after that offset, because it can move.
+    // A read from a future time would wait for it. `offset_at(0)` is the log's start. It can move, so it is read after `in_log`.
     let is_past = in_log < account.ends.watermarks().log_end;
     let may_be_archived = is_kept && (is_past || in_log <= account.ends.offset_at(0)?);
     let last_offset = account.ends.watermarks().last_offset(topic);
@@ -56,8 +58,9 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     }
 
     let from = if may_be_archived { ReadFrom::Time(time) } else { ReadFrom::At(StartAt::Offset(in_log)) };
-    // The table can lack the archived events.
+    // The high watermarks can lack archived events, so the search goes at least up to `in_log`.
     let search = Search { account, topic, end: in_log.max(last_offset + 1) };
+    // `from` already stands for the time, so the limit 0 accepts the first event.
     let found = search.find_first(from, 0);
 
     let watermarks = account.ends.watermarks();

@@ -38,7 +38,7 @@ struct KnownLogin {
 
 pub struct Logins {
     file: PathBuf,
-    /// Each login adds its certificate.
+    /// Each login gets a clone of this client, with the login's certificate.
     cluster: Cluster,
     guard: Arc<ResetGuard>,
     /// The account of `--tls-cert`.

@@ -196,7 +196,8 @@ impl Gateway {
         }
     }
 
-    /// Until `now`, no request has waited unread. Call this several times a second.
+    /// Notes that the process runs at `now`. After a pause of the process (`pauses.rs`), it removes all members of groups. Call this
+    /// several times a second.
     pub fn note_running(&self, now: Duration) {
         self.notice_pause(now);
         self.pauses.note_running(now);
@@ -235,7 +236,7 @@ impl Gateway {
         self.accounts().iter().for_each(|account| offsets::advance_empty_groups(self, account));
     }
 
-    /// Stores the created topics that wait for their table, and checks that all are kept.
+    /// Retries the rows of created topics that the table has refused. Warns of topics that retention can delete too early.
     fn check_created_topics(&self) {
         for account in self.accounts() {
             if let Err(refusal) = topics::store_again(self, &account) {

@@ -5,6 +5,9 @@
 //! offset to the high watermark. It raises an offset to the start only if the group has certainly missed no event.
 //!
 //! The functions `advance_…` run periodically. They move the positions at quiet topics on, so that retention can go on.
+//!
+//! A topic is *quiet* if it has no event from a position on. `commit`, `delete` and `advance_…` write to the cluster. So can `fetch`:
+//! it opens the consumers of a group with members. If another program has changed a position, the members must rebalance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +25,7 @@ use crate::client::{Error, PositionStore};
 use crate::kafka::wire::response::{GroupDescription, GroupOffsets, ListedGroup};
 use crate::kafka::wire::{Caller, Code, Partition, PartitionId, Refusal};
 
-/// Groups with members wait for the same thread.
+/// The time limit of `advance_empty_groups`. The same thread must also advance the groups with members.
 const ADVANCING_MAX: Duration = Duration::from_secs(5);
 /// The type of protocol of a group that has only offsets.
 const CONSUMER: &str = "consumer";
@@ -113,7 +116,7 @@ impl Groups<'_> {
                 let start = self.account.ends.watermarks().deletions.start(&partition.topic).max(1);
                 match u64::try_from(offset) {
                     Ok(offset) => drop(valid.insert(partition, offset.max(start))),
-                    // Tools of kafkajs reset a group like this.
+                    // Tools of kafkajs reset a group by committing a negative offset.
                     Err(_) => check_age().and_then(|()| positions.delete(store, name, &partition))?,
                 }
             }
@@ -290,8 +293,8 @@ pub fn advance_members(gateway: &Gateway) {
     }
 }
 
-/// Moves on the positions of groups without members, before retention reaches them. That takes two entries for each, so it waits
-/// until they are in the older half of the log, or until half of the retention's age has passed.
+/// Moves on the positions of groups without members, before retention reaches them. Each position needs two log entries (open and
+/// advance). So this waits until the positions are in the older half of the log, or until half of the retention's age has passed.
 pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
     let Some(facts) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
         return;
@@ -342,8 +345,8 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
     }
 }
 
-/// Earlier positions are due to move on. After a burst, a position in the newer half of the log can be too old. So twice within the
-/// retention's age, all positions before the log's end become due, and stay so until they have moved.
+/// Positions before the returned offset are due to move on. After a burst, a position in the newer half of the log can be too old. So
+/// twice within the retention's age, all positions before the log's end become due, and stay so until they have moved.
 fn first_recent_position(account: &Account, age_ms: Option<u64>) -> u64 {
     let now = account.cluster.now();
     let mut aged = account.aged_positions.lock();

@@ -4,6 +4,8 @@
 //!
 //! The cluster can't fence such requests. So the gateway notes several times a second that it runs, and a longer gap is a pause.
 //! All connections from before the end of a pause must close.
+//!
+//! This file only keeps the times. `Gateway` and its connections act on them.
 
 use std::time::Duration;
 

@@ -1,12 +1,15 @@
 //! The committed offsets of a group are the positions of the consumers `kafka/GROUP/TOPIC`.
 //!
-//! If a group is at the end of a topic, its position moves on with the log. Otherwise a quiet topic would hold retention back.
+//! If a group is at the end of a topic, its position moves on with the log. Otherwise a *quiet* topic, which gets no new events,
+//! would hold retention back.
 //!
 //! So a position can be ahead of the committed offset, and a commit below the position is not always a step back. `Positions`
 //! remembers both numbers, and resets a consumer only if the topic may have events in between.
 //!
 //! An operator or another gateway can change a position too. The gateway opens each consumer first, so its next change notices
 //! that.
+//!
+//! `open`, `commit`, `advance_quiet` and `delete` write to the cluster through the `PositionStore`. Other methods change only memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -62,7 +65,7 @@ impl GroupName {
             .filter(|name| name.partition_of(consumer).is_some())
     }
 
-    /// As the clients write it.
+    /// The group id as Kafka clients send it, without escapes.
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -196,7 +199,7 @@ impl Positions {
             let Stored { consumer, committed } = self.opened[partition];
             let to = ends.skip_quiet(&partition.topic, offset).unwrap_or(offset);
             assert!(to >= offset, "a position is at least what was committed");
-            // Nothing fences a reset, so the position is reset only if the group wants events again.
+            // A reset would overwrite the change of another program, so the position is reset only if the group wants events again.
             let is_reset = offset < committed && !ends.is_gap(&partition.topic, to..consumer.position())?;
             // An advance comes first even before a reset, because only an advance notices that an operator has changed the
             // position.

@@ -40,7 +40,7 @@ pub enum PublishError {
     NoPublisher,
     #[error("this gateway has paused, so they may be outdated")]
     Paused,
-    /// As in Kafka, the client notices only this.
+    /// As in Kafka, a client with `acks=0` notices a refusal only because its connection closes.
     #[error("one was refused, and with acks=0 it gets no response")]
     Refused,
 }
@@ -53,7 +53,7 @@ struct Pending {
     /// Number of batches in flight.
     in_flight: usize,
     repeats_timestamps: bool,
-    /// The publishers have its events until they are committed.
+    /// The request's part of the memory budget. It stays reserved because the publishers hold the events until the commit.
     _share: Option<Share>,
 }
 
@@ -136,7 +136,7 @@ impl<'a> Publishing<'a> {
         let last = self.pending.len() - 1;
         for (at, batch) in request.batches.iter().enumerate() {
             let published = match self.check(request, batch) {
-                // Its records would bring the topic back without its rule.
+                // The batch would bring the deleted topic back, but without the rule of the archive that has kept the topic.
                 Ok(_) if topics::is_deleted(self.gateway, account, batch.topic)? => {
                     Err(Code::UnknownTopicOrPartition.because("the topic was deleted; create it again"))
                 }
@@ -201,7 +201,7 @@ impl<'a> Publishing<'a> {
         };
         account.created.note_written(topic);
 
-        // A refused topic ends its publisher, so no other batch may be in flight with the first one.
+        // A publisher fails as a whole if it may not publish a topic. So the first batch for a topic is sent alone, as a trial.
         let is_trial = !account.writable.contains(topic);
         if is_trial {
             self.finish_all()?;
@@ -240,7 +240,7 @@ impl<'a> Publishing<'a> {
                 Producer::open_anonymous(account).map(Ok)
             })?,
         };
-        // Opening a producer can take long.
+        // Opening a producer can take long, and the process may have been suspended meanwhile (`pauses.rs`).
         self.check_pause()?;
         let active = match found {
             Ok(place) => &mut self.active[place],

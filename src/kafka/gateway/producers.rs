@@ -7,6 +7,8 @@
 //! cluster deduplicates also after a client has moved to another gateway. Opening a name fences its earlier publisher.
 //!
 //! Kafka clients never close their producers. So the gateway deletes idle names when `producers.max` is nearly full.
+//!
+//! Opening and deleting a name write to the cluster. The pool of open producers exists only in this gateway.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -190,7 +192,7 @@ impl Names<'_> {
             };
 
             if producer.next_sequence == 1 {
-                // Opening a name fences its publisher. The last epoch with events has done that for all before it.
+                // Opening a name fences its publisher. The last epoch with events has already fenced all earlier epochs.
                 let fenced = known.iter().filter(|it| it.has_events).map(|it| it.start.epoch).max();
                 for other in known.iter().filter(|it| it.start != start && Some(it.start.epoch) >= fenced) {
                     self.open(other.start)?;
@@ -254,7 +256,7 @@ pub fn with_event<T>(topic: &str, record: &Record<'_>, send: impl FnOnce(Event<'
     send(Event { timestamp_unix_ns: record.timestamp_unix_ns, ..event })
 }
 
-/// The name for a batch. These are Kafka's rules for a partition's state of a producer.
+/// Chooses the epoch and base of the name under which a batch is stored. These are Kafka's rules for a partition's state of a producer.
 fn choose(ProducerStamp { epoch, sequence, .. }: ProducerStamp, known: &[Known]) -> Result<Start, Refusal> {
     if known.iter().any(|it| it.start.epoch > epoch) {
         return Err(Code::InvalidProducerEpoch
@@ -329,7 +331,7 @@ impl Producers {
                 warn(format_args!("cannot delete idle producers, so they expire later: {error}"));
             }
         }
-        // Searches in vain take a tenth of the time at most.
+        // Searches that delete nothing take a tenth of the time at most.
         let pause_factor = if deleted == 0 { 10 } else { 0 };
         *next_search = started + (gateway.cluster.now() - started) * pause_factor;
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::kafka::wire::Records;
 
-/// As in Kafka. So no client has more batches in flight.
+/// Kafka also remembers five batches of a producer, so no idempotent client has more in flight.
 const RECENT_MAX: usize = 5;
 /// A gateway remembers at least this many closed producers, and at most twice as many.
 const CLOSED_MAX: usize = 10_000;

@@ -4,6 +4,8 @@
 //! begin at sequence 0 again. But after a wrong refusal, a client stores its records twice. So the gateway compares the batch: with the
 //! checksums that it remembers, or else with the log. Without either, it refuses a first batch. A later one is a repetition, because
 //! no client begins again there.
+//!
+//! The check stores no event. But it can send a duplicate, which moves the publisher's next sequence, so the caller must set that again.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -44,7 +46,7 @@ impl KnownSequences<'_> {
         if producer.recent.rules_out(&self.sequences) {
             return Ok(false);
         }
-        // Another checksum can come from new timestamps alone.
+        // The checksum can differ only because the timestamps are new, so compare the records with the log.
         let offset = self.request_first_offset(producer)?;
         let search = Search { batch: self, producer, offset };
         let found = unless_refused(
@@ -77,8 +79,8 @@ impl KnownSequences<'_> {
         Ok(is_repeated)
     }
 
-    /// Publishes the first record again. The cluster doesn't store the duplicate, but answers with its offset. `None`: that is
-    /// forgotten.
+    /// Publishes the first record again. The cluster doesn't store the duplicate, but answers with its offset. `None`: the cluster no
+    /// longer knows the offset.
     fn request_first_offset(&self, producer: &mut Producer) -> Result<Option<u64>, Error> {
         let first = self.records.iter().next().and_then(Result::ok).expect("a batch has a valid record");
         producer.publisher.set_next_sequence(self.sequences.start);

@@ -1,4 +1,7 @@
 //! Notices when the cluster uses offsets again. Readers and groups would skip events, so the gateway must end.
+//!
+//! The signs are another cluster id, for example after a restore, or a log that has become shorter. The guard remembers the first
+//! problem in memory, and calls `on_problem`. It doesn't end the process itself.
 
 use std::sync::OnceLock;
 

@@ -5,6 +5,9 @@
 //!
 //! The table can be incomplete: retention can delete events before they are counted, and the number of topics is limited. It notes
 //! both cases, because a reader may skip offsets only where its topic has certainly had no event.
+//!
+//! Events are *counted* when the nodes have reported the last offset of each topic among them. Archived events are *given up* when no
+//! node has them, and an operator has accepted the loss. A topic is *quiet* if it has no event from a given offset on.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -147,7 +150,7 @@ impl HighWatermarks {
         Err(Error::NotReady { text })
     }
 
-    /// The topics with events. Many clients can't start without this list, so a lack that can last is only logged.
+    /// The topics with events. Many clients can't start without this list, so a gap of the archive or a full table causes only a warning.
     pub fn list_topics(&self) -> Result<BTreeSet<String>, Error> {
         if let Some(error) = &self.archive_failure {
             return Err(error.clone());

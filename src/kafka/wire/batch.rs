@@ -5,6 +5,9 @@
 //!    21 attributes   23 last_offset_delta                27 base_timestamp  35 max_timestamp
 //!    43 producer_id  51 producer_epoch  53 base_sequence 57 count           61 records
 //! ```
+//!
+//! `Batch` checks the batch of a Produce request, and `BatchWriter` builds the batches of a Fetch response. The log stores events in
+//! its own format, so no batch passes through unchanged.
 
 use super::api::{Code, Refusal};
 use super::compression::decompress;
@@ -15,8 +18,11 @@ const FORMAT: i8 = 2;
 const LENGTH_END: usize = 12;
 const CHECKSUM_END: usize = 21;
 const HEADER_BYTES: usize = 61;
+/// Bits 0 to 2 of `attributes`: the compression.
 const CODEC_BITS: i16 = 0x07;
+/// Bit 5 of `attributes`: the batch has a marker instead of a program's records.
 const CONTROL_BIT: i16 = 0x20;
+/// Bit 4 of `attributes` (the batch belongs to a transaction), and `CONTROL_BIT`.
 const TRANSACTION_BITS: i16 = 0x30;
 
 /// An idempotent producer, and the sequence of a batch's first record.
@@ -172,6 +178,7 @@ impl BatchWriter {
         self.bytes
     }
 
+    /// Fills in the header of the open batch. `attributes` is 0 for ordinary records without compression.
     fn close_batch(&mut self, attributes: i16) {
         let Some(open) = self.open.take() else { return };
         let batch = &mut self.bytes[open.start..];

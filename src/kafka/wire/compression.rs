@@ -81,7 +81,7 @@ impl Output {
         if declared > self.space() {
             return Err(self.too_large());
         }
-        // Three bytes yield at most 64.
+        // In snappy, three bytes expand to at most 64, a factor below 22. So a false length is refused before memory is allocated.
         if declared / 22 > block.len() {
             return Err(damaged("a block is shorter than it declares"));
         }

@@ -68,7 +68,8 @@ impl<'a> Reader<'a> {
         self.fixed().map(i64::from_be_bytes)
     }
 
-    /// Seven bits in each byte, with the sign in the lowest bit.
+    /// A zigzag varint. Each byte has seven bits of the value, and `0x80` says that more bytes follow. The value's lowest bit is the
+    /// sign.
     pub fn varint(&mut self) -> Result<i64, Malformed> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {

@@ -109,6 +109,7 @@ impl<'a> Record<'a> {
         let numbers = varint_bytes(timestamp_delta) + varint_bytes(offset_delta) + varint_bytes(count);
         let bytes = 1 + numbers + size(self.key) + size(self.value) + headers().map(size).sum::<usize>();
         put_varint(out, bytes as i64);
+        // The record's attribute byte, which Kafka doesn't use.
         out.push(0);
         put_varint(out, timestamp_delta);
         put_varint(out, offset_delta);
@@ -123,7 +124,8 @@ impl<'a> Record<'a> {
         let key = self.key.map(|key| (KEY.into(), key));
         let null = self.value.is_none().then(|| (NULL_VALUE.into(), &[][..]));
         let headers = self.headers.iter().map(|&(name, value)| {
-            // Otherwise a record that a program publishes again with its headers could count as a duplicate.
+            // Reserved names get a prefix. Otherwise a record that is published again with its header `tercet.id` could count as a
+            // duplicate.
             let is_reserved =
                 matches!(name, KEY | "") || name.starts_with("tercet.") || name.starts_with("kafka.");
             match value {

@@ -1,4 +1,6 @@
 //! Decodes requests. They borrow from the received bytes, and lack the fields that the gateway ignores.
+//!
+//! The order of the fields, and the versions that have them, are those of Kafka's protocol. Decoding changes only the `Reader`.
 
 use super::api::{Api, Code, Refusal};
 use super::fields::{Malformed, Reader, Writer};
@@ -151,7 +153,7 @@ pub struct ConfigQuery<'a> {
 pub struct ConfigChanges<'a> {
     pub resource_type: i8,
     pub name: &'a str,
-    /// Otherwise the settings that it doesn't name get their defaults.
+    /// False: the settings that the request doesn't name get their defaults.
     pub is_incremental: bool,
     pub changes: Vec<ConfigChange<'a>>,
 }
@@ -281,7 +283,7 @@ impl<'a> Request<'a> {
             Api::Produce => Self::Produce(read_produce(r, version)?),
             Api::Fetch => Self::Fetch(read_fetch(r, version)?),
             Api::ListOffsets => {
-                // The replica and the isolation level; then the leader's epoch.
+                // Skips the replica id (4 bytes) and the isolation level (1), and in each partition the leader's epoch (4).
                 r.take(if version >= 2 { 5 } else { 4 })?;
                 let time = |r: &mut Reader<'a>| r.skip_if(version >= 4, 4).and_then(|()| r.i64());
                 Self::ListOffsets(read_partitions(r, time)?.unwrap_or_default())
@@ -336,10 +338,10 @@ fn read_fetch<'a>(r: &mut Reader<'a>, version: i16) -> Result<Fetch<'a>, Malform
     let bytes_min = r.i32()?;
     let bytes_max = r.i32()?;
     let _isolation = r.i8()?;
-    // The fetch session.
+    // Skips the id and the epoch of the fetch session.
     r.skip_if(version >= 7, 8)?;
     let partitions = read_partitions(r, |r| {
-        // The leader's epoch; then the start of a follower's log.
+        // Skips the leader's epoch before the offset, and the start of a follower's log after it.
         r.skip_if(version >= 9, 4)?;
         let offset = r.i64()?;
         r.skip_if(version >= 5, 8)?;
@@ -425,7 +427,7 @@ fn read_offset_commit<'a>(r: &mut Reader<'a>, version: i16) -> Result<Request<'a
     r.skip_if((2..=4).contains(&version), 8)?;
     let offsets = read_partitions(r, |r| {
         let offset = r.i64()?;
-        // A time, the leader's epoch, and a text.
+        // Skips the commit's timestamp, the leader's epoch, and the client's metadata.
         r.skip_if(version == 1, 8)?;
         r.skip_if(version >= 6, 4)?;
         r.nullable_string().map(|_| offset)

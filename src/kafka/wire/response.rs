@@ -1,4 +1,7 @@
 //! Encodes responses. Each function continues what [`Header::begin_response`](super::Header::begin_response) has begun.
+//!
+//! The functions write the fields in the order of Kafka's protocol, and send nothing. The number in `since` and `throttle_since` is
+//! the first version with that field. Only `fetch` changes its partitions: it moves their batches out, to avoid a copy.
 
 use super::api::{Api, Code, Refusal};
 use super::fields::Writer;
@@ -6,7 +9,7 @@ use super::request::{Caller, ConfigChanges, ConfigQuery, Partition};
 
 /// The value of fields that list what a client may do.
 const OPERATIONS_UNKNOWN: i32 = i32::MIN;
-/// Then clients don't check whether the log was truncated.
+/// Without a leader's epoch, clients don't check whether the log was truncated.
 const NO_EPOCH: i32 = -1;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -147,6 +150,7 @@ pub fn metadata(w: &mut Writer, Metadata { brokers, cluster_id, controller, topi
     w.throttle_since(3).array(brokers, |w, broker| w.broker(broker).since(1, |w| w.nullable_string(None)));
     w.since(2, |w| w.nullable_string(cluster_id.as_deref())).since(1, |w| w.i32(*controller));
     w.array(topics, |w, TopicLeader { name, leader }| {
+        // The zeros say that the topic is not internal, and that its only partition has the index 0.
         w.code(leader.err()).string(name).since(1, |w| w.i8(0));
         w.array(leader.ok(), |w, leader| {
             w.code(None).i32(0).i32(leader).since(7, |w| w.i32(NO_EPOCH));
@@ -209,7 +213,7 @@ pub fn init_producer_id(w: &mut Writer, id: Result<i64, Code>) {
     w.throttle_since(0).code(id.err()).i64(id.unwrap_or(-1)).i16(id.map_or(-1, |_| 0));
 }
 
-/// The first offset of a batch. `None`: it was stored long ago.
+/// The first offset of a batch. `None`: the batch is a duplicate, and the cluster no longer knows its offset.
 pub type Produced = Result<Option<u64>, Refusal>;
 
 pub fn produce(w: &mut Writer, batches: &mut [Partition<String, Produced>]) {
@@ -228,6 +232,7 @@ pub fn fetch(w: &mut Writer, partitions: &mut [Partition<&str, Result<Fetched, C
         let fetched = result.as_ref().ok();
         let end = fetched.map(|it| it.high_watermark);
         let start = fetched.map(|it| it.log_start);
+        // Without transactions, the last stable offset equals the high watermark.
         w.code(result.as_ref().err().copied()).offset(end).offset(end).since(5, |w| w.offset(start));
         // There are no aborted transactions, and no preferred replica.
         w.empty_array().since(11, |w| w.i32(-1));

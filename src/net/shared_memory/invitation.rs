@@ -9,6 +9,9 @@
 //!
 //! Each user of a machine can connect to an abstract socket, or open one with any free name. The secrets prove that both processes
 //! are the ends of the TCP connection. The socket takes only one connection, so a stranger gets one guess.
+//!
+//! TCP can't carry the file descriptor of the memory, but a Unix socket can. An `Exchange` opens that socket, registers it with the
+//! stream's poll, and maps the memory. Afterwards the socket is the *doorbell*: one byte on it (a *bell*) wakes the other process.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;

@@ -2,6 +2,9 @@
 //!
 //! A position counts all bytes since the start. Bells follow rule 5: one side sets its flag and then looks at the positions, and the
 //! other side moves a position and then looks at the flag. A fence between the two steps lets at least one side see the other.
+//!
+//! A *bell* is one byte on a socket, which wakes the other process. `channel.rs` sends the bells and copies the bytes. This file
+//! changes only the numbers of its own side, and clears the other side's `wants_bell`.
 
 use crate::base::sync::{AtomicU64, Ordering, fence};
 
@@ -154,7 +157,7 @@ impl Positions {
 impl Sides<'_> {
     /// Asks for a bell at the next change. The caller must call [`Positions::take_changes`] before it sleeps.
     ///
-    /// `discard_bells` may read old bells. After the request, it could remove the only sign of a change.
+    /// `discard_bells` may read old bells. It runs before the flag is set, because later it could discard the bell for a new change.
     pub fn request_bell(self, discard_bells: impl FnOnce()) {
         if self.own.wants_bell.0.load(Ordering::Relaxed) == 0 {
             discard_bells();

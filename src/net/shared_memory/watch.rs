@@ -1,4 +1,8 @@
 //! The channels of one poll. The kernel doesn't see their bytes, so the poll looks at each channel itself.
+//!
+//! A *channel* is a stream in shared memory. Before the poll sleeps, it sets a flag in each channel. The other process then wakes it
+//! with one byte (a *bell*) on the channel's socket (the *doorbell*). A `Registration` adds and removes the sockets and channel of a
+//! stream.
 
 use std::io;
 use std::os::fd::AsRawFd;

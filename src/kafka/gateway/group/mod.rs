@@ -22,7 +22,7 @@ const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 1000..=30 * 60 * 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
-    /// Also without members.
+    /// No rebalance is in progress. A group without members is stable too.
     #[default]
     Stable,
     /// Members that have not joined at this time are removed.
@@ -161,7 +161,7 @@ impl Group {
         Ok(id)
     }
 
-    /// Whether a member that joins again needs no rebalance. The leader joins again to cause one, unless it has restarted.
+    /// Whether a member that joins again needs no rebalance. The leader joins again to cause a rebalance, unless it has restarted.
     fn keeps_assignment(&self, place: usize, member: &Member, protocol_type: &str) -> bool {
         let earlier = &self.members[place];
         let protocol = &self.protocol;
@@ -180,7 +180,7 @@ impl Group {
     pub fn poll_join(&mut self, caller: &Caller<'_>) -> Result<Option<Joined>, Code> {
         let place = self.find(caller)?;
         if let Phase::Joining(_) = self.phase {
-            // It may not have noticed that a generation has begun and ended. Its request still counts.
+            // Another rebalance may have begun before the member's thread woke. The waiting request counts for that rebalance too.
             self.members[place].is_waiting = true;
             return Ok(None);
         }
@@ -233,7 +233,7 @@ impl Group {
         if let Phase::Joining(_) = self.phase { Err(Code::RebalanceInProgress) } else { Ok(()) }
     }
 
-    /// Whether the caller may commit offsets. Others than members may do that only while there are none.
+    /// Whether the caller may commit offsets. A caller that is no member may commit only while the group is empty.
     pub fn check_commit(&mut self, caller: &Caller<'_>, now: Duration) -> Result<(), Code> {
         if caller.generation < 0 && self.is_empty() {
             return Ok(());

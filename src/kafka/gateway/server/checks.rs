@@ -13,7 +13,7 @@ use crate::kafka::wire::{Api, Header};
 /// The client id of the checks. They need no TLS, because the certificate of another gateway can have any CA.
 pub const CHECK_CLIENT_ID: &str = "tercet-gateway";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A gateway that loses its clients to another one must have paused long enough to notice that.
+/// Longer than the shortest pause that `pauses.rs` detects. So a suspended gateway that has counted as down closes its old connections.
 const CHECK_TIMEOUT: Duration = CLIENT_TIMEOUT_MIN.saturating_add(Duration::from_millis(500));
 const RESPONSE_BYTES_MAX: usize = 4096;
 

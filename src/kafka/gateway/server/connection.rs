@@ -3,6 +3,8 @@
 //! The connection's thread decodes each request, passes it to the module that answers it, and sends the response. Kafka clients
 //! expect the responses in the order of their requests. Only Produce requests overlap; any other request first waits until all
 //! batches are answered.
+//!
+//! This file changes the connection's own state. The modules that it calls publish events, and change groups and topics.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -132,7 +134,7 @@ pub fn serve(
         // The permissions have changed. Each topic is tried alone again, and then the client gets its error.
         account.writable.forget();
     }
-    // A pause has one warning for all connections.
+    // `Gateway` logs a pause of the process once, for all connections.
     if !matches!(end, End::Normal | End::Publish(PublishError::Paused)) {
         warn(format_args!("{} {end}", connection.client));
     }
@@ -297,6 +299,7 @@ impl Connection<'_> {
                 response::init_producer_id(w, Err(self.refuse_transactions().code));
             }
             Request::InitProducerId { .. } => {
+                // A random id needs no coordination between gateways. The shift keeps it from being negative.
                 response::init_producer_id(w, Ok((gateway.cluster.random() >> 1).cast_signed()))
             }
             Request::FindCoordinator { is_transactional: true, .. } => {

@@ -1,4 +1,6 @@
 //! The HTTP port: `/livez`, `/readyz` and `/metrics`.
+//!
+//! It serves health checks and Prometheus, and changes nothing. Only `/readyz` sends a request to the cluster.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -41,7 +43,7 @@ pub fn start(listen: SocketAddr, server: &Arc<Server>) -> Result<HttpServer, Bin
     })
 }
 
-/// A leader answers.
+/// The gateway is ready if it is not stopping, and the cluster's leader answers.
 fn check_ready(gateway: &Gateway) -> Result<(), String> {
     if gateway.is_stopping.load(Ordering::SeqCst) {
         return Err("the gateway is stopping".to_owned());

@@ -66,7 +66,7 @@ impl Inbox {
                         return Ok(Received::Request(bytes, share));
                     }
                     if filled == self.bytes.len() && !self.grow(length, budget) {
-                        // The client is not to blame.
+                        // The gateway lacks memory, so this wait doesn't count towards the client's timeout.
                         self.started = Some(Instant::now());
                         return Ok(Received::NoMemory);
                     }

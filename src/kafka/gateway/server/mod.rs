@@ -1,4 +1,8 @@
 //! The ports and threads of a gateway. Each connection has a thread, which answers its requests in order.
+//!
+//! With its own thread, a request can wait for the cluster without blocking other connections. Further threads run the periodic tasks
+//! of `Gateway`. Two of them write to the cluster: `kafka-names` deletes idle producers, and `kafka-advance` stores positions and
+//! topics.
 
 mod checks;
 mod connection;
@@ -48,7 +52,8 @@ struct Server {
     connections: AtomicUsize,
 }
 
-/// Starts threads that run until the process ends. The HTTP port closes with the result. `release_memory` is called now and then.
+/// Starts threads that run until the process ends. The HTTP port closes when the result is dropped. `release_memory` is called now
+/// and then.
 pub fn serve(
     gateway: &Arc<Gateway>,
     ports: &Ports,

@@ -1,4 +1,7 @@
 //! The socket of a client, with or without TLS. Reads never wait, and writes do.
+//!
+//! Between requests, the connection's thread must also collect the acknowledgements of its publishers, so it can't wait in a read.
+//! The first byte decides about TLS, because other gateways check this port without TLS.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -13,7 +16,7 @@ use socket2::{SockRef, TcpKeepalive};
 
 use crate::net::{BindError, CredentialsError, bind_listener, read_server_config};
 
-/// A client can take nothing of a response for this long.
+/// A write fails if the client reads nothing for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(15))

@@ -3,6 +3,8 @@
 //! A topic's stored settings are only what a client has asked for: the log's retention and the rules of the archive decide. So
 //! DescribeConfigs shows what really applies. AlterConfigs changes the topic's rule and then its row. It never shortens a rule,
 //! because that would delete events.
+//!
+//! A *rule* keeps a topic's events in the archive for a given age. The *row* has the topic's settings, in the table of `created.rs`.
 
 use super::lookup::Lookup;
 use super::retention::{Retention, is_repartition};

@@ -2,6 +2,8 @@
 //!
 //! The log needs no creation of a topic, but Kafka programs list their topics and rely on their settings. So a creation writes a
 //! row to the table of topics (`created.rs`). With `--allow-keep`, it first adds a rule of the archive for the wanted retention.
+//!
+//! If the table is full or forbidden, the topic stays in this gateway's memory as *unstored*, and `store_again` retries the row.
 
 use super::Answers;
 use super::configs::warn_of_unmet_settings;
@@ -99,7 +101,7 @@ fn create_one(
     added
 }
 
-/// If the leader is too old to say, the permissions for the table decide.
+/// Whether the login may publish the topic. True if the leader's release can't report permissions: then those for the table decide.
 pub(super) fn may_create(account: &Account, topic: &str) -> Result<bool, Error> {
     Ok(account.is_allowed(topic, Needs::Publish)? != Some(false))
 }
@@ -158,7 +160,7 @@ fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, 
     Ok(true)
 }
 
-/// For a request for metadata.
+/// Creates a topic without settings, because a Metadata request names it.
 pub(super) fn add_automatically(account: &Account, lookup: Lookup<'_>, topic: &str) -> Result<(), Refusal> {
     let is_new = add(account, topic, TopicSettings::new())?;
     if is_new && lookup.last_deletion(topic).is_some() {
@@ -169,7 +171,7 @@ pub(super) fn add_automatically(account: &Account, lookup: Lookup<'_>, topic: &s
     Ok(())
 }
 
-/// For a gateway at which every name works, so that only lists need the row.
+/// Writes the topic's row so that lists show the topic. This is for gateways that treat each valid name as an existing topic.
 pub(super) fn add_to_list(account: &Account, topic: &str) -> Result<(), Error> {
     if account.created.was_seen(topic) || account.created.unstored.lock().contains_key(topic) {
         return Ok(());

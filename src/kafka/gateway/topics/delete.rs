@@ -1,7 +1,8 @@
 //! DeleteTopics. The events stay in the log, and Kafka clients no longer get them.
 //!
 //! A deletion has five steps. It deletes the topic's producers, stores the new start offset (`deletions.rs`), and deletes the
-//! positions of groups. Then it stops the rule that a client has made, and removes the topic's row.
+//! positions of groups. Then it stops the archive rule that a client has made (`rules.rs`), and removes the topic's row
+//! (`created.rs`).
 //!
 //! No entry of the log can do all steps. The row stays until the last step, so a request that has failed can be repeated.
 
@@ -79,7 +80,7 @@ fn delete_one(
         return Err(unknown_topic());
     }
     let remaining = describe_remaining_rows(account, topic)?;
-    // They send their open batches again. Only the second copy may be in the new topic.
+    // Clients of deleted producers send their open batches again. The producers go first, so that the first copies are before `start`.
     delete_producers(account, topic, check_age)?;
     let start = account.cluster.last_offset()?.unwrap_or(0) + 1;
     check_age()?;

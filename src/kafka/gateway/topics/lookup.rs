@@ -2,6 +2,8 @@
 //!
 //! No single place knows that. A lookup combines the high watermarks, the table of created topics, and the topics that wait for
 //! that table. If the login may not read these, the gateway's own account helps. A lookup writes nothing to the cluster.
+//!
+//! In memory, `Lookup::new` updates the high watermarks, and drops the waiting (*unstored*) topics that were deleted meanwhile.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +50,7 @@ impl<'a> Lookup<'a> {
         self.last_deletion(topic).map_or(0, |deletion| deletion.start)
     }
 
-    /// A new rule includes all events that the log or a wider rule still has.
+    /// Warns if a new rule of the archive also keeps records from before the topic's deletion. A rule includes all events still stored.
     pub fn warn_of_deleted_records(self, topic: &str) {
         let start = self.deletion_start(topic);
         let may_have_some = self.counting.is_some_and(|counting| {
@@ -137,7 +139,8 @@ impl<'a> Lookup<'a> {
         Ok(exists)
     }
 
-    /// Fails for a name that a request can't use unless it creates the topic. With `must_exist`, that applies without any option.
+    /// Fails for a name that a request can't use unless it creates the topic. With `must_exist`, the topic must exist even without
+    /// `--strict-topics`.
     pub fn check_known(self, gateway: &Gateway, topic: &str, must_exist: bool) -> Result<(), Refusal> {
         let was_deleted = gateway.allows_delete && self.last_deletion(topic).is_some();
         if !(must_exist || was_deleted || gateway.has_strict_topics) {

@@ -2,6 +2,8 @@
 //!
 //! Programs act on these answers. A program that gets 'it exists' never asks for compaction, and retention then deletes its state.
 //! So an answer that can't be verified at the moment is an error that clients retry. Only a missing permission gets a final error.
+//!
+//! This file answers Metadata, which can create the topics that it names, and so write to the cluster.
 
 mod configs;
 mod create;
@@ -157,7 +159,7 @@ fn check_names(
             (_, true) => look_up()?.check_known(gateway, topic, must_exist),
             (false, false) => Ok(()),
         });
-        // Such a name works whether it is listed or not.
+        // Clients can use this topic without its row, so a failure to write the row is no error for them.
         if is_valid_topic(topic) && !can_be_unknown { Ok(()) } else { result }
     };
     topics.iter().map(check).collect()

@@ -83,7 +83,7 @@ impl Retention {
         self.log.bytes.filter(|_| self.rule_ns.is_none())
     }
 
-    /// Some programs rely on the deletion of their records.
+    /// Warns if the cluster can keep records for longer than `wanted_ns`, because some programs rely on their deletion.
     pub fn warn_if_longer(self, topic: &str, wanted_ns: u64) {
         if wanted_ns < self.log_now.age_ns.max(self.age_ns()) {
             warn(format_args!(
@@ -115,7 +115,7 @@ impl Retention {
     }
 }
 
-/// Streams deletes the records of such a topic itself when it has read them, so it gets no rule.
+/// Kafka Streams deletes the records of such a topic itself when it has read them, so it gets no rule.
 pub fn is_repartition(topic: &str) -> bool {
     topic.ends_with("-repartition")
 }

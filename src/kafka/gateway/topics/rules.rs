@@ -1,8 +1,11 @@
-//! The rules of the archive that the gateway adds and stops.
+//! Adds and stops the rules of the archive, which keep a topic's events for a given age. Deleting a topic must stop only a rule that
+//! a Kafka client has made (an *own* rule), and never an operator's.
 //!
 //! A rule doesn't say who has made it. So a table has a row for each rule of CreateTopics, and `tercet topic keep` deletes that row.
 //! The command of release 0.4 doesn't, and a restore can bring the row back. So the row has the rule's first index and its age. A rule
 //! that differs may be an operator's, and stays.
+//!
+//! `Keep::apply` and `stop_own_rule` change the cluster's rules and the table. `disown_rule` only deletes a row.
 
 use super::retention::read_rules;
 use crate::base::units::days_text;
@@ -67,7 +70,7 @@ impl Keep<'_> {
         }
         let age = if age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(age_ns) };
         tracing::info!("a client has asked to keep the topic '{topic}' for {age}, and a rule does that now");
-        // A retry would find the rule, and take it for that of an operator too.
+        // A failure is only logged. A retry would not help: it would find the rule, and return without writing the row.
         if is_own && let Err(error) = self.note_as_own(acting) {
             warn(format_args!(
                 "the rule for '{}' will stay if a client deletes that topic: {error}",
@@ -101,6 +104,7 @@ pub fn stop_own_rule(
             check_age()?;
             account.cluster.change_archive(ArchiveChange::Keep {
                 pattern: topic,
+                // The age 0 stops the rule.
                 age_ns: 0,
                 may_delete: true,
             })?;

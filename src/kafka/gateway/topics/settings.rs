@@ -1,4 +1,7 @@
 //! What the settings of a Kafka topic mean for its retention, and how a request changes them.
+//!
+//! The archive keeps events by age, and doesn't compact. So `cleanup.policy` and `retention.ms` are reduced to one age. These
+//! functions only compute, and their callers store the results.
 
 use crate::base::clock::NS_PER_MS;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
@@ -19,7 +22,7 @@ pub fn is_compacted(settings: &TopicSettings) -> bool {
     cleanup_policy(settings).contains("compact")
 }
 
-/// A setting that is not understood would lose records in silence.
+/// Refuses an invalid `cleanup.policy` or `retention.ms`. If it were ignored, retention could delete records that the client wants.
 pub fn check(settings: &TopicSettings) -> Result<(), Refusal> {
     if !cleanup_policy(settings).split(',').all(|policy| matches!(policy.trim(), "compact" | "delete")) {
         return Err(Code::InvalidConfig.because("bad cleanup.policy; use compact, delete, or both"));

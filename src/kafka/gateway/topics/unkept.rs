@@ -38,7 +38,7 @@ pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(),
     );
 
     let written = account.created.written.lock().clone();
-    // Other gateways refuse these batches.
+    // With `--strict-topics` or `--allow-delete`, the gateway refuses batches for deleted topics, so it needs no warning.
     if !gateway.has_unknown_topics() {
         let has_no_settings = |topic: &&String| created.get(*topic).is_none_or(TopicSettings::is_empty);
         warn_of_revived_topics(account, written.iter().filter(has_no_settings))?;
