@@ -1,4 +1,6 @@
 //! The arguments of commands that connect to a cluster.
+//!
+//! They are defined once, so that these commands have the same flags and environment variables. `cluster` turns them into a client.
 
 use std::path::PathBuf;
 use std::time::Duration;

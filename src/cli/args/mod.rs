@@ -1,4 +1,4 @@
-//! Arguments that several commands have.
+//! Arguments that several commands have, and the parsers for durations, sizes and rates.
 
 pub mod connect;
 pub mod node;
@@ -18,6 +18,7 @@ pub fn parse_delay(text: &str) -> Result<Duration, String> {
         return Err("a duration can't be negative; use one such as 30s".to_owned());
     }
     let delay = parse_duration(text)?;
+    // The check refuses more than 100 years. Its argument is the current time, which doesn't matter for a delay.
     DueTime::After(delay).check(0).map(|_| delay).map_err(|error| error.to_string())
 }
 

@@ -1,7 +1,7 @@
 //! The arguments of commands that work with the settings of a node, and checks of directory names.
 //!
 //! Almost any text is a valid relative path. So `host:/backup` or `~/data` would silently create a directory below the current
-//! directory. The checks refuse such names, or warn of them.
+//! directory. The checks refuse such names, or warn of them. This file reads the settings, and creates no directory.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Completions and manual pages, for packages.
+//! Prints shell completions, and writes manual pages into a directory, for packages. Both are generated from the definitions of the
+//! arguments, so they agree with `--help`.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -172,6 +172,7 @@ fn warn_of_missing_lists(cluster: &Cluster, members: &Members) {
     }
 }
 
+/// Warns if a remaining member has archive files that may have been copied from another cluster or history.
 fn warn_of_unknown_files(cluster: &Cluster, members: &Members, removed: u16) {
     let reason = match find_unknown_files(cluster, members) {
         Ok(None) => return,
@@ -224,7 +225,8 @@ fn replace(options: &MemberReplaceOptions) -> Outcome {
     report(promote, &members, begun)
 }
 
-/// A new node votes before it has copied the archive, but it replaces no other node until then.
+/// Waits until the node has copied the archive. A new node votes earlier, but until then it is no substitute for another node's
+/// archive.
 fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result<(), Failure> {
     let node = options.node;
     let mut last_missing = None;
@@ -258,7 +260,7 @@ fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result
     }
 }
 
-/// Operators often change the members because nodes are down. Without a leader, that is no way out. `last` says what to do.
+/// Operators often change the members because nodes are down. Only a leader can make that change, so this adds advice to `NoLeader`.
 fn explain_no_leader(error: Error) -> Failure {
     let Error::NoLeader { waited, last } = error else { return error.into() };
     Failure::new(

@@ -1,4 +1,5 @@
-//! The commands. Each has its arguments beside it, and imports no other command.
+//! Lists the commands of `tercet`, and calls the chosen command. Each command defines its arguments in its own module, and imports no
+//! other command.
 
 mod backup;
 mod certs;

@@ -238,6 +238,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
+/// Warns if the cluster drops ids from its deduplication table within an hour. A repeated import would then store events twice.
 fn warn_of_forgotten_ids(cluster: Cluster) {
     let answers = cluster.with_timeout(ANSWER_TIMEOUT).status_by_name().unwrap_or_default();
     let times = answers

@@ -152,6 +152,7 @@ pub struct Mount {
 pub fn find_mount(mountinfo: &str, dir: &Path) -> Option<Mount> {
     let mounts = mountinfo.lines().filter_map(|line| {
         let (mount, source) = line.split_once(" - ")?;
+        // Field 2 is the device, field 4 the mount point, and field 5 has the options of the mount.
         let mount: Vec<&str> = mount.split(' ').collect();
         // Spaces in paths are written as \040.
         let point = mount.get(4)?.replace("\\040", " ");

@@ -116,6 +116,7 @@ impl NodeProcess {
             .flatten()
             .flatten()
             .flat_map(|task| fs::read_to_string(task.path().join("stat")));
+        // The states are `T` for stopped, `t` for stopped by a debugger, and `Z` for ended.
         stats.all(|stat| stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['T', 't', 'Z'])))
     }
 

@@ -1,6 +1,11 @@
-//! The warning of archive files that somebody has copied into a data directory or a backup.
+//! Warns of archive files that somebody has copied into a data directory or a backup. It only reads the directory, and prints to
+//! stderr.
 //!
-//! An archive file doesn't name its cluster, so a copied file can have the events of another cluster or history.
+//! An archive file doesn't name its cluster, so a copied file can have the events of another cluster or history. To recognize such
+//! files, a node or backup keeps a *mark*, an empty file, for each archive file of known origin.
+//!
+//! `Marks::check` reports the files without a mark. `Marks::check_adoption` reports an archive that has files but no marks at all, as
+//! release 0.4 writes it. Neither call creates a mark.
 
 use std::path::Path;
 

@@ -19,6 +19,7 @@ const BLOCK: u16 = 100;
 pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
     static RESERVED: Mutex<Option<Ports>> = Mutex::new(None);
     // Programs that run one after the other get different ports, so a late client of one can't reach the next.
+    // The factor 97 puts consecutive process ids about one block apart.
     let first = || PORTS.start + (std::process::id().wrapping_mul(97) % PORTS.len() as u32) as u16;
     RESERVED.lock().get_or_insert_with(|| Ports::starting_at(first())).take(count)
 }

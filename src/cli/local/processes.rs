@@ -1,4 +1,7 @@
 //! Resource usage of node processes on this machine, read from `/proc`.
+//!
+//! A benchmark reports the nodes' CPU time and memory. This file also reads what can distort its result: CPU limits, time that the
+//! hypervisor has taken, and interrupts. It changes nothing.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -51,6 +54,7 @@ fn listening_inode(table: &str, port: u16) -> Option<u64> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let local = fields.get(1)?.rsplit_once(':')?.1;
+        // Field 1 is the local address, field 3 the state, and field 9 the inode.
         (local == port && *fields.get(3)? == LISTEN).then(|| fields.get(9)?.parse().ok())?
     })
 }
@@ -165,6 +169,7 @@ pub fn own_cores() -> Vec<usize> {
 fn cpu_s(stat: &str) -> Option<f64> {
     // The process name can contain parentheses, so the fields are counted from the last one.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    // Fields 11 and 12 after the name are the user time and the system time.
     let ticks: u64 = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
     Some(ticks as f64 / TICKS_PER_SECOND)
 }

@@ -1,7 +1,7 @@
 //! Checks the log files of a stopped node.
 //!
 //! Right checksums don't show that an entry is valid, so this also checks the contents of each entry. `tercet log` and `tercet demo`
-//! use the check, which repairs nothing.
+//! use the check, which repairs nothing. It writes no file, and locks the directory while it reads.
 
 use std::path::Path;
 

@@ -71,7 +71,8 @@ impl Failure {
     }
 }
 
-/// Scripts take the exit code 1 of `get`, a condition or a lock for its answer, so other failures get another one.
+/// For `table get`, a compare-and-set or a lock, scripts take the exit code 1 as the answer 'no'. So this gives another code to each
+/// failure except a conflict.
 pub fn reserve_code_1(failure: Failure) -> Failure {
     let code = match (failure.code, failure.kind) {
         (FAILED, Some(ErrorKind::Conflict)) => FAILED,

@@ -42,7 +42,7 @@ pub fn is_ignored_by(pid: Pid, signal: c_int) -> bool {
     read_ignored(pid.as_raw_nonzero()) & (1 << (signal - 1)) != 0
 }
 
-/// The signals that a process ignores. Bit 0 stands for signal 1.
+/// The signals that a process ignores, as a bit mask: signal `n` has the bit `1 << (n - 1)`.
 fn read_ignored(process: impl Display) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

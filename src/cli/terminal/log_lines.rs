@@ -1,4 +1,7 @@
 //! Log messages and other lines on stderr, as text or as JSON.
+//!
+//! A stopped terminal or an unread pipe must not block a node. So lines go into a queue, and one thread writes them. A full queue drops
+//! further lines, and repeated lines are only counted. The queue, the format and the `tracing` subscriber are global to the process.
 
 use std::fmt::{self, Debug, Display};
 use std::io::{self, IsTerminal, Write};

@@ -1,4 +1,4 @@
-//! Numbers with units, for people.
+//! Formats times, counts and dates for people, so that the commands round and show them in the same way.
 
 use time::UtcDateTime;
 

@@ -2,6 +2,9 @@
 //!
 //! The archive has the events of kept topics that retention has deleted from the log. An update first links the files of the old
 //! backup, so the nodes send only missing or damaged parts. This file writes only to the new copy.
+//!
+//! An archive file doesn't name its cluster. So the backup gets a *mark*, an empty file, for its rules and for each archive file of
+//! known origin. Later commands warn of files without a mark, which somebody may have copied from another cluster.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -38,12 +41,14 @@ pub(super) fn copy(
     }
 
     let rules = source.read_rules()?;
+    // With the highest index, all trims in the copied log count.
     let end = needs.log_start(LogIndex(COUNTER_MAX));
     if let Some(old) = old {
         old.share_archive(rules.index)?;
     }
     let explain = |error| NodeFailure::from(LogError::from(error));
     let marks = Marks::new(&RealDisk, &group_dir(dir, GROUP));
+    // All present files get a mark, because `share_archive` has left out the files of unknown origin.
     marks.begin(|_| true).map_err(explain)?;
     let mut archive = open_archive(RealDisk, dir, Arc::new(rules))?;
     for damage in find_damage(&mut archive)? {

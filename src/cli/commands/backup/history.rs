@@ -3,13 +3,14 @@
 //! A cluster that has lost events, or was started from an older copy, keeps its id and uses the same offsets again. An update would
 //! then delete the last copy of the lost events, and mix the old archive with the new events.
 //!
-//! If the cluster's log still has the backup's last entry, its chain value decides. Otherwise the start of that entry's term does.
+//! If the cluster's log still has the index of the backup's last entry, the check compares the chain values there. Otherwise it
+//! compares how that entry's term starts in both histories.
 //!
 //! The cluster doesn't know very old terms, or those from before cluster version 9. Then only the kept events can be compared. All
 //! events after a loss differ, so the end is enough: the cluster must have the backup's last kept event, and no further one up to the
 //! backup's last offset.
 //!
-//! The check only decides whether the update may continue. `update.rs` replaces the backup.
+//! The check reads the old backup and the cluster, and changes neither. `update.rs` replaces the backup.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -75,13 +76,15 @@ fn read_log(dir: &Path, rules: &ArchiveRules) -> LogSummary {
     // After damage, the earlier entries still count.
     let _ = log::read_entries(&RealDisk, dir, &log_options(), &mut |entry, _| {
         let header = entry.header();
-        // The rules have forgotten old erasures, which can match the events of this entry.
+        // The rules no longer list some erasures up to the index `forgotten`. The cluster may have erased events of earlier entries, so
+        // those entries can't be compared.
         if header.index < forgotten {
             return;
         }
         first.get_or_insert(header.base_offset);
         next = header.next_offset();
         let Ok(events) = entry.events() else { return };
+        // With `LogIndex::ZERO`, the filter skips no erasure.
         let kept = events.iter().filter(|(offset, event)| keep_filter.keeps(*offset, event, LogIndex::ZERO));
         if let Some((offset, _)) = kept.last() {
             last = Some(EventStamp { offset, written_unix_ns: header.timestamp_unix_ns });
@@ -108,6 +111,7 @@ fn find_last_archived(
 /// The parts before the log's start that no member has. The backup may have their last copy.
 fn find_common_gaps(state: &ArchiveState) -> Vec<Span> {
     let mut common = vec![Span::new(Offset(1), state.log_start)];
+    // A member whose rules have the index zero has reported no archive.
     for member in state.members.iter().filter(|member| member.report.rules_index > LogIndex::ZERO) {
         let clip = |span: Span| member.report.gaps.iter().map(move |gap| gap.clip(span));
         common = common.into_iter().flat_map(clip).filter(|span| !span.is_empty()).collect();
@@ -142,6 +146,7 @@ fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Resul
 
         let mut events = Vec::new();
         let visited = visit_runs(&piece.runs, |archived| {
+            // With `LogIndex::ZERO`, the filter skips no erasure.
             if keep_filter.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
                 events
                     .push(EventStamp { offset: archived.offset, written_unix_ns: archived.written_unix_ns });
@@ -201,7 +206,7 @@ impl HistoryCheck {
         self.conclude()
     }
 
-    /// Call this before the backup is replaced.
+    /// Fails if the histories differ, and warns if that is not known. Call this before the backup is replaced.
     pub(super) fn conclude(&self) -> Result<(), Failure> {
         let reason = match (self.last, self.is_continued) {
             (_, Some(true)) => return Ok(()),
@@ -217,7 +222,8 @@ impl HistoryCheck {
         Ok(())
     }
 
-    /// Call this after the last entry, if the cluster has rules.
+    /// Compares the kept events, unless the logs have shown the same history. Call this after the last entry, if the cluster has rules
+    /// for kept topics.
     pub(super) fn check_archive(&self, cluster: &Cluster, source: &mut LogSource) -> Result<(), Failure> {
         if self.is_continued == Some(true) {
             return Ok(());

@@ -172,7 +172,8 @@ fn copy_log(
     let mut checkpoint = None;
     if entries[0].index() > LogIndex(1) {
         let read = read_checkpoint(source, entries[0].index())?;
-        // The log must reach the checkpoint. It must also have the service's state for which its start was deleted.
+        // The copy must reach the checkpoint. It must also include the service's snapshot that has allowed the trim, so the commit
+        // index is read again.
         end = source.commit_index()?.max(read.id.index);
         checkpoint = Some(read);
     }
@@ -410,10 +411,10 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A deposed leader has entries that the cluster has replaced.
+/// Warns if the restore ends at an entry that may be uncommitted. A former leader can have entries that the cluster has replaced.
 fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Option<String> {
     let deciding_entry = match until {
-        // This has a warning of its own.
+        // `explain_unexpected_end` has the warning for this case.
         Until::End => return None,
         Until::Time(_) if !restored.is_whole => restored.last.header.index.next(),
         _ => restored.last.header.index,

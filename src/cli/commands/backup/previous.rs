@@ -1,12 +1,17 @@
 //! Previous backups that an update keeps.
 //!
-//! An update applies the cluster's rules to the backup. After a mistaken `--stop`, it would delete the last copy of the kept events. So
-//! if anything but their age or an erasure removes events, the previous backup stays in a subdirectory `previous-N`, until `--prune`.
+//! An update applies the cluster's rules for kept topics to the backup. After a mistaken `tercet topic keep --stop`, it would delete
+//! the last copy of the kept events. So if anything but their age or an erasure removes events, the previous backup stays in a
+//! subdirectory `previous-N`, until `--prune`.
 //!
-//! The first backup after such a change can have further events that the change removes only later. So it stays too.
+//! A shorter rule can remove further events later, which the first backup after the change still has. Then that backup stays too.
 //!
 //! To decide, this file reads the stored events of the previous backup, and applies the rules of both backups to each event. It moves
 //! and deletes whole previous backups, and writes the file `pruned`.
+//!
+//! A *stop* removes a rule, and a *shortening* lowers the time for which a rule keeps events. *Given-up* offsets are those whose loss
+//! an operator has accepted with `--accept-loss`. An archive file is *of unknown origin* if it may come from another cluster or
+//! history.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,7 +36,7 @@ use crate::node::{
 const PREFIX: &str = "previous-";
 /// This file has the backup's last index at the last `--prune` that has deleted something.
 const PRUNED_NAME: &str = "pruned";
-/// This machine's clock can be behind the leader's. So an event counts as aged if it lacks at most this part of its age.
+/// This machine's clock can be behind the leader's. So an event counts as expired this fraction (1/16) of its rule's age early.
 const AGE_TOLERANCE_PARTS: u64 = 16;
 
 /// The rules under which the archive of a backup is complete.
@@ -53,7 +58,8 @@ fn find_earlier_rules(dir: &Path, rules: &ArchiveRules) -> Option<Arc<ArchiveRul
 
 /// The stops and shortenings that can remove events of a previous backup, although its own rules, `old`, have them already.
 ///
-/// Release 0.4 records none, and later ones record only the latest stops. So this also compares all earlier rules that it finds.
+/// Release 0.4 records no stops, and later releases record only the latest stops. So this also compares all earlier rules that it
+/// finds.
 fn find_known_changes(previous: &Path, old: &ArchiveRules) -> Vec<Stop> {
     let mut changes = Vec::new();
     let mut before = previous.parent().and_then(|dir| find_earlier_rules(dir, old)).unwrap_or_default();
@@ -99,15 +105,16 @@ fn read_pruned_index(dir: &Path) -> LogIndex {
 
 /// The events that the rules of a new backup remove from a previous backup, apart from erasures.
 struct Removals {
-    /// A rule was stopped or shortened, also if it has its earlier age again.
+    /// A rule was stopped or shortened, even if a later change has restored the rule's earlier age.
     was_shortened: bool,
     /// The patterns of those rules, as far as they are known.
     shortened: BTreeSet<String>,
     events: EventSummary,
-    /// Some of the events were given up, or are too young for the previous rules. If the rules have no history, only
-    /// such events show a shortening.
+    /// Some of the events were given up, or the previous rules would still keep them. If the rules don't record their past changes,
+    /// only such events show a shortening.
     has_lost_events: bool,
-    /// The entry of the last of those events that precedes a shortening which the previous backup knows already.
+    /// The index of the last removed event that precedes a stop or shortening in the previous backup's own rules. Zero: there is no
+    /// such event.
     last_before_change: LogIndex,
 }
 
@@ -128,7 +135,7 @@ impl Removals {
             last_before_change: LogIndex::ZERO,
         };
 
-        // Collect the changes that can remove events: given-up offsets, raised first offsets, added rules and stops.
+        // Collect the changes that can remove events: given-up offsets, rules that now keep from a later offset, added rules and stops.
         let new_losses: Vec<_> =
             new.lost.iter().flat_map(|lost| lost.without(old.lost.iter().copied())).collect();
         let raised = old.rules.iter().filter_map(|rule| {
@@ -163,6 +170,7 @@ impl Removals {
         visit_stored(&RealDisk, previous, &old, end, |stored| {
             let KeptEvent { offset, event, .. } = stored;
             let is_removed = *offset < new.keeps_topic_from(event.topic) || is_given_up(*offset);
+            // With `LogIndex::ZERO`, the filter skips no erasure.
             let was_kept = old_keep_filter.keeps(*offset, event, LogIndex::ZERO)
                 || (was_kept_later(event.topic, stored.index) && !old_keep_filter.is_erased(*offset, event));
             if is_removed && was_kept {
@@ -178,12 +186,13 @@ impl Removals {
     }
 }
 
-/// Whether the backup in `dir` has files of unknown origin that the previous one lacks. They can stand in place of its right events.
+/// Whether the backup in `dir` has archive files of unknown origin that the previous backup lacks. These files can have wrong events at
+/// offsets where the previous backup has the right events.
 fn has_new_unknown_files(previous: &Path, dir: &Path) -> bool {
     let list = |dir| Marks::new(&RealDisk, &group_dir(dir, GroupId(0))).find_unmarked();
     let Ok(old) = list(previous) else { return true };
     let Ok(new) = list(dir) else { return true };
-    // The directory has the checksums of all blocks, so it changes with the events.
+    // The block directory inside an archive file has the checksums of all blocks, so its checksum changes with the events.
     let to_content = |file: &FileName| (file.header.span(), file.header.directory_crc);
     let known = BTreeSet::from_iter(old.iter().map(to_content));
     new.iter().any(|file| !known.contains(&to_content(file)))

@@ -62,6 +62,7 @@ pub(super) fn check_unowned(dir: &Path) -> Result<(), Failure> {
 }
 
 impl OldBackup {
+    /// Locks the backup, and finishes or reverts a killed update. That can move and delete files.
     pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
         let identity = Identity::read(&RealDisk, dir).ok().filter(|identity| identity.node_id == NO_NODE);
         let identity = identity.ok_or_else(|| {
@@ -106,11 +107,14 @@ impl OldBackup {
         )
     }
 
-    /// Links the files of the old archive into the new one, unless they are from later rules than these, or of unknown origin.
+    /// Links the files of the old archive into the new archive. Leaves out files that were written under rules after the index `rules`,
+    /// and files that may come from another cluster.
     pub(super) fn share_archive(&self, rules: LogIndex) -> Result<(), Failure> {
         let old_archive = log_of(&self.dir).join(ARCHIVE_NAME);
         let new_archive = log_of(&self.new_dir).join(ARCHIVE_NAME);
         RealDisk.create_dir_all(&new_archive).map_err(|error| self.explain(&error.source))?;
+        // A mark is an empty file that records that an archive file has a known origin. These calls only read the marks.
+        // `check_adoption` warns if the backup has archive files but no marks at all, as release 0.4 writes it.
         let marks = Marks::new(&RealDisk, &log_of(&self.dir));
         if let Some(warning) = marks.check_adoption() {
             output::print_stderr(format_args!("warning: {warning}"));

@@ -1,4 +1,5 @@
-//! The programs in the output of `tercet consumer show`.
+//! Formats the table of workers for `tercet consumer show`: the programs that use a consumer, their partitions, and how far each is
+//! behind.
 
 use crate::WorkerStatus;
 use crate::base::units::age_text;

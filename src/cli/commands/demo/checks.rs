@@ -1,4 +1,7 @@
 //! The checks of the demo: reads everything back, and waits for equal logs.
+//!
+//! Both functions only read from the nodes. A follower can be behind the acknowledgements, so they wait for it, and fail after a
+//! timeout.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

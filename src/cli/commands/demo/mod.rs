@@ -3,6 +3,8 @@
 //! It starts three nodes, publishes the bundled earthquake data, reads it back from each node, and publishes it again.
 //! Then it kills and restarts the leader under load. At the end it compares the nodes' logs with each other and with the
 //! acknowledgements.
+//!
+//! The nodes use free local ports and a temporary directory. Without `--keep`, the directory is deleted at the end.
 
 mod checks;
 mod load;

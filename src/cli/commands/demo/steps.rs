@@ -104,7 +104,8 @@ impl<'a> Demo<'a> {
             // If this fails, the next poll finds the lines.
             let _ = waker.wake();
         });
-        // The demo reads all events back, so no line must be compared here.
+        // The first sequence and the first missing sequence are both 1, so no line is compared with a stored event. The demo reads all
+        // events back instead.
         let duplicates = Duplicates::new(self.client()?, QUAKES_TOPIC, QUAKES_PRODUCER, 1, 1);
         let job = Job {
             topic: QUAKES_TOPIC,

@@ -1,4 +1,4 @@
-//! The results of `tercet doctor`.
+//! One result of `tercet doctor`. All checks return this type, so that the command can print them as one table or as JSON.
 
 use serde_json::{Value, json};
 

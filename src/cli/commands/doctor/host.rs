@@ -1,6 +1,7 @@
 //! Checks the file system, the disk, the clock source, the limit of open files and huge pages for `tercet doctor`.
 //!
-//! [`Host`] reads `/proc` and `/sys` below a root directory, so that tests can supply their own files.
+//! [`Host`] reads `/proc` and `/sys` below a root directory, so that tests can supply their own files. The checks give advice, and
+//! change no setting.
 
 use std::fs;
 use std::path::{Path, PathBuf};

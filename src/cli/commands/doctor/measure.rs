@@ -1,4 +1,7 @@
 //! Measures the round trips to other nodes, and how long the system pauses a busy thread.
+//!
+//! Both times add to the latency of an event. The first measurement opens and closes TCP connections to a node's peer address, and
+//! sends no data. The second keeps one core busy.
 
 use std::io::ErrorKind;
 use std::net::ToSocketAddrs;

@@ -1,4 +1,7 @@
-//! `tercet doctor`: measures what limits the latency on this machine, and says what to change. It changes nothing.
+//! `tercet doctor`: measures what limits the latency on this machine, and says what to change.
+//!
+//! It changes no setting and no data. It writes a temporary file to measure the disk, and connects to the other nodes to measure the
+//! network. No node needs to run, so an operator can check a machine before the first start.
 
 mod check;
 mod cores;

@@ -1,4 +1,6 @@
 //! Checks what delays a thread by microseconds: sleeping cores, and interrupts.
+//!
+//! The checks only read `/proc` and `/sys`. Their advice names the command or setting with which an operator can remove the delay.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,6 +1,7 @@
 //! Tells a signal for the whole process group from a signal for one process.
 //!
-//! A signal for the group has reached the command already. If the guard passed it on, the second SIGTERM would end the cleanup.
+//! The guard is the process that passes the signals of `tercet lock` on to the user's command. A signal for the group has reached the
+//! command already. If the guard passed it on, the second SIGTERM would end the command's cleanup.
 //!
 //! A signal doesn't say who else got it. But `tercet lock` and the command's parent are both in that group, and the guard is not.
 //! So the guard queues each signal for a moment, and compares the recipients. This file has that queue, and sends no signals.
@@ -71,7 +72,7 @@ impl Arrivals {
         // `kill $(pidof tercet)` reaches all three, but not the command.
         let is_for_group = is_typed || (recipients.len() == 2 && !recipients.contains(&Recipient::Guard));
         if is_for_group && number < libc::SIGRTMIN() {
-            // `timeout` signals both its child and its group. Only real-time signals are counted.
+            // `timeout` signals both its child and its group, so the second copy is dropped. For real-time signals, each copy matters.
             let is_copy = |later: &Arrival| later.number == number && later.recipients == [Recipient::Holder];
             if let Some(place) = self.waiting.iter().position(is_copy) {
                 self.waiting.remove(place);

@@ -175,7 +175,8 @@ impl Guard {
         self.finish_arrivals()
     }
 
-    /// Decides about the signals that still wait. A steady stream of them doesn't keep the lock.
+    /// Handles the queued signals. It ends after about a second, so that a steady stream of signals can't delay the release of the
+    /// lock.
     fn finish_arrivals(&mut self) -> Result<(), Loss> {
         let until_ns = boot_ns() + NS_PER_S;
         while self.arrivals.next_due_ns().is_some_and(|due_ns| due_ns < until_ns) {

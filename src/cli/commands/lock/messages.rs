@@ -1,4 +1,7 @@
-//! The messages between `tercet lock` and its guard. Both run the same program, so the format can change.
+//! The messages between `tercet lock` and its guard, the child process that ends the user's command if the lock is lost.
+//!
+//! They are JSON on a Unix socket. Both processes run the same executable, so the format needs no version. A *boot time* is the
+//! nanoseconds since the machine's start, including suspension.
 
 use std::io::{BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -12,7 +15,7 @@ pub enum Order {
     /// The lock is held until this boot time.
     HeldUntil(u64),
     Lost,
-    /// Pass this signal on. If a terminal has sent it to the whole process group, it has the boot time of that.
+    /// Pass this signal on. If a terminal has sent it to the whole process group, `typed_ns` is the boot time of its arrival.
     Signal {
         number: i32,
         typed_ns: Option<u64>,

@@ -163,6 +163,7 @@ fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Res
     // If the caller ignores this signal, the kernel drops the exit codes of children.
     signals::restore_default(libc::SIGCHLD);
     adopt_orphans()?;
+    // Clears close-on-exec, so that the guard inherits the socket.
     fcntl_setfd(&socket, FdFlags::empty())?;
     let descriptor = socket.as_raw_fd().to_string();
     let grace_ns = (options.expire / 20).as_nanos().to_string();

@@ -1,7 +1,7 @@
 //! Finds and ends the processes of a command. A process group would miss those that have left it, so this follows their parents.
 //!
-//! The caller adopts orphans, so each process of the command stays its descendant in `/proc`. Processes can fork during the search. So
-//! they first get SIGSTOP, then the real signal, and then SIGCONT.
+//! The caller is a subreaper (`adopt_orphans`): it becomes the parent of orphans, so each process of the command stays its descendant
+//! in `/proc`. Processes can fork during the search. So they first get SIGSTOP, then the real signal, and then SIGCONT.
 
 use std::ffi::{CStr, c_int};
 use std::time::{Duration, Instant};

@@ -1,7 +1,8 @@
 //! The signals that `tercet lock` gets, and passes on to its command.
 //!
 //! If such a signal simply ended `tercet lock`, the command would lose the lock during its cleanup. So this file installs handlers, and
-//! sends each signal to the guard as an order. The guard decides whether the command still needs the signal.
+//! sends each signal as an `Order` to the guard, the child process that supervises the command. The guard decides whether the command
+//! still needs the signal.
 
 use std::ffi::c_int;
 use std::io::{self, BufReader, Read, Write};
@@ -121,8 +122,8 @@ impl Received {
         self.has_sigint.load(Ordering::SeqCst) || self.has_stop.load(Ordering::SeqCst)
     }
 
-    /// For a command that has not begun. SIGHUP, SIGINT and SIGTERM from a program give the exit code of each interrupted command.
-    /// Ctrl-C and all other signals end this process.
+    /// Ends this process by the signal that it has received, for use before the user's command has begun. If a program has sent SIGHUP,
+    /// SIGINT or SIGTERM, this returns instead, so that the caller can exit with `INTERRUPTED`.
     pub fn end_if_fatal(&self) {
         if let Some(number) = self.fatal.get() {
             end_by(*number);

@@ -1,4 +1,5 @@
-//! Starts the command so that job control treats it as under `flock`.
+//! Starts the command of `tercet lock` so that job control treats it as under `flock`. This runs in the guard, the child process that
+//! ends the command if the lock is lost.
 //!
 //! The command stays in the process group of `tercet lock`, so that it can use the terminal. The guard must leave that group, or Ctrl-Z
 //! would stop it too. But the kernel looks at the parents of a group to decide whether a shell controls it:

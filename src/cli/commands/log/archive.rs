@@ -1,6 +1,9 @@
 //! Reads the archive of a data directory, which has the events of kept topics from before the log's start.
 //!
 //! `tercet log verify` reports its damage and gaps. `tercet log export` prints its events before the events of the log.
+//!
+//! No call here writes a file. Opening and reading change only the `ArchiveNeeds` and the archive in memory, where damaged parts then
+//! count as gaps. `ArchiveNeeds` has the rules for kept topics and the log's start, as the log records them.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -58,6 +61,7 @@ impl Checked {
             files,
             bytes,
             damage,
+            // With the highest index, all trims in the log count.
             gaps: gaps_before(&archive, needs.log_start(LogIndex(COUNTER_MAX))),
         }))
     }

@@ -1,4 +1,7 @@
 //! `tercet log dump`: formats entries as text or JSON.
+//!
+//! Unlike `tercet log export`, it shows every kind of entry, also uncommitted entries, so that an operator can examine a node's log.
+//! The caller reads the files; this file only writes to the output. The *commit hint* is a lower bound of the commit index.
 
 use std::io::{self, Write};
 

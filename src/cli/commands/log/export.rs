@@ -1,4 +1,7 @@
 //! `tercet log export`: prints committed events in the format of `tercet subscribe --json`.
+//!
+//! `tercet publish` reads that format, so events can move from a stopped node or a backup into a cluster. The caller reads the files;
+//! this file only writes to the output.
 
 use std::io::{self, Write};
 use std::ops::RangeInclusive;

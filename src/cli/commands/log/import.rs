@@ -4,7 +4,7 @@
 //! two archives show whether they belong together.
 //!
 //! So the command compares the cluster ids and the histories of both logs first. Then it fills the gaps in the node's archive, while it
-//! holds the lock of the data directory.
+//! holds the lock of the data directory. The input stays unchanged.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

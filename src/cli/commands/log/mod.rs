@@ -1,4 +1,6 @@
 //! `tercet log verify`, `dump`, `export` and `import-archive`. They use the files of a stopped node. Only the last one changes them.
+//!
+//! They need no running cluster, so they also work for a node that can't start. The first three also accept a backup.
 
 mod archive;
 mod dump;

@@ -1,4 +1,4 @@
-//! `tercet log verify`: formats the report.
+//! Formats the result of `tercet log verify`, as text for people or as JSON for scripts. It reads no files and prints nothing.
 
 use std::fmt::Write;
 use std::path::Path;

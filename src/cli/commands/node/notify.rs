@@ -1,4 +1,6 @@
 //! Tells systemd when the node is ready, and that it still works (`man 3 sd_notify`).
+//!
+//! With these messages, systemd can delay dependent services until the start is complete, and end a node that hangs.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

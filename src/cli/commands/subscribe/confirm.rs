@@ -19,7 +19,7 @@ use crate::cli::terminal::output::{Stdin, is_broken_pipe, unread_bytes};
 
 /// A signal is noticed within this time.
 const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-/// Between two stored positions, events are done for this many times as long as it takes to store one.
+/// The pause between two stores of the position is at least this multiple of the last store's duration.
 const STORE_INTERVAL: u32 = 9;
 
 /// The last time that the position was stored in the cluster.
@@ -87,7 +87,8 @@ impl Confirmations {
         if unread_bytes()?.unwrap_or(0) > 0 { Err(explain_early_line(offset)) } else { Ok(true) }
     }
 
-    /// The events before this offset are done. If another program has opened the consumer during a pause, this notices it.
+    /// Marks the events before this offset as done, and stores the position in the cluster if a store is due. The store also notices if
+    /// another program has opened the consumer during a pause.
     pub fn store(&mut self, offset: u64, source: &mut Source) -> Result<(), Failure> {
         source.finish_before(offset);
         if self.last_store.is_none_or(|last| last.ended.elapsed() >= STORE_INTERVAL * last.took) {

@@ -106,6 +106,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     interrupt.add_waker(publisher.waker());
     let rules = Rules { is_json: true, needs_objects: true, ..Rules::default() };
     let input = Input::spawn_for(source, rules, &publisher);
+    // The import has no named producer. Its sequences begin at 1, and the cluster has none of them.
     let mut duplicates = Duplicates::new(cluster.clone(), table, "", 1, 1);
     let fields = Fields {
         are_exported: true,

@@ -239,7 +239,7 @@ fn add_moved_rows(
 #[derive(Default)]
 pub struct Retried {
     pub copies: Vec<u64>,
-    /// These may be copies, but the event is not left for a comparison.
+    /// These may be copies, but the original event is no longer stored, so the contents can't be compared.
     pub untraced: Vec<u64>,
 }
 
@@ -441,8 +441,8 @@ impl Target<'_> {
         Ok(found)
     }
 
-    /// The dead letter of a dead letter names several events, each by its topic and then its offset. A consumer of a table of
-    /// timers can also give up the row in which the event waits.
+    /// Whether the letter contains an event of the target. The dead letter of a dead letter names several events, each by its topic and
+    /// then its offset. A consumer of a table of timers can also make a dead letter of the row in which the event waits.
     fn is_in_letter(&self, letter: &StoredEvent<'_>, to_erase: &EventsToErase) -> bool {
         let error = letter.attributes.get("tercet.error").unwrap_or_default();
         let dropped_key = self.long_key().filter(|_| error.starts_with(b"[attributes that did not fit"));

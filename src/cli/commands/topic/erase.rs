@@ -280,6 +280,7 @@ impl Target<'_> {
         // The note keeps later runs from reporting that the last copy is gone.
         let may_leave_copies = may_be_saved || !to_erase.similar_rows.is_empty() || affected.rows.may_exist();
         if may_leave_copies {
+            // The note is stored as a further erasure, of a topic that has no events.
             cluster.change_archive(ArchiveChange::erase(incomplete::hash_note(hash.selector)))?;
         }
         cluster.archive_state()
@@ -297,8 +298,8 @@ impl Target<'_> {
     }
 }
 
-/// A snapshot that has begun can have a row or a timer that is deleted by now. An erasure reaches all its parts only if it has ended,
-/// and an event has followed. False: that has not happened in time.
+/// A running snapshot of the tables can have a row or a timer that is deleted by now. An erasure covers the whole snapshot only if the
+/// snapshot has ended, and an event has followed it. This waits for both, and returns false after a timeout.
 fn wait_for_snapshot(cluster: &Cluster) -> Result<bool, Error> {
     let started = Instant::now();
     while counter(&cluster.leader_status()?, names::TABLES_HAS_LATE_PARTS) > 0 {
@@ -399,7 +400,8 @@ fn is_incomplete(cluster: &Cluster, state: &ArchiveState, erasure: &Erasure) -> 
     if incomplete::is_incomplete(&state.rules, erasure) {
         return Ok(true);
     }
-    // Release 0.4 leaves no note. An old cluster can't tell its erasures from others, and has a warning of its own.
+    // Release 0.4 stores no note; `unchecked` is the index of its last erasure. An old cluster doesn't record that index, and `run`
+    // prints a separate warning for it.
     if erasure.since > state.rules.history_or_worst_case().unchecked || is_cluster_old(cluster, state) {
         return Ok(false);
     }
@@ -493,6 +495,7 @@ fn note_later_deletions(erasure: &Erasure, state: &ArchiveState) {
 
 /// The members that may have a copy. A member that has not reported counts.
 fn list_nodes_with_copies(state: &ArchiveState, erasure: Option<Erasure>) -> Vec<u16> {
+    // A member has no copy if its log files begin after the erased events, and all its archive files reflect the erasure.
     let is_clean = |report: &ArchiveReport, erasure: &Erasure| {
         report.first_stored >= erasure.before && report.clean_index >= erasure.since
     };

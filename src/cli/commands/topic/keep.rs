@@ -4,6 +4,9 @@
 //! change without `--yes`. A failed count doesn't prevent the change, because a shorter rule can be the way out of a full disk.
 //!
 //! `--accept-loss` gives up the archived events that no member has.
+//!
+//! A change of an existing rule also deletes the topic's row in the table `kafka/rules`. With that row, a Kafka client that deletes the
+//! topic would stop the operator's rule.
 
 use std::time::Duration;
 
@@ -210,6 +213,7 @@ fn explain_old_version(state: &ArchiveState, pattern: &str, old: Option<&KeepRul
 
 /// The number of topics with events that a pattern matches.
 fn count_topics(cluster: &Cluster, pattern: &str) -> Option<u64> {
+    // This rule only serves to match topics, so all fields except the pattern are placeholders.
     let keeping = Keeping { age_ns: FOREVER_NS, first_offset: Offset(1), since: LogIndex::ZERO };
     let rule = KeepRule { pattern: pattern.to_owned(), keeping, raised: LogIndex::ZERO };
     let topics = cluster.topics(to_filter(pattern)).ok()?;
@@ -233,7 +237,7 @@ fn guess_patterns(pattern: &str) -> String {
 fn accept_loss(cluster: &Cluster) -> Result<(), Failure> {
     let before = cluster.archive_state()?;
     let mut state = before.clone();
-    // A report has only the first gaps of a node, so the next ones show only now.
+    // A node reports only its first gaps. Further gaps appear when those are given up, so the request repeats until nothing changes.
     let outcome = loop {
         match cluster.change_archive(ArchiveChange::AcceptLoss {}).and_then(|()| cluster.archive_state()) {
             Ok(next) if next.rules.lost != state.rules.lost => state = next,

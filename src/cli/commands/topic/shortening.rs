@@ -3,6 +3,8 @@
 //! `tercet topic keep` shows these events before the user confirms a shorter rule, and after `--accept-loss`. A count of all events
 //! that match the rule would be too high, because other rules can still keep some topics. So this file computes the new age of each
 //! topic, and counts the older events. It only reads from the cluster.
+//!
+//! The *age* of a rule or topic is the time for which its events are kept.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -170,7 +172,7 @@ impl Deleted {
         self.topics.is_empty()
     }
 
-    /// The events that go later. Only an estimate of their ages divides them from the others, so the user must see them too.
+    /// Describes the events that the shorter rule deletes later. Their ages are only estimated, so the user must see these events too.
     pub fn describe_younger(&self) -> Option<String> {
         let events = counted(self.younger_count, "stored event", "stored events");
         (self.younger_count > 0).then(|| format!("{events} later, at the new age"))

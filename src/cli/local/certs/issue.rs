@@ -1,4 +1,6 @@
-//! Contents of certificates. This file reads and writes no files.
+//! Creates keys and certificates for a cluster's CA, nodes and clients, and checks existing certificates. It reads and writes no files.
+//!
+//! A certificate names a node id or a client, and no host. So it stays valid if its holder gets another address.
 
 use std::time::Duration;
 
@@ -111,8 +113,8 @@ fn params(name: &str, now: Duration, end: Duration) -> CertificateParams {
     params
 }
 
-/// Depends only on the key, except for the dates. So nobody has to read a CA's name from its certificate. Without a name of its
-/// own, a certificate from another CA would seem to have a bad signature.
+/// The CA's name is computed from its key, so `issue` need not parse the CA's certificate. If all CAs had the same name, a certificate
+/// from another CA would seem to have a bad signature.
 fn ca_params(key: &KeyPair, now: Duration) -> CertificateParams {
     let hash = HEXLOWER.encode(&Sha256::digest(key.public_key_raw()));
     let mut params = params(&format!("Tercet CA {}", &hash[..8]), now, now + DAY * CA_DAYS);

@@ -1,7 +1,8 @@
 //! A CA for one cluster, and certificates for its nodes and clients.
 //!
 //! This file reads and writes the PEM files of one directory; `issue.rs` makes their contents. A run can be interrupted and repeated:
-//! each file gets its name only when it is complete, and the CA is never replaced.
+//! each file gets its name only when it is complete, and the CA is never replaced. Only the owner can read a file with a private key
+//! (mode `0o600`).
 
 mod issue;
 
