@@ -73,7 +73,7 @@ impl Axis {
         Self { title, from: 0.0, to, is_log: false, ticks }
     }
 
-    /// Quantiles up to 99.999 %. Each nine has the same length.
+    /// Quantiles up to 99.999 %. The ticks for 90 %, 99 %, 99.9 % and so on are evenly spaced.
     pub fn quantiles() -> Self {
         let ticks = [0.0, 0.5, 0.9, 0.99, 0.999, 0.9999, 0.99999];
         let text = |quantile: f64| format!("{} %", (quantile * 1e7).round() / 1e5);
@@ -131,7 +131,7 @@ pub struct Chart {
     pub x: Axis,
     pub y: Axis,
     pub lines: Vec<Line>,
-    /// Events on the x axis.
+    /// Labelled vertical lines, for example at the time when the leader was killed.
     pub marks: Vec<Label>,
 }
 

@@ -16,7 +16,7 @@ use super::setup::{describe_options, read_options};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::{output, show};
 
-/// With fewer seconds, their spread says nothing.
+/// A measurement with fewer seconds has too few values for a standard deviation.
 const SECONDS_MIN: usize = 3;
 /// Smaller differences are noise. At a fixed rate, the events per second hardly vary.
 const DIFFERENCE_MIN: f64 = 0.01;
@@ -49,7 +49,7 @@ pub fn run(options: &CompareOptions) -> Outcome {
 /// Why the differences may say nothing about the cluster.
 fn warnings(before: &Value, after: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
-    // The rates of a ladder depend on its maximum.
+    // `--rate ladder` derives its rates from the measured maximum, so different rates are no reason for a warning.
     let rate = before["steps"].is_null().then_some("rate");
     let settings = ["size", "connections", "send_interval_us", "duration_s", "durability", "environment"];
     for setting in rate.into_iter().chain(settings) {

@@ -1,4 +1,7 @@
 //! The consumer of `--consumer`. It reads the events of the load, and stores its position as a program would.
+//!
+//! So the measurement includes the work that a consumer causes. This file creates a consumer `bench-…` in the measured cluster, and deletes
+//! it after the load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -35,7 +38,7 @@ impl LoadConsumer {
         let uses_shared_memory = consumer.uses_shared_memory();
         drop(consumer);
 
-        // A forgotten consumer would delay retention, so it is deleted even after a failed read.
+        // A consumer that is left behind would delay retention, so it is deleted even after a failed read.
         let deleted = cluster.delete_consumer(&name).map_err(|error| {
             let advice = format!("it delays retention until you run `tercet consumer delete {name}`");
             Failure::new(FAILED, format!("cannot delete the consumer: {error}; {advice}"))

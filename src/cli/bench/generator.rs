@@ -37,7 +37,7 @@ pub struct Plan {
     pub drain: Duration,
     /// The rate of this connection. `None`: as fast as the window allows.
     pub pace: Option<Pace>,
-    /// `None`: natural batches.
+    /// The fixed time between two sends. `None`: after a send, the generator waits for an acknowledgement, but at most 1 ms.
     pub send_interval: Option<Duration>,
 }
 
@@ -80,7 +80,7 @@ pub struct Measured {
     pub acknowledged: u64,
     pub last_offset: u64,
     pub gaps: AckGaps,
-    /// At the end of the load.
+    /// Whether the connection used shared memory at the end of the load.
     pub uses_shared_memory: bool,
     pub failure: Option<Error>,
 }
@@ -100,7 +100,7 @@ pub struct Generator<'a> {
     interrupt: &'a Interrupt,
     sent_count: u64,
     send_times: SendTimes,
-    /// Events wait for a full window. Until they are sent, the generator did not cause the delay.
+    /// The publisher has its maximum of events in flight, and more are due. Their delay doesn't count as lateness of the generator.
     is_window_full: bool,
     has_ended: bool,
     /// Closed loop: the bursts whose events can still be acknowledged.

@@ -1,4 +1,7 @@
 //! `report.html`: the result for people, in one file without scripts.
+//!
+//! This file only builds the text; `mod.rs` writes it. A *ladder* is a run at the maximum rate, followed by runs at 10 % to 90 % of that
+//! rate. The *headline* is the run that the page shows in detail. The names `first`, `second` and `third` are colours in `report.css`.
 
 use std::time::Duration;
 
@@ -12,6 +15,7 @@ use crate::cli::terminal::show;
 use crate::metrics::{LatencyRecorder, LatencySummary};
 
 const STYLE: &str = include_str!("report.css");
+/// The number of points of a curve from 90 % to 99 %, from 99 % to 99.9 %, and so on.
 const POINTS_PER_NINE: u32 = 40;
 
 pub fn page(report: &Report) -> String {
@@ -112,7 +116,7 @@ fn quantile_chart(report: &Report) -> String {
     chart("Latency percentiles", Axis::quantiles(), lines, Vec::new())
 }
 
-/// Points up to the last quantile that the number of events can tell.
+/// The points of a percentile curve. It ends where the events are too few, for example at 99.9 % for 1,000 events.
 fn quantiles(latency: &LatencyRecorder) -> Vec<Point> {
     let end = nines(1.0 - 1.0 / latency.count().max(1) as f64).min(5.0);
     let places = (0..=5 * POINTS_PER_NINE).map(|point| f64::from(point) / f64::from(POINTS_PER_NINE));

@@ -3,6 +3,8 @@
 //! The load runs on other threads. Usually each connection has its own thread. A spinning thread needs a whole core, so with `--spin`
 //! one thread polls all connections and the subscriber. The main thread reads the resource usage of the nodes before and after the
 //! measurement. With `--kill-leader`, it also kills and restarts a node that the command has started.
+//!
+//! This file opens an anonymous producer for each connection, and publishes real events to the measured cluster.
 
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,6 @@
 //! The file formats of HdrHistogram, for its plotters and log processors. Their unit is the millisecond.
+//!
+//! The functions only return the contents; `mod.rs` writes the files.
 
 use std::fmt::Write;
 use std::io;

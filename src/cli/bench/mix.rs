@@ -1,6 +1,8 @@
 //! Which features the events of the load use: ids, rows, kept topics and timers.
 //!
 //! [`Mix`] has the share of each feature, from the command line. [`EventSource`] chooses the features of each event at random.
+//!
+//! So a benchmark can show the cost of each feature. [`EventSource::try_send`] publishes the event, and so can put a row or set a timer.
 
 use std::io::Write;
 use std::time::Duration;

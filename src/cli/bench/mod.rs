@@ -51,7 +51,7 @@ pub fn run(options: &BenchOptions) -> Outcome {
             .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
     }
 
-    // The environment has the number of cores before the nodes take theirs.
+    // The cores are counted first, because `Setup::choose` can restrict this thread to some of them.
     let environment = Environment::read();
     let setup = Setup::choose(options)?;
     let interrupt = Interrupt::install(GRACE)?;

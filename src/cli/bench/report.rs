@@ -2,6 +2,9 @@
 //!
 //! A latency alone doesn't show whether the cluster or the machine is slow. So if a node runs here, the report first measures a flush and
 //! a round trip, and relates the result to them. This file formats the report as text and as JSON.
+//!
+//! To measure the disk, [`Report::begin`] writes and flushes a temporary file beside the nodes' data. Nothing else here writes a file. A
+//! *ladder* is a run at the maximum rate, followed by runs at 10 % to 90 % of that rate.
 
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -212,7 +215,7 @@ impl Report {
             let offered = if run.rate.is_some() { per_second(run.offered()) } else { "-".to_owned() };
             let mut row = vec![run.label.clone(), offered, per_second(run.achieved())];
             row.extend(quantiles(&run.latency));
-            // The details follow after the colon.
+            // The table shows only the text before the colon, without the details.
             let problem = run.check_validity().err().unwrap_or_else(|| "valid".to_owned());
             row.push(problem.split(':').next().unwrap_or_default().to_owned());
             rows.push(row);

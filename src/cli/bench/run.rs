@@ -2,6 +2,8 @@
 //!
 //! Latencies alone can mislead: they lack the events that were never acknowledged, and they include the delays of a busy generator.
 //! So [`Run::check_validity`] refuses a run that has missed its rate, lost a connection, or sent its events late.
+//!
+//! This file only computes and formats; `load.rs` measures.
 
 use std::time::Duration;
 
@@ -98,7 +100,7 @@ pub struct LeaderKill {
 }
 
 pub struct Run {
-    /// The step of a ladder, for example `10%`. Otherwise empty.
+    /// The step of `--rate ladder`, for example `10%`. Otherwise empty.
     pub label: String,
     /// The start of the measurement, since 1970.
     pub started: Duration,
@@ -179,7 +181,7 @@ impl Run {
         self.scheduled.saturating_sub(self.sent) + self.unacknowledged
     }
 
-    /// Continues a text about the generator. In a closed loop, no event can be late.
+    /// The end of the report's line about the generator. Empty for a closed loop, where no event can be late.
     pub fn describe_lateness(&self) -> String {
         let late = show::time(self.late_p99_ns as f64);
         self.rate.map(|_| format!(", 99 % of the events sent at most {late} late")).unwrap_or_default()

@@ -87,7 +87,7 @@ impl OwnCluster {
         let peers = count - 1;
         let mut nodes = vec![NodeCores::default(); count];
         if options.spin || options.node_cores.is_some() {
-            // Counts the threads that spin on the smallest share. Any core numbers do for that.
+            // `count_spinning` needs the length of this list for a node with the fewest cores. The core numbers are placeholders.
             threads.cores = (0..count_pinned(&threads, peers, 0)).collect();
             let division = Division::claim(options.node_cores.as_ref(), count, threads.count_spinning(peers))
                 .map_err(|error| Failure::usage(error.to_string()))?;

@@ -60,7 +60,7 @@ fn collect(slots: &[BTreeMap<u64, u64>]) -> LatencyRecorder {
     recorder
 }
 
-/// Values that are equal for the histogram become equal.
+/// Keeps only the highest [`SIGNIFICANT_BITS`] bits. The histogram ignores the others, and a slot then stores fewer values.
 fn round(latency_ns: u64) -> u64 {
     let shift = (u64::BITS - latency_ns.leading_zeros()).saturating_sub(SIGNIFICANT_BITS);
     latency_ns >> shift << shift

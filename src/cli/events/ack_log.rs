@@ -1,4 +1,7 @@
 //! `publish --ack-log`: writes a line `sequence offset` at most 5 ms after each acknowledgement.
+//!
+//! The file shows other programs which events are stored, while the command still runs. Lines are buffered, to avoid a system call for each
+//! event. [`AckLog::create`] truncates an existing file, and nothing syncs it to the disk. The offset 0 means that the offset is unknown.
 
 use std::fs::File;
 use std::io::{self, Write};

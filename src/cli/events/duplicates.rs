@@ -31,7 +31,7 @@ use crate::{Ack, Cluster, Due, DueTime, Error, Event, StartAt, StoredEvent, Subs
 
 /// How many of the first duplicates are compared.
 const FIRST: usize = 1000;
-/// This many lines can follow a duplicate of an id before it is compared. Many duplicates together need only one pass over the log.
+/// This many lines can be sent after a duplicate by id before it is compared. One pass over the log then serves many duplicates.
 const LATER_LINES_MAX: u64 = 32_768;
 /// The longest wait for a stored event, and the longest search for those whose offsets the cluster has forgotten.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,7 +99,7 @@ struct Line {
     id: Option<LineId>,
     /// Its sequence is new, so it can only be a duplicate by its id.
     is_new: bool,
-    /// From its acknowledgement. `None`: the cluster has forgotten it.
+    /// The offset of the stored event, from the acknowledgement. `None`: the cluster no longer knows the offset.
     offset: Option<u64>,
 }
 
@@ -145,7 +145,7 @@ impl Search {
         })
     }
 
-    /// The end of one node's log is not enough, because the node may be behind.
+    /// Whether the search would have reached the line's event by now. The end of one node's log is no proof: the node may be behind.
     fn has_read_past(&self, line: &Line, cluster: &Cluster) -> bool {
         let next = self.subscriber.position().offset;
         self.last_sequence > line.sequence || cluster.last_offset().is_ok_and(|last| last < Some(next))
@@ -209,7 +209,7 @@ pub struct Duplicates {
     /// Empty: each line has its own topic.
     topic: String,
     producer: String,
-    /// The input, as a shell knows it.
+    /// The name of the input file, for the commands that error messages suggest.
     file: String,
     /// The lines contain all parts of an event.
     is_json: bool,
@@ -219,7 +219,7 @@ pub struct Duplicates {
     pub conflicts: u64,
     /// Needed to compute the number of a line from its sequence.
     skipped: Vec<SkippedLines>,
-    /// The first line that a node has reported as not stored.
+    /// The first sequence that counts as a duplicate, although a node knows that its event is not stored.
     not_stored: Option<u64>,
     /// The first sequence of this run.
     start: u64,
@@ -338,7 +338,8 @@ impl Duplicates {
             self.record_stored(sequence, &stored);
             Ok(())
         };
-        // The publisher has checked the time.
+        // `apply` adds the attributes of the due time, as the publisher did. The other arguments are placeholders: the comparison ignores
+        // the producer's part and a generated name, and the publisher has checked the time.
         timing.apply(*event, "", u64::MAX, String::new, record).expect("the event was sent");
     }
 
@@ -707,7 +708,7 @@ impl Duplicates {
         Role { key, is_row }
     }
 
-    /// For a duplicate by its id. It may come from a file with other line ends.
+    /// Hashes the body of a duplicate by id. A final CR is ignored, because the line may come from a file with other line ends.
     fn hash_body(&self, body: &[u8]) -> u64 {
         self.hasher.hash_one(body.strip_suffix(b"\r").unwrap_or(body))
     }

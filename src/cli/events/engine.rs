@@ -270,7 +270,7 @@ impl<'a> Engine<'a> {
 
     /// Names the first line that may not be stored. Lines from a pipe are gone when this process ends.
     fn how_to_continue(&self) -> String {
-        // Nodes can accept one topic and refuse another.
+        // This is certain only with a single topic, because nodes can accept one topic and refuse another.
         if !self.job.topic.is_empty() && self.publisher.has_written_nothing() {
             return "no line was published".to_owned();
         }
@@ -407,7 +407,7 @@ impl<'a> Engine<'a> {
     fn finish(&mut self, ending: &InputEnd) -> Result<(), Stop> {
         self.tally.is_last_left_out = *ending == InputEnd::Unfinished;
         match ending {
-            // The option probably names the wrong field.
+            // All lines were skipped, so `--key` probably names the wrong field.
             InputEnd::Complete | InputEnd::Unfinished
                 if self.tally.published == 0 && self.tally.skipped > 0 =>
             {

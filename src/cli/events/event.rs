@@ -19,7 +19,7 @@ use crate::entry::{
 };
 use crate::{Cluster, Due, DueTime, Event, Timing};
 
-/// Other attributes need space too.
+/// The longest key of an event that is no row. Half of the space remains for other attributes.
 pub const KEY_BYTES_MAX: usize = limits::ATTRIBUTES_BYTES_MAX / 2;
 
 /// The fields of each body that become attributes.
@@ -118,7 +118,7 @@ struct RowLine {
     expires_at_unix_ms: Option<u64>,
     /// Only the row of a timer has it.
     event: Option<DelayedLine>,
-    /// The row gets another version.
+    /// The offset of the exported row. The imported row gets a new offset, so only timers use this: for their id and their order.
     offset: Option<u64>,
 }
 
@@ -138,7 +138,7 @@ enum Value {
     Base64(String),
 }
 
-/// Stops early, because a line with very many attributes would need ten times its size.
+/// Parses the attributes, and fails as soon as there are too many. Otherwise a long line could need ten times its size in memory.
 fn read_attributes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<(String, Value)>, D::Error> {
     struct Limited;
     impl<'de> Visitor<'de> for Limited {
@@ -263,6 +263,7 @@ impl<'a> InputEvent<'a> {
     }
 
     fn mark_as_put(&mut self) {
+        // The attribute's value is `put TABLE`. It depends on neither the key nor the value of the row, so both are empty here.
         let mark = RowChange::new(&self.topic, &[], Some(&[])).mark();
         self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
         self.set(ROW_ATTRIBUTE, mark);

@@ -1,7 +1,7 @@
 //! Finds one field of a JSON object, for `--key` and `--id`. Other fields needn't be valid: exports contain `NaN`, half a surrogate
 //! pair, or bytes that are no UTF-8. A JSON library refuses such a line, so this only finds where each value ends.
 
-/// A number with a decimal point may have lost digits from here on.
+/// An `f64` has 53 significant bits. From this value on, a number with a decimal point may have lost digits.
 const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 
 /// The encoded value of the field with this name. If there is none, the name is a path, such as `_id.$oid`.

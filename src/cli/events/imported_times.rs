@@ -42,7 +42,9 @@ pub struct ImportedTimes {
     other_rows: u64,
     last_name: Vec<u8>,
     last_rank: Option<Rank>,
+    /// A timer's name sorts before that of the previous timer, so the input is not sorted by name.
     has_falling_name: bool,
+    /// A timer's [`Rank`] is below that of the previous timer, so the input is not sorted by time.
     has_falling_rank: bool,
 }
 
@@ -82,7 +84,7 @@ impl ImportedTimes {
             self.other_rows,
             "no `event`, unlike an exported timer; without a time, such a row never fires. Check `tercet timer list`",
         );
-        // Within one millisecond, the ranks of a correct export can fall too.
+        // An export rounds times to milliseconds, so a correct export can seem unsorted too. Only input sorted by name gets the warning.
         if self.has_falling_rank && !self.has_falling_name {
             let warning = "the timers are listed by name, so those with close times can fire in another order; to keep their \
                            order, use `tercet table export` of release 0.5 or later";

@@ -1,6 +1,10 @@
-//! Copies of rows that had a due time. The time counts only for the producer that has set it, so such a copy stays for ever.
+//! Warns if rows lose their due time because the output of `subscribe --json` is published again.
 //!
-//! `publish` warns of such copies. It counts them in advance if the input is a file, and otherwise while it sends them.
+//! The attribute with a row's due time is valid only for the producer that has set it. A copy from another producer therefore never
+//! expires.
+//!
+//! `publish` counts such copies in advance if the input is a file, and otherwise while it sends them. This file only reads the input and
+//! returns warnings. The rows are still published.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -51,7 +55,7 @@ impl LostTimes {
         (self.announced > 0).then(|| format!("warning: {rows} due time. {CONSEQUENCE}"))
     }
 
-    /// Counts a row that is about to leave. Returns a warning for the first one of a pipe.
+    /// Counts a sent row that loses its time. Returns a warning for the first row that was not counted in advance, as with a pipe.
     pub fn add(&mut self, line: u64) -> Option<String> {
         self.sent += 1;
         let is_unannounced = self.sent == self.announced + 1;

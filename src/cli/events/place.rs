@@ -14,7 +14,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::entry::Passing;
 use crate::{Cluster, Position, ReadFrom, StartAt};
 
-/// A start can be this many events in the future. A cluster needs seconds for them.
+/// A start offset may be this far beyond the end of the log. A busy cluster gets there within seconds.
 const BEYOND_MAX: u64 = 1_000_000;
 /// Numbers from here on are milliseconds or smaller units. As seconds, they begin in the year 5138.
 const UNIX_SECONDS_END: u64 = 100_000_000_000;
@@ -27,12 +27,12 @@ pub struct Bookmark {
     pub passing: Passing,
 }
 
-/// The text that follows a plain offset, to say what the reader passes from there on. That holds only in one cluster.
+/// The suffix of an offset that says which missing events the reader may skip. It has the id of the only cluster where that is valid.
 pub fn passing_suffix(cluster_id: ClusterId, Passing { before, rules_index }: Passing) -> String {
     format!("~{cluster_id}~{before}~{rules_index}")
 }
 
-/// An offset with such a suffix.
+/// Parses an offset that is followed by a [`passing_suffix`].
 fn parse_with_passing(text: &str) -> Option<ReadFrom> {
     let [offset, cluster_id, before, rules_index] = Vec::from_iter(text.split('~'))[..] else { return None };
     let parse_counter = |digits: &str| digits.parse().ok().filter(|counter| *counter <= COUNTER_MAX);
@@ -55,7 +55,7 @@ impl std::fmt::Display for Bookmark {
 }
 
 impl ReadFrom {
-    /// The value of `option`.
+    /// Parses where a read starts. `option` is the name of the flag or parameter, for the error message.
     pub(crate) fn parse(option: &str, text: &str) -> Result<Self, Failure> {
         if let Some(from) = parse_with_passing(text) {
             return Ok(from);

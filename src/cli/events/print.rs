@@ -40,13 +40,13 @@ struct Line<'a> {
     attributes: Vec<(&'a str, Value)>,
 }
 
-/// Most programs don't use priorities.
+/// The default priority is left out of the JSON, because most programs don't use priorities.
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_zero(priority: &u8) -> bool {
     *priority == 0
 }
 
-/// Names can repeat, so this is no object.
+/// The attributes as a list of pairs. Names can repeat, so a JSON object would lose some.
 pub fn attributes_json<'a>(attributes: impl Iterator<Item = (&'a str, &'a [u8])>) -> Vec<(&'a str, Value)> {
     let each = |value: &[u8]| match std::str::from_utf8(value) {
         Ok(text) => json!({ "text": text }),

@@ -1,4 +1,7 @@
 //! Rows of tables and timers, as JSON and as text.
+//!
+//! The commands and `tercet web` share these functions, so their output is the same. The file also has the warnings for due times in the
+//! past. It writes only to the caller's buffers.
 
 use data_encoding::BASE64;
 use serde::Serialize;
@@ -176,7 +179,7 @@ pub fn escape(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&shown).into_owned()
 }
 
-/// The result is one column of one line, and can't control a terminal.
+/// Escapes control characters, backslashes and invalid UTF-8. So the text stays in one column of one line, and can't control a terminal.
 pub fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) -> io::Result<()> {
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {

@@ -11,7 +11,8 @@ use crate::Ack;
 use crate::base::units::counted;
 use crate::entry::RowChange;
 
-/// An endless input must not fill the memory. Tables of the default size have at most a quarter of this.
+/// The maximum number of counted keys, so that an endless input can't fill the memory. Tables of the default size have at most a quarter of
+/// this.
 const KEYS_MAX: usize = 10_000_000;
 
 #[derive(Clone, Debug, Default)]

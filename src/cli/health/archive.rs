@@ -1,4 +1,10 @@
 //! The rules of the archive with their sizes, and the problems of a node's archive.
+//!
+//! A *rule* says which topics the archive keeps, and for how long. Rules don't contain their sizes, so [`ArchiveList::read`] asks the
+//! cluster to count the events. The `find_` functions ask the nodes too. Nothing here changes the cluster.
+//!
+//! A *gap* is a range of offsets that a node's archive lacks. A file has an *unknown origin* if it was copied in by hand, or comes from
+//! such a file. The node can't check its events.
 
 use std::time::Duration;
 
@@ -38,6 +44,7 @@ impl ArchiveList {
         // With a gap on each node, the count would only wait for its timeout.
         let is_countable = state.rules.rules.is_empty()
             || state.members.iter().any(|member| count_missing(&member.report) == Some(0));
+        // The empty filter matches all topics.
         let topics = is_countable.then(|| cluster.count_archived("", state.log_start)).transpose()?;
         let sizes = topics.map(|topics| {
             let measure = |rule: &KeepRule| {
@@ -100,7 +107,7 @@ impl ArchiveList {
     }
 }
 
-/// `None`: the node has not reported.
+/// The number of offsets that a node's archive lacks. `None`: the node has not reported, so the index of its rules is still zero.
 pub fn count_missing(report: &crate::client::ArchiveReport) -> Option<u64> {
     (report.rules_index > LogIndex::ZERO).then(|| report.count_missing())
 }

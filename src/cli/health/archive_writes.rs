@@ -1,4 +1,7 @@
 //! A node that can't write its archive, and what that means for the cluster.
+//!
+//! The log is trimmed only when the leader and a majority have archived its events. So the advice depends on the node's role, and on how
+//! many voters fail. The check only reads the answers of the nodes.
 
 use super::standbys::is_standby;
 use super::{Finding, counter, finding};

@@ -1,4 +1,7 @@
 //! What `tercet status` and `tercet top` show of consumers.
+//!
+//! The summary has the lag of the slowest consumer, and the number of dead letters: events that consumers have given up. It is computed
+//! from the counters in the nodes' answers, without another request.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! The output of `tercet status --json`. `tercet web` uses the same JSON for `GET /v1/status`.
+//!
+//! This file only formats answers that the caller has fetched.
 
 use std::ops::RangeInclusive;
 
@@ -48,7 +50,7 @@ pub fn node_to_json((server, row): &Row) -> Value {
             })
         })
         .collect();
-    // Some counters can be negative.
+    // Counters are sent as `u64`, but some are signed, such as the offset of a peer's clock.
     let counters: Map<String, Value> =
         status.counters.iter().map(|(name, value)| (name.clone(), json!(*value as i64))).collect();
     json!({

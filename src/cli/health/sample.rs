@@ -1,6 +1,8 @@
 //! Samples of the cluster's status, for `top` and `web`.
 //!
 //! The nodes report only totals. So [`History`] keeps the last sample, and computes rates and latencies from the changes since then.
+//!
+//! Only [`Sample::take`] asks the nodes, and it changes nothing in the cluster.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -25,7 +27,7 @@ pub struct Sample {
 
 impl Sample {
     pub fn take(cluster: &Cluster) -> Result<Self, Error> {
-        // A node that does not answer delays the rest, but not the answers of the others.
+        // The time is taken first: running nodes answer at once, even if a silent node delays the end of the call.
         let at = Instant::now();
         let rows = cluster.status_by_name()?;
         let has_leader = rows.iter().any(|(_, row)| row.as_ref().is_ok_and(is_leader));
@@ -110,7 +112,7 @@ fn compare(before: &Sample, now: &Sample, latency: Option<&Latency>, period: Dur
         let committed = |status: &NodeStatus| counter(status, names::BYTES_COMMITTED);
         before.answers().find(of_node).map_or(0.0, |old| per_s(committed(old), committed(leader)))
     });
-    // The slowest events are those of the last one to two minutes.
+    // The slowest events need no limit of their age, because the leader keeps only those of the last one to two minutes.
     let all = Duration::MAX;
     // A new leader may have measured events of an earlier term.
     let is_comparable =

@@ -1,4 +1,7 @@
 //! What is wrong with the certificate and the clients file of a node.
+//!
+//! The *clients file* has the permissions of each client. The checks read only the counters in a node's status, and this machine's clock.
+//! They open no file. Counters are numbers, so `join_text` assembles a text from their names.
 
 use std::time::{Duration, SystemTime};
 
@@ -57,7 +60,7 @@ fn check_certificate(status: &NodeStatus) -> Option<Finding> {
         seconds => SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds)),
     };
     let end = time(names::CERTIFICATE_END)?;
-    // Older nodes send only the end. Most certificates are valid for long.
+    // Older nodes send only the expiry. The start 1970 treats the certificate as long-lived, as most are.
     let renewal = time(names::CERTIFICATE_RENEWAL)
         .unwrap_or_else(|| Validity { start: SystemTime::UNIX_EPOCH, end }.renewal());
     let now = SystemTime::now();

@@ -1,4 +1,7 @@
 //! Reads the condition of the service from the counters of each node, for `tercet status`: as text, as JSON, and as problems.
+//!
+//! Each node runs its own instance of the service, which can stop or fall behind while the node works. So each node is checked. A *save* is
+//! a snapshot, and *outputs* are the events that the service publishes. This file sends no requests, and keeps no state.
 
 use serde_json::{Value, json};
 
@@ -21,7 +24,7 @@ fn condition_of(status: &NodeStatus) -> ServiceCondition {
     ServiceCondition::from_code(counter(status, names::SERVICE_CONDITION)).unwrap_or_default()
 }
 
-/// `None` if the node has none, or doesn't show it to this client.
+/// A text that the node has encoded in its counters. `None` if the text is empty, or the node hides it from this client.
 fn text_of(status: &NodeStatus, name: &str) -> Option<String> {
     Some(join_text(name, &status.counters)).filter(|text| !text.is_empty())
 }

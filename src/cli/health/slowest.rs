@@ -1,4 +1,7 @@
 //! The slowest events and what they waited for, for `status` and `bench`.
+//!
+//! The leader measures how long an event spends in each *stage*, such as batching or the flush. The longest stage shows an operator where
+//! to look for the cause. This file only formats the leader's answer.
 
 use std::time::Duration;
 

@@ -36,9 +36,9 @@ struct Stage {
 }
 
 impl Stages {
-    /// What `after` has measured in the last `period`, since `before`.
+    /// The histograms of `after` minus those of `before`. Of the slowest events, only those of the last `period` remain.
     pub fn between(before: Option<&Latency>, after: Latency, period: Duration) -> Self {
-        // Another leader has measured everything since its process started.
+        // The histograms of different nodes can't be subtracted. After a change of the leader, all values of the new leader count.
         let before = before.filter(|before| before.leader_id == after.leader_id);
         let stage = |name: &str| {
             let name = format!("stage_{name}");

@@ -1,4 +1,7 @@
 //! Standby nodes: how far behind they are, and what is wrong with them. Only the leader knows both.
+//!
+//! If the first site, which has the voters, is lost, an operator *restores* a new cluster from the data of a standby node. So the checks
+//! warn if such a restore would lack recent events, or is impossible. This file only reads answers that the caller has fetched.
 
 use std::time::Duration;
 
@@ -63,6 +66,7 @@ pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -
     leader.standbys().filter_map(check).collect()
 }
 
+/// Added to the advice if the leader's log starts after the end of the standby node's log.
 const PASSED: &str = ". Retention has deleted events that the node lacks, so its log is replaced when it connects. Until it has caught \
                       up, it can't be restored; copy its data directory first";
 const UNRESTORABLE: &str =

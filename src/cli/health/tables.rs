@@ -1,4 +1,7 @@
 //! Reads the size and the condition of the tables from the counters of each node, for `tercet status` and the list of tables.
+//!
+//! Each node has its own copy of the tables and its own limit, so each node is checked. Only [`TableList::read`] sends requests, and they
+//! change nothing. Here a [`Row`] is a server with its answer, and not a row of a table.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,6 +56,7 @@ impl TableList {
     pub fn read(cluster: &Cluster) -> Result<Self, Error> {
         let tables = cluster.tables()?;
         let mut owners = BTreeMap::<_, Vec<_>>::new();
+        // The empty names stand for any consumer and any table.
         for owner in cluster.list_state_owners("", "")? {
             owners.entry(owner.table).or_default().push(owner.consumer);
         }
@@ -108,7 +112,7 @@ pub(super) fn check_tables(
     .flatten()
 }
 
-/// A follower's limit applies as soon as it leads. If the leader has the same one, its note is enough.
+/// Warns of a follower that would refuse puts as the leader. If the leader's limit is no higher, the leader's warning is enough.
 fn check_limit(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
     let TablesSize { bytes, limit } = size_of(status);
     let is_shared = all.iter().any(|other| other.role == NodeRole::Leader && size_of(other).limit <= limit);

@@ -1,4 +1,7 @@
 //! `If-Match` and `If-None-Match` (RFC 9110, section 13). The entity tag of a row is its offset in quotes.
+//!
+//! With these headers, an HTTP client can do a compare-and-set. This file only parses and evaluates them; the caller reads and writes the
+//! row.
 
 use super::error::WebError;
 use crate::http::Request;
@@ -11,7 +14,7 @@ pub struct Conditions {
 #[derive(PartialEq, Eq, Debug)]
 enum Tags {
     Any,
-    /// Without the tags that no row can have.
+    /// The tags that are valid offsets. Other tags can match no row, so they are left out.
     Offsets(Vec<u64>),
 }
 
@@ -27,6 +30,7 @@ impl Conditions {
             };
             (!lines.is_empty()).then(|| Tags::parse(&text, counts_weak).ok_or_else(bad)).transpose()
         };
+        // The RFC lets a weak tag, such as `W/"17"`, match only in `If-None-Match`.
         Ok(Self { if_match: parse("If-Match", false)?, if_none_match: parse("If-None-Match", true)? })
     }
 

@@ -29,7 +29,7 @@ pub enum WebError {
         /// More fields of the answer.
         fields: Map<String, Value>,
     },
-    /// A browser asks whether it may send the real request. The headers say so.
+    /// A CORS preflight: a browser asks whether it may send the real request. `guards` has added the headers that allow it.
     Preflight,
     /// The connection has failed, so nobody gets an answer.
     Connection(io::Error),
@@ -81,7 +81,7 @@ impl WebError {
         self
     }
 
-    /// Replaces the advice for a reader of events.
+    /// If the error reports deleted events, replaces its text with that for a client that watches a table.
     pub fn for_watcher(mut self) -> Self {
         if let Self::Answer { status: GONE, text, .. } = &mut self {
             *text = Error::ChangesDeleted.to_string();

@@ -23,7 +23,7 @@ const REQUEST_HEADERS: &str = "Accept, Authorization, Cache-Control, Content-Enc
                                If-Match, If-None-Match, Last-Event-ID";
 
 pub struct Guards {
-    /// Pages that may use this port, as browsers write them.
+    /// The origins of the pages that may use this port, as browsers write them in the header `Origin`.
     origins: Vec<String>,
     token: Option<String>,
 }
@@ -48,7 +48,7 @@ impl Guards {
             exchange.add_header("Access-Control-Allow-Credentials", "true");
             exchange.exposes_headers = true;
             if exchange.request.method == "OPTIONS" {
-                // A browser asks this without the token.
+                // A browser sends this CORS preflight request without the token.
                 exchange.add_header("Access-Control-Allow-Methods", "GET, HEAD, POST, PUT, DELETE");
                 exchange.add_header("Access-Control-Allow-Headers", REQUEST_HEADERS);
                 exchange.add_header("Access-Control-Max-Age", "600");
@@ -74,7 +74,7 @@ impl Guards {
         let mut hosts = request.headers("host");
         let host = match (hosts.next(), hosts.next()) {
             (Some(host), None) => host,
-            // No browser sends this, but health checks do.
+            // Browsers always send `Host`, but health checks with HTTP/1.0 may not.
             (None, _) if !request.is_http_1_1 => "localhost",
             _ => return Err(WebError::bad_input("the request needs one Host header")),
         };
@@ -111,12 +111,12 @@ impl Guards {
     }
 }
 
-/// A browser sends changes for any page. These headers say for which page.
+/// Refuses a change that a browser sends for a page of another origin.
 fn check_same_origin(request: &Request, host: &str, origin: Option<&str>) -> Result<(), WebError> {
     let is_same = match (request.header("sec-fetch-site"), origin) {
         (Some(site), _) => matches!(site, "same-origin" | "none"),
         (None, Some(origin)) => host_of(origin).eq_ignore_ascii_case(host),
-        // No browser.
+        // A client without either header is not a browser.
         (None, None) => true,
     };
     if is_same {
@@ -140,7 +140,7 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// The time doesn't depend on where the first difference is.
+/// Compares in constant time, so that the duration doesn't reveal how much of the token is correct.
 fn is_equal(given: &[u8], token: &[u8]) -> bool {
     let differences = given.iter().zip(token).fold(0, |differences, (a, b)| differences | (a ^ b));
     given.len() == token.len() && std::hint::black_box(differences) == 0

@@ -29,7 +29,7 @@ struct Item {
 pub struct Record {
     samples: VecDeque<Item>,
     role_changes: VecDeque<Item>,
-    /// A problem that comes and goes must not push a failover out.
+    /// A separate list, so that a recurring problem can't push a failover out of the record.
     problem_changes: VecDeque<Item>,
     /// The last state of each server.
     nodes: BTreeMap<String, NodeState>,
@@ -42,12 +42,12 @@ struct NodeState {
     node_id: Option<u16>,
     /// `None`: the node does not answer.
     role: Option<&'static str>,
-    /// The term of the last leader.
+    /// The node's term, if it is the leader.
     term: Option<u64>,
 }
 
 impl Record {
-    /// Adds what `history` has got last.
+    /// Records the latest sample of `history`, and the roles and problems that have changed with it.
     pub fn add(&mut self, history: &History) {
         let Some(sample) = &history.last else { return };
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
@@ -132,7 +132,7 @@ fn push(list: &mut VecDeque<Item>, limit: usize, time: u64, value: Value) {
     list.push_back(Item { time_unix_ms: time, json: value });
 }
 
-/// Texts contain numbers that change all the time, such as the free space of a disk.
+/// Compares two problems without their digits, because numbers such as the free space of a disk change all the time.
 fn is_same(problem: &Problem, other: &Problem) -> bool {
     let words = |problem: &Problem| problem.note.replace(|c: char| c.is_ascii_digit(), "");
     problem.server == other.server && words(problem) == words(other)

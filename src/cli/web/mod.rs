@@ -96,7 +96,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 const LINES_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const NO_NAME: &str = "add name, the name of the consumer";
 const JSON: &str = "application/json";
-/// Events contain what anybody has published, so nothing of them may run.
+/// Events are untrusted input, so the browser may run only the page's own script.
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                                frame-ancestors 'none'; require-trusted-types-for 'script'";
 

@@ -2,6 +2,8 @@
 //!
 //! If each request asked the cluster, its load would grow with the number of pages. So the thread of [`Overview`] takes a sample each
 //! second, and requests read the last sample. Lists, such as the consumers, are asked on demand and kept in a [`CachedAnswer`].
+//!
+//! This file changes only these caches in memory, and nothing in the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -112,6 +114,7 @@ impl Overview {
             loop {
                 let sample = Sample::take(&cluster);
                 let listed_leader = sample.as_ref().ok().and_then(Sample::leader);
+                // A leader that runs on a copy of another node's data directory doesn't count.
                 let is_leader_listed =
                     listed_leader.is_some_and(|status| counter(status, names::IS_COPY) == 0);
                 match sample {

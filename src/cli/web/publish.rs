@@ -28,7 +28,7 @@ use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
 use crate::http::{Body, Exchange};
 use crate::{Ack, Due, Error, Event, Publisher, Timing};
 
-/// A name is a path, and each of its parts needs space on the stack.
+/// The longest name of a JSON field. A name can be a path such as `a.b`, and each part costs a recursive call.
 const FIELD_BYTES_MAX: usize = 255;
 
 /// The parameters of a request.
@@ -188,7 +188,7 @@ fn read_idempotency_key(exchange: &Exchange, publishers: &Publishers) -> Result<
     Ok(Some(prefix + key))
 }
 
-/// If the stored event can't be read, the id alone decides.
+/// Fails if the event's id belongs to a different stored event. If that event can't be read, the result is only a warning.
 fn compare_by_id(
     event: &Event<'_>,
     timing: Timing<'_>,
@@ -208,6 +208,7 @@ fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Resu
         let mut publisher = publishers.cluster.anonymous_publisher()?;
         // The engine polls all the time, so the publisher needs no thread.
         publisher.end_thread();
+        // A new producer's first sequence is 1.
         let outcome = run_engine(body, options, 1, &mut publisher, publishers);
         publisher.abandon();
         return outcome;

@@ -7,6 +7,8 @@
 //! - A short-lived publisher for an event that a node may refuse, until the cluster has accepted an event of that kind.
 //!
 //! A publisher that has ended is dropped, and the next attempt opens a new one.
+//!
+//! Opening a named producer changes the cluster too: it ends any other publisher with that name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +30,7 @@ use crate::{Ack, Cluster, Error, ErrorKind, Event, Publisher, SharedPublisher, T
 const NAMED_MAX: usize = 64;
 /// How long a request waits for an earlier one with the same publisher.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of remembered kinds of events. At this limit, the set is cleared.
 const ACCEPTED_MAX: usize = 10_000;
 
 /// Holds a publisher that parallel requests share.
@@ -60,7 +63,7 @@ pub struct Published {
 
 pub struct Publishers {
     pub cluster: Cluster,
-    /// Ends requests with lines.
+    /// Set when the server stops. It ends the requests that publish lines.
     pub interrupt: Interrupt,
     pub budget: Arc<Budgets>,
     /// The publisher of each named producer.
@@ -85,7 +88,7 @@ impl NamedPublisher {
         Ok(Self { next: publisher.next_sequence(), publisher })
     }
 
-    /// The next request opens the producer again, and learns what is stored.
+    /// Closes the publisher without waiting. The next request opens the producer again, and gets its next sequence.
     pub fn abandon(self) {
         self.publisher.abandon();
     }
@@ -232,7 +235,7 @@ fn kind_of(event: &Event<'_>) -> EventKind {
     EventKind { topic: event.topic.to_owned(), has_id: has_id(event) }
 }
 
-/// The event was not taken, and the publisher is as before.
+/// Whether the client library has refused the event before sending it. The publisher is still usable then.
 fn is_refused_here(error: &Error) -> bool {
     matches!(error, Error::EventTooLarge { .. } | Error::BadName(_))
 }
@@ -257,7 +260,7 @@ fn explain(publisher: &Publisher, error: Error) -> WebError {
     }
 }
 
-/// The library's text is for programs that keep their publisher.
+/// Replaces the library's advice for an unacknowledged event, which only helps a program that has the publisher.
 fn to_web_error(error: Error) -> WebError {
     match error {
         Error::NotAcknowledged { reason, .. } => WebError::unconfirmed(&reason),

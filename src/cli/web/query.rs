@@ -1,4 +1,7 @@
 //! `POST /v1/services/NAME/query`: the body is the request, and that of the answer is what the service returns.
+//!
+//! A query publishes nothing, so it needs no `--allow-publish`. Of [`Publishers`], it uses only the cluster and the memory budget for
+//! bodies.
 
 use parking_lot::Mutex;
 

@@ -7,6 +7,8 @@
 //! last line. An `EventSource` gets an id with each event, and continues from there after a lost connection.
 //!
 //! This file changes nothing in the cluster. Requests with `last` or `before` go to `search.rs`.
+//!
+//! [`Streams::new`] raises this process's limit of open files.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,13 +30,13 @@ use crate::http::{Exchange, Stream};
 use crate::node::raise_file_limit;
 use crate::{Cluster, LogEnd, Position, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until};
 
-/// Answers that continue at the end of the log.
+/// The maximum number of answers that follow the log, which means that they wait for new events.
 const STREAMS_MAX: usize = 128;
-/// All answers with events. Their clients may take nothing for ever, but other requests must always find a connection.
+/// The maximum number of all answers with events. Their clients can stall for ever, so connections must remain for other requests.
 const READERS_MAX: usize = 224;
 /// A reader needs its client's connection, a connection to a node, and four descriptors for waiting.
 const READER_DESCRIPTORS: usize = 6;
-/// Each search keeps its answer in memory.
+/// The maximum number of parallel searches. Each search keeps its answer in memory.
 const SEARCHES_MAX: usize = 4;
 /// How long a search waits for its turn.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -149,7 +151,7 @@ impl Range {
         Self { from, until: Until::default(), count: None, follows: true, keeps_alive }
     }
 
-    /// The time until its start, if an answer must wait for that. The cluster itself waits only for a moment.
+    /// The time until the start of this range, if the answer must wait here. The cluster itself waits only for a moment.
     fn until_start(&self, cluster: &Cluster) -> Result<Option<Duration>, WebError> {
         let ReadFrom::Time(time) = self.from else { return Ok(None) };
         if !self.follows {
@@ -231,7 +233,8 @@ pub fn read(
     }
 }
 
-/// The start and the end of an answer, if a clock can still go back over them after its headers are sent.
+/// The start time and the end time of an answer, if they need a later check. A node's clock can step back across such a time after the
+/// headers are sent. The answer may then lack events.
 struct FutureTimes {
     start: Option<SystemTime>,
     end: Option<SystemTime>,
@@ -258,7 +261,7 @@ fn check_clocks(cluster: &Cluster, time: SystemTime) -> Result<(), WebError> {
     cluster.explain_clock_step(time).map_or(Ok(()), |warning| Err(WebError::unavailable(warning)))
 }
 
-/// Fails if retention has passed a start while the answer waited for it.
+/// Fails if retention has deleted the first events while the answer waited for its start time.
 fn refuse_late_start(reading: Reading) -> Result<Reading, WebError> {
     match reading.deleted_before {
         Some(_) => Err(WebError::unavailable(format!(

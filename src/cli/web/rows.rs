@@ -102,7 +102,7 @@ fn take_key(request: &mut Request, name: &str) -> Result<Option<Vec<u8>>, WebErr
 }
 
 impl<'a> Wanted<'a> {
-    /// One answer of a node, however large the table is.
+    /// Sends at most the rows of one reply from a node, so that a large table needs little memory.
     fn send_page(
         &self,
         exchange: &mut Exchange,
@@ -143,7 +143,7 @@ impl<'a> Wanted<'a> {
         Ok(stream.finish()?)
     }
 
-    /// All rows. Only if the first page lacks some, the request waits for its turn.
+    /// Returns all rows. If they don't fit into the first page, this waits for a permit for a large answer, and reads them again.
     fn complete(&self, cluster: &Cluster, first_page: RowPage) -> Result<Snapshot<'a>, WebError> {
         if let RowPage { rows, offset, has_more: false } = first_page {
             return Ok(Snapshot { rows, offset, _large: None });

@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 8 << 20;
 /// How many events the first step searches.
 const FIRST_STEP: u64 = 256;
 const SEARCH_TIME: Duration = Duration::from_secs(1);
-/// The first step always ends, so that a repetition makes progress.
+/// The first step gets more time than the others, so that a repeated request makes progress.
 const FIRST_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT: Duration = Duration::from_millis(20);
 
@@ -51,7 +51,7 @@ struct Found {
     bytes: usize,
 }
 
-/// Where a search ends, and what it passes on its way there.
+/// The oldest offset that a search reads, and the missing events that it may skip without an error.
 struct Oldest {
     offset: u64,
     passing: Passing,

@@ -1,6 +1,8 @@
 //! Which events a request wants, and how they are printed. Streams, searches and the changes of a table share this.
 //!
 //! The subscriber selects topics and keys. The parameter `contains` is checked here, for each event that arrives.
+//!
+//! This file opens subscribers and adds headers to the answer. It changes nothing in the cluster.
 
 use std::io::{self, Write};
 use std::time::SystemTime;
@@ -60,6 +62,7 @@ impl Selection {
     }
 
     fn list_filters(&self) -> Vec<&str> {
+        // The empty filter matches all topics.
         if self.topics.is_empty() { vec![""] } else { self.topics.iter().map(String::as_str).collect() }
     }
 
@@ -70,7 +73,7 @@ impl Selection {
             return Ok(cluster.open_read(&Read { filters, from, is_strict: self.is_strict, until })?);
         };
         let mut warnings = Vec::new();
-        // A watcher must get each change, so it passes nothing.
+        // The watcher of a table must get each change, so it may not skip missing events.
         let start = match from {
             ReadFrom::At(start) | ReadFrom::Passing(start, _) => start,
             ReadFrom::Time(time) => {

@@ -1,4 +1,7 @@
 //! The parameters `producer` and `sequence` of a request, and the errors for a sequence or an id that conflicts with the log.
+//!
+//! The cluster recognizes a repeated request by these two parameters. This file only removes them from [`Parameters`], and builds errors.
+//! An event's *role* is its key, and whether it is a row.
 
 use super::error::WebError;
 use super::parameters::Parameters;
@@ -26,7 +29,7 @@ impl Source {
         }
     }
 
-    /// The cluster lacks the events before the first one.
+    /// The error for a request that would skip sequences. `next` is the sequence that the cluster expects.
     pub fn explain_gap(&self, next: u64) -> WebError {
         let Self { name, sequence } = self;
         let name = name.escape_debug();

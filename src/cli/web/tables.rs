@@ -86,6 +86,7 @@ struct Written {
 impl Tables {
     pub fn new(cluster: Cluster) -> Result<Self, Error> {
         Ok(Self {
+            // The name doesn't matter, because this table is never read or written.
             _open: cluster.table("any")?,
             cluster,
             puts: Semaphore::default(),
@@ -94,7 +95,7 @@ impl Tables {
         })
     }
 
-    /// Keep the result while the rows are in memory.
+    /// Waits for a permit for a large answer. Keep the permit while the rows are in memory.
     pub fn open_large(&self) -> Result<Permit<'_>, WebError> {
         self.large.open(LARGE_MAX, "", TIMEOUT).map_err(|_| {
             let text = format!("{LARGE_MAX} answers with many rows are open; try again, or use count");
@@ -112,6 +113,7 @@ impl Tables {
         self.take_turn(is_put, || call(&mut self.cluster.table(name)?))
     }
 
+    /// Runs `call` as soon as fewer than [`REQUESTS_MAX`] requests of its kind are running.
     pub fn take_turn<T>(&self, is_put: bool, call: impl FnOnce() -> Result<T, Error>) -> Result<T, WebError> {
         let semaphore = if is_put { &self.puts } else { &self.others };
         let _turn = semaphore.open(REQUESTS_MAX, "", TIMEOUT).map_err(|_| {

@@ -1,4 +1,7 @@
 //! `GET /v1/timers` lists the timers that have not fired, and `DELETE /v1/timers` cancels a timer.
+//!
+//! Timers are rows of tables, so these requests count against the limits of [`Tables`]. They are no puts, so they pass `false` to
+//! `take_turn`. Only [`cancel`] changes the cluster.
 
 use serde_json::{Value, json};
 

@@ -19,9 +19,9 @@ use crate::http::{Body, Exchange};
 
 /// The size of each budget. Copies and buffers need about twice as much again.
 const BUDGET_BYTES: usize = 24 << 20;
-/// Each request can have an incomplete part of this size without asking.
+/// An incomplete line or body of up to this size needs no share of the budget.
 const FREE_BYTES: usize = 16 << 10;
-/// What a line needs besides its bytes.
+/// The memory that is counted for each line in addition to its bytes.
 const LINE_BYTES: usize = 64;
 /// The longest wait for a share. Proxies often give up after twice this time.
 const SHARE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,7 +1,9 @@
-//! Searches the log for the events that earlier commands have published.
+//! Searches the log for *copies*: the events that earlier runs of `consumer retry` have published from dead letters.
 //!
 //! Release 0.4 has kept no record, so these copies are the only trace of its retries. The producer's sequences have no gaps, so they
 //! show whether a copy is missing.
+//!
+//! The search also runs if the record (`record.rs`) is incomplete, for example after a kill. It changes nothing in the cluster.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +79,9 @@ pub(super) fn search(
 
 /// An erasure may have removed the copy of a letter before the returned offset.
 fn erased_copies_bound(rules: &ArchiveRules, letters: &Letters, are_hidden: bool) -> u64 {
+    // The rules no longer list all erasures up to this index. Zero: no dropped erasure is known.
     let forgotten = rules.history.map_or(LogIndex::ZERO, |history| history.forgotten);
+    // An erasure that this client can't see may have removed the copy of any letter before this index.
     let unknown_until = if are_hidden { rules.index } else { forgotten };
     let mut erased_before = BTreeMap::new();
     for erasure in &rules.erasures {

@@ -2,6 +2,9 @@
 //!
 //! `consumer retry` leaves out erased dead letters, and warns if it publishes an erased event again. The archive's rules list the
 //! erasures, but the cluster can hide some from this client. Then the check asks the cluster.
+//!
+//! An *erasure* is an order to remove events of a topic: all, those with one key, or the event at one offset. Its *selector* identifies
+//! that choice in 16 bytes. The check changes nothing in the cluster.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +25,7 @@ pub(super) fn read_rules(cluster: &Cluster) -> Result<ArchiveRules, Error> {
 pub(super) struct ErasureCheck {
     /// For the selector of each erasure: the offset before which it applies.
     known: BTreeMap<[u8; 16], Offset>,
+    /// A connection to the leader, if this client's permissions may hide erasures from it.
     hidden: Option<HiddenErasures>,
 }
 

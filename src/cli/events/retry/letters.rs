@@ -16,11 +16,11 @@ use crate::entry::{
 };
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 
-/// The topic where the event of a dead letter was.
+/// The attribute of a dead letter that has the topic of the original event.
 const TOPIC: &str = "tercet.topic";
-/// Its offset.
+/// The attribute with the offset of the original event.
 const OFFSET: &str = "tercet.offset";
-/// Why the consumer gave it up.
+/// The attribute that says why the consumer gave the event up.
 const ERROR: &str = "tercet.error";
 /// The position of the consumer that published the letter.
 const POSITION: &str = "tercet.position";
@@ -103,7 +103,7 @@ impl Letters {
             self.invalid.insert(offset);
             return Ok(());
         };
-        // A letter that doesn't name its event stands for itself.
+        // A letter without the offset of its event gets a unique placeholder, far above all real offsets.
         let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
 

@@ -9,6 +9,9 @@
 //!    it got.
 //!
 //! If neither the record nor a copy decides, the letter is *doubtful*. The command then warns, and publishes it only on request.
+//!
+//! A *dead letter*, or *letter*, contains an event that the consumer `NAME` has given up. A retry publishes that event to its original
+//! topic, and opens and deletes producers for the record. It deletes no letter, and doesn't move the consumer.
 
 mod copies;
 mod erasures;
@@ -177,7 +180,7 @@ fn send_all(
             None => Ok(()),
         });
         match sent {
-            // A span between two letters was given up. The next read starts after it.
+            // The cluster has lost the events between two letters. The next read starts at the next wanted letter.
             Err(failure) if failure.kind == Some(ErrorKind::NotFound) && rest.peek() != Some(&first) => {}
             Err(failure) => return Err(failure),
             Ok(()) => break,

@@ -11,6 +11,9 @@
 //! A name is a fact that stays true. New names are added before the old ones are deleted, so a kill at any step loses nothing. But an
 //! operator can delete a name, and so does a leader at its limit of producers. So the facts form a chain of checksums, which shows
 //! a missing name. This file opens and deletes only the producers with such names.
+//!
+//! A *letter* is a dead letter: it contains an event that a consumer has given up. A *copy* is that event, published again by a retry. A
+//! letter is *doubtful* if nothing shows whether it has a copy. Only [`Record::save`] changes the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +44,7 @@ pub(super) struct Events {
 
 impl Events {
     fn of(letter: &Letter) -> Self {
-        // A real event precedes its letter. Any other letter stands only for itself.
+        // An event always precedes its letter. Otherwise the letter names no valid event, and the range is empty.
         match letter.event < letter.offset {
             true => Self { lowest: letter.event, highest: letter.event },
             false => Self::default(),
@@ -92,7 +95,8 @@ impl Batch {
     }
 }
 
-/// The greatest state counts. A command that was replaced can still add one, but its epoch is lower.
+/// How far a command has got. The last state in the sort order is valid. A command that another one has replaced can still add a state, but
+/// with a lower epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 struct State {
     /// The id changes if the producer is deleted.
@@ -137,6 +141,7 @@ impl Fact {
     }
 
     fn checksum(self) -> u64 {
+        // Adding 1 keeps the checksum different from `CHAIN_END`.
         u64::from(crc32(self.to_text().as_bytes())) + 1
     }
 
@@ -410,6 +415,7 @@ fn list_facts(store: &mut PositionStore, producer: &str) -> Result<BTreeSet<Fact
     let mut facts = BTreeSet::new();
     let mut after = prefix.clone();
     while after.starts_with(&prefix) {
+        // With `true`, the list includes each producer that was opened before this call.
         let page = store.list_producers(&after, true)?;
         facts.extend(page.iter().filter_map(|it| Fact::parse(it.name.strip_prefix(&prefix)?)));
         after = page.last().map(|last| last.name.clone()).unwrap_or_default();

@@ -206,7 +206,7 @@ impl<'a> ClusterView<'a> {
         found
     }
 
-    /// What keeps the node out of the cluster.
+    /// The reason why the node can't take part in the cluster, if there is one.
     fn explain_exclusion(&self, status: &NodeStatus) -> Option<Finding> {
         let id = status.node_id;
         let lost_disk = "node-lost-its-disk.md";
@@ -355,7 +355,8 @@ impl<'a> ClusterView<'a> {
         cut.collect()
     }
 
-    /// The cluster uses the largest value of all voters. Older releases don't have these counters.
+    /// Warns if a retention setting is lower than on a voter, because the cluster uses the largest value of all voters. Zero means that an
+    /// older release doesn't report the setting.
     fn check_retention(
         &self,
         status: &NodeStatus,
@@ -480,6 +481,7 @@ fn check_damage(status: &NodeStatus) -> Option<Finding> {
 fn check_load(status: &NodeStatus) -> Option<Finding> {
     let clients = counter(status, names::CLIENTS);
     let limit = counter(status, names::CLIENTS_MAX);
+    // Above zero if the node has extended its wait for a silent leader, because leaders were replaced that still ran.
     let raised_ms = counter(status, names::RAISED_DETECTION_MS);
     let refused = counter(status, names::REFUSED_LATELY);
     let advice =
@@ -576,7 +578,7 @@ fn clock_offsets(status: &NodeStatus) -> Vec<ClockOffset> {
         connected.map(|(node_id, offset)| ClockOffset { node_id, offset_us: offset as i64 }).collect();
     offsets.push(ClockOffset { node_id: status.node_id, offset_us: 0 });
     offsets.sort_unstable_by_key(|clock| clock.offset_us);
-    // With two nodes, the problem is shown at the other one.
+    // Two clocks have no median. This node's clock is then the reference, so the problem is shown at its peer.
     let middle = if offsets.len() == 2 { 0 } else { offsets[offsets.len() / 2].offset_us };
     offsets.into_iter().map(|clock| ClockOffset { offset_us: clock.offset_us - middle, ..clock }).collect()
 }
@@ -606,7 +608,7 @@ fn explain_missing_answer(error: &Error) -> Finding {
     let no_answer = || finding("no answer", advice, died);
     match error {
         Error::NoAnswer { .. } => no_answer(),
-        // Only of a server without an address.
+        // Here this error means that the server's host name has no address.
         Error::NoNodeReachable { last, .. } => {
             finding(format!("no answer: {last}"), "Check the DNS entry", "nodes-cannot-connect.md")
         }
