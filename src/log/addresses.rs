@@ -72,7 +72,7 @@ impl KnownAddresses {
     /// Writes the file if the addresses have changed since the last call.
     ///
     /// # Errors
-    /// The disk refuses it. The next change is written again.
+    /// The write fails. It is retried only when the addresses change again.
     pub fn write_changes<D: Disk>(&self, disk: &D, data_dir: &Path) -> Result<(), DiskError> {
         let mut state = self.0.lock();
         if !std::mem::take(&mut state.is_changed) {

@@ -113,7 +113,7 @@ pub fn verify<D: Disk>(
 
 struct NewestConfiguration {
     newest: Option<Configuration>,
-    /// The checkpoint's configuration. Earlier ones may follow.
+    /// The index of the checkpoint's configuration. The scan can still find older ones in the log.
     checkpoint: LogIndex,
 }
 

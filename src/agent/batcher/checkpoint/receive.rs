@@ -3,6 +3,9 @@
 //! A follower can't catch up by entries if the leader has trimmed them. It gets a checkpoint in chunks, and a *base*: the entry after
 //! which its new log starts. An installation replaces the log, the producers' table and the configurations, and can't be undone. So the
 //! whole checkpoint is checked first, and the node stops if the checkpoint contradicts its committed entries.
+//!
+//! The Raft core, retention and the rules of the archive restart from the checkpoint too. The archive keeps its files. But unless the new
+//! log continues the old one, their newest events no longer count as committed. The log writer changes the files on disk.
 
 use std::sync::Arc;
 
@@ -164,6 +167,7 @@ impl<C: Clock> Batcher<C> {
 
         let Checkpoint { chain, next_offset, .. } = checkpoint;
         let state = LogPosition { index: state_id.index, chain, next_offset };
+        // A checkpoint that is being encoded has the old state.
         self.encoder = Default::default();
         self.publishing.install(producers, state, id.index);
         let entry = checkpoint.configuration;

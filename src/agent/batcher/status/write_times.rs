@@ -1,8 +1,10 @@
 //! Requests about times: which event was written at a time, and how long consumers are behind.
 //!
-//! The reader searches the files for a time. The end of a time window must also be final, so the leader first commits an entry with at
-//! least that time, if necessary a no-op. The lag of consumers is needed too often for a search. It comes from [`WriteTimes`], a bounded
-//! list of samples in memory.
+//! The reader searches the files for a time. A client that reads a *time window*, such as `subscribe --until`, stops at the offset that
+//! it gets here. It would miss an event that is committed later with an earlier time. So before it answers, the leader commits an entry
+//! with at least that time, if necessary a no-op. Meanwhile the request waits in `window_ends`.
+//!
+//! The lag of consumers is needed too often for a search. It comes from [`WriteTimes`], a bounded list of samples in memory.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,6 +40,7 @@ impl<C: Clock> Batcher<C> {
     pub(in super::super) fn start_time_search(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         let ReadableEnd { index: upto, last_offset } = self.cx.log.readable();
         let purpose = CatchUpPurpose::Time { reply_to, unix_ns, next_offset: last_offset.next() };
+        // A search has no peer, and returns no entries.
         let peer = self.cx.settings.node_id;
         let request = CatchUpRequest { purpose, peer, first: upto, upto, bytes_max: 0 };
         if self.cx.rings.to_reader.push(request).is_err() {
@@ -75,8 +78,8 @@ impl<C: Clock> Batcher<C> {
         if wait_ns > 0 {
             return self.cx.answer(connection, &ServerMessage::NotYet { request_id, wait_ns });
         }
-        // Times in the log don't decrease. So after an entry of this time, they are never earlier, whoever leads. A leader that
-        // can't append one has a full disk, for example; there, only its own clock ensures this.
+        // No leader gives an entry an earlier wall-clock time than the entry before it. So one entry of this time closes the window.
+        // A leader that can't append, for example with a full disk, relies on its own clock.
         if self.cx.log.written_unix_ns() < unix_ns && self.publishing.has_capacity(&self.cx) {
             self.publishing.append_request(&mut self.cx, encode_noop);
         }
@@ -95,7 +98,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// As leader: tells how far consumers are behind. `limited` gets only its own ones.
+    /// As leader: tells how far consumers are behind. `limited` gets only its own ones. Unless `is_single`, the list begins after `name`.
     pub(in super::super) fn describe_consumers(
         &mut self,
         ReplyTo { connection, request_id }: ReplyTo,

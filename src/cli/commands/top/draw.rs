@@ -1,5 +1,5 @@
 //! Draws one frame of `tercet top` from the collected samples: the summary, the rates, the nodes, their problems, and the latency. This
-//! file sends no requests.
+//! file sends no requests and changes only the frame, so that a test can draw any state without a cluster.
 
 use std::time::SystemTime;
 
@@ -122,8 +122,8 @@ fn draw_bars(frame: &mut Frame<'_>, area: Rect, history: &History) {
     for ((area, data), title) in [(left, events), (right, times)].into_iter().zip(titles) {
         let [head, bars] = Layout::vertical([Constraint::Length(1), Constraint::Min(0)]).areas(area);
         frame.render_widget(Line::styled(title, HEADER), head);
-        let shown = data.len().saturating_sub(usize::from(bars.width));
-        frame.render_widget(Sparkline::default().data(&data[shown..]), bars);
+        let hidden = data.len().saturating_sub(usize::from(bars.width));
+        frame.render_widget(Sparkline::default().data(&data[hidden..]), bars);
     }
 }
 
