@@ -232,7 +232,7 @@ impl WriteTimes {
         if last.is_some_and(|last_ns| log_time_ns < last_ns + Self::NEWEST_APART_NS) {
             return;
         }
-        if self.samples.len() == Self::SAMPLES_MAX {
+        if self.samples.len() >= Self::SAMPLES_MAX {
             self.thin_out(log_time_ns);
         }
         self.samples.push_back(Sample { first, log_time_ns });
@@ -269,9 +269,18 @@ impl WriteTimes {
 
 #[cfg(test)]
 mod tests {
-    use super::WriteTimes;
+    use super::{Sample, WriteTimes};
     use crate::base::clock::{NS_PER_MS, NS_PER_S};
     use crate::base::ids::Offset;
+
+    #[test]
+    fn samples_are_thinned_after_many_segments() {
+        let count = 2 * WriteTimes::SAMPLES_MAX as u64;
+        let samples = (1..count).map(|at| Sample { first: Offset(at), log_time_ns: at * NS_PER_S });
+        let mut times = WriteTimes { samples: samples.collect() };
+        times.note(Offset(count), count * NS_PER_S);
+        assert!(times.samples.len() < WriteTimes::SAMPLES_MAX);
+    }
 
     #[test]
     fn ages_are_accurate_at_any_distance() {
