@@ -4,6 +4,9 @@
 //! deleting their producers. So before the leader refuses a new name, it deletes producers that nobody needs. For that, it tracks which
 //! producer each connection uses.
 //!
+//! The leader's view of the table includes entries that are only appended, so the next check sees a deletion at once. The client's reply
+//! waits in `waiters` until its entry is committed. `programs` notes when a consumer gets a new program.
+//!
 //! An *anonymous* producer has a name that is used only once. It is *abandoned* if no connection uses it.
 
 use std::borrow::Cow;
@@ -88,8 +91,11 @@ impl<C: Clock> Publishing<C> {
     /// Makes space for a producer within the cluster's limits.
     ///
     /// Producers expire by the log's time, which stands still while nothing is appended. So a no-op moves it on before a
-    /// client is refused. Then producers without events and expired anonymous ones are deleted, the longest idle first.
-    /// Then come anonymous ones whose programs have gone, and last those without events that are in use.
+    /// client is refused. If that is not enough, producers are deleted in this order:
+    ///
+    /// 1. The *dispensable* ones, the longest idle first: unused producers without events, and expired anonymous ones.
+    /// 2. Abandoned producers.
+    /// 3. Producers without events that are in use.
     fn make_space_for(&mut self, open: OpenProducer<'_>, cx: &mut Context) -> Result<(), OpenError> {
         let mut outcome = self.producers.check_open(open);
         if outcome.is_err()
@@ -103,6 +109,7 @@ impl<C: Clock> Publishing<C> {
         let has_waited = cx.now_ns >= self.elected_ns + ABANDONED_AFTER_NS;
         for _ in 0..DELETED_PER_OPEN_MAX {
             let Err(refusal) = outcome else { break };
+            // The limit of names refuses no anonymous producer, so space is only welcome then, and not needed.
             let is_needed = !open.is_anonymous || matches!(refusal, OpenError::TooMany { .. });
             let abandoned = || {
                 let known = (is_needed && has_waited).then(|| self.find_abandoned())??;
@@ -126,7 +133,7 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Only anonymous producers are known to be connected before their first event.
+    /// The leader knows the connection of an anonymous producer. A named one counts as in use if it was active recently.
     fn is_in_use(&self, id: ProducerId) -> bool {
         let known = self.producers.name_of(id).and_then(|name| self.producers.find(name));
         known.is_some_and(|known| match known.is_anonymous {
@@ -214,7 +221,7 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Why this leader can't append a request now that didn't wait for capacity.
+    /// Why this leader can't append an entry now. This is for requests that are refused, and don't wait.
     pub(super) fn obstacle(&self, cx: &Context) -> Option<&'static str> {
         match () {
             () if !self.producers.remembers_names() => Some("the leader is not ready yet"),

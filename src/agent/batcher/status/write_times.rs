@@ -78,7 +78,7 @@ impl<C: Clock> Batcher<C> {
         if wait_ns > 0 {
             return self.cx.answer(connection, &ServerMessage::NotYet { request_id, wait_ns });
         }
-        // No leader gives an entry an earlier wall-clock time than the entry before it. So one entry of this time closes the window.
+        // Wall-clock times of entries don't decrease, unless a leader's clock is far behind. So an entry of this time closes the window.
         // A leader that can't append, for example with a full disk, relies on its own clock.
         if self.cx.log.written_unix_ns() < unix_ns && self.publishing.has_capacity(&self.cx) {
             self.publishing.append_request(&mut self.cx, encode_noop);

@@ -2,6 +2,8 @@
 //!
 //! The caller is a subreaper (`adopt_orphans`): it becomes the parent of orphans, so each process of the command stays its descendant
 //! in `/proc`. Processes can fork during the search. So they first get SIGSTOP, then the real signal, and then SIGCONT.
+//!
+//! The *guard* is the process between `tercet lock` and its command (`guard.rs`).
 
 use std::ffi::{CStr, c_int};
 use std::time::{Duration, Instant};

@@ -3,6 +3,8 @@
 //! The log needs no creation of a topic, but Kafka programs list their topics and rely on their settings. So a creation writes a
 //! row to the table of topics (`created.rs`). With `--allow-keep`, it first adds a rule of the archive for the wanted retention.
 //!
+//! A *repartition* topic gets no rule, because Kafka Streams needs its records only until it has read them.
+//!
 //! If the table is full or forbidden, the topic stays in this gateway's memory as *unstored*, and `store_again` retries the row.
 
 use super::Answers;
@@ -62,6 +64,7 @@ fn create_one(
         }
         return Err(exists());
     }
+    // By default each name works without a creation, so a creation gives a login nothing new, and needs no permission.
     if gateway.has_unknown_topics() && !may_create(account, topic)? {
         return Err(Code::TopicAuthorizationFailed
             .because("this login may not publish it; change the clients file of the nodes"));
@@ -69,6 +72,7 @@ fn create_one(
 
     warn_of_layout(account, new)?;
     settings::check_size(&settings)?;
+    // With `--allow-keep`, clients rely on their settings. So a setting that can't apply is an error, and otherwise only a warning.
     match settings::check(&settings) {
         Err(refusal) if gateway.allows_keep => return Err(refusal),
         Err(refusal) => warn(format_args!("a setting for the new topic '{topic}' has no effect: {refusal}")),
@@ -91,7 +95,7 @@ fn create_one(
     if rule_ns.is_some() {
         lookup.warn_of_deleted_records(topic);
     }
-    // The rule comes first: after a crash in between, the client would hear that its topic exists, and never ask again.
+    // The rule comes before the row. Otherwise a crash between them would leave a topic that exists, and never gets its rule.
     let added = add(account, topic, settings).and_then(|is_new| is_new.then_some(()).ok_or_else(exists));
     if let Some(refusal) = added.as_ref().err().filter(|_| rule_ns.is_some()) {
         warn(format_args!(
@@ -101,7 +105,7 @@ fn create_one(
     added
 }
 
-/// Whether the login may publish the topic. True if the leader's release can't report permissions: then those for the table decide.
+/// Whether the login may publish the topic. True if the leader is too old to say: then the write to the table of topics decides.
 pub(super) fn may_create(account: &Account, topic: &str) -> Result<bool, Error> {
     Ok(account.is_allowed(topic, Needs::Publish)? != Some(false))
 }
