@@ -1,4 +1,4 @@
-//! Module `config`: reads and checks the configuration of a node, and returns [`Settings`].
+//! Module `config`: reads and checks the configuration of a node, and returns [`Settings`]. It changes no file.
 //!
 //! ```text
 //! flags ──▶ environment ──▶ file ──▶ defaults      the first source that sets a key wins
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! - The table in [`crate::base::settings`] defines all keys.
-//! - The file is TOML. An unknown key is an error. [`Settings::render`] writes such a file.
+//! - The file is TOML. An unknown key is an error. [`Settings::render`] returns the text of such a file.
 //! - An environment variable can set any key except `nodes`. Its name is `TERCET_` and the key in capitals, for example
 //!   `TERCET_ELECTION_HEARTBEAT_INTERVAL`. An empty one counts as not set. Unknown `TERCET_` variables
 //!   cause a warning.

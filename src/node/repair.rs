@@ -1,4 +1,4 @@
-//! Starts the repair of a damaged log: the node fetches the damaged entries from its peers before it joins the cluster.
+//! Prepares the repair of a damaged log: the node fetches the damaged entries from its peers before it joins the cluster.
 //!
 //! This file opens the log for repair, which locks the directory and can rewrite segment headers. It then collects the settings for the
 //! repair's threads. The members come from the settings and the hard state, because the configuration in the log may be damaged.

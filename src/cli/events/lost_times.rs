@@ -3,8 +3,8 @@
 //! The attribute with a row's due time is valid only for the producer that has set it. A copy from another producer therefore never
 //! expires.
 //!
-//! `publish` counts such copies in advance if the input is a file, and otherwise while it sends them. This file only reads the input and
-//! returns warnings. The rows are still published.
+//! `publish` counts such copies in advance if the input is a file, so that the first warning has their number. A pipe can be read only
+//! once, so its copies are counted while they are sent. This file only reads the input and returns warnings. The rows are still published.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};

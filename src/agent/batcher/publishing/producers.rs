@@ -71,6 +71,7 @@ impl<C: Clock> Publishing<C> {
             self.note_publisher(connection, open.name);
         }
 
+        // Offset zero opens a consumer without a reset. Its last attempt may not be the event's fault, and is then not counted.
         let known = self.producers.find(open.name).filter(|_| open.consumer == Some(Offset::ZERO));
         let uncounted = known.is_some_and(|known| !self.programs.open(known.id, cx.now_ns));
         // Older builds refuse an entry with the flag.
