@@ -4,7 +4,8 @@
 //! One checkpoint is encoded at a time, in [`Encoder`]. The node's own checkpoint then goes to the log writer. A copy waits until
 //! `send.rs` or `backup.rs` takes it. `retention/checkpoint_schedule.rs` decides when the node's own checkpoint is due.
 //!
-//! The producers' table is borrowed mutably only to track the progress of the encoding. Entries can be applied between two pieces.
+//! The producers' table is borrowed mutably only to track the progress of the encoding. Entries can be applied between two pieces,
+//! and the checkpoint still has one state: the first step encodes the producers, and notes which ids the later pieces must contain.
 
 use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::LogCommand;
@@ -67,6 +68,7 @@ impl<C: Clock> Batcher<C> {
             && !self.cx.control.is_stopped()
             && let Some(bytes) = self.begin_checkpoint(false)
         {
+            // The larger a checkpoint is, the longer the schedule waits until the next one.
             let segments_to_skip = bytes / self.cx.settings.limits.checkpoint_bytes_limit;
             self.retention.checkpoints.begin(segments_to_skip, self.cx.now_ns);
             self.hurry_if_space_is_short();
@@ -74,7 +76,7 @@ impl<C: Clock> Batcher<C> {
         self.continue_checkpoint()
     }
 
-    /// Trimmed files go only after a checkpoint, so the encoding must not pause while space is short.
+    /// Trimmed files go only after a checkpoint, so while space is short there is no pause between pieces or between checkpoints.
     fn hurry_if_space_is_short(&mut self) {
         if self.is_disk_space_short() {
             self.encoder.draft.iter_mut().for_each(|draft| draft.is_awaited = true);

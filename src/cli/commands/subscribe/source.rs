@@ -1,6 +1,9 @@
 //! The source of the events of `tercet subscribe`: a subscriber, or with `--consumer` a consumer.
 //!
 //! Only a consumer has a position in the cluster. For a subscriber, the calls that store a position do nothing.
+//!
+//! An event must not count as done before it is printed. So `next` doesn't move the position; `finish_before` does. The consumer stores
+//! that position by itself from time to time, and `store` waits until the cluster has it.
 
 use std::time::Duration;
 
@@ -75,7 +78,7 @@ impl Source {
     /// Stores a consumer's position at the end.
     pub fn close(&mut self, interrupt: &Interrupt) -> Result<(), Failure> {
         if let Self::Consumer(_) = self {
-            // After a signal, the reader may not have taken everything.
+            // After a signal, the program that reads stdout may lack events. So this fails, and stores no further position.
             interrupt.check()?;
         }
         Ok(self.store()?)
