@@ -206,8 +206,11 @@ impl<D: Disk> Archive<D> {
         }
     }
 
-    /// Compares the files that reach into the log with its entries. A file fails if the log has committed another entry, or if
-    /// `is_final` says that no further entry will arrive.
+    /// Compares the files that reach into the log with its entries.
+    ///
+    /// After `--accept-loss`, the cluster can use archived offsets for other events. So a file's header names an entry of its log and
+    /// that entry's chain value (`proof_index`, `proof_chain`). The file fails if this log has committed another entry there, or lacks
+    /// the entry although `is_final` says that no further one will arrive. Readers then get only its events from before the log.
     ///
     /// # Errors
     /// The log is damaged.

@@ -1,7 +1,8 @@
 //! Whether events wait for consumers. The batcher knows their filters and positions, and the reader searches the log.
 //!
-//! A position behind the end of the log doesn't show that work waits: the later events may all have other topics. So the leader starts a
-//! search, for a client or for the metrics. It keeps only the last results for the metrics.
+//! A position before the end of the log doesn't show that work waits: the later events may all have other topics. So the leader starts a
+//! search, for a client or for the metrics. This file keeps the last results in `waiting_times`, and writes them to the consumers' gauges
+//! in the node's registry of metrics. It moves no position.
 
 use std::collections::BTreeMap;
 
