@@ -212,8 +212,9 @@ fn read_fields(members: &Members, status: &NodeStatus, producer: &Producer, even
 /// Each variant of the error, with its fields.
 #[test]
 fn errors_have_their_variants() {
-    let (server, text, waited) =
-        (SocketAddr::from(([127, 0, 0, 1], 1)), || String::from("text"), Duration::ZERO);
+    let server = SocketAddr::from(([127, 0, 0, 1], 1));
+    let text = || String::from("text");
+    let waited = Duration::ZERO;
     let position = Position { cluster_id: ClusterId(1), offset: 1 };
     let errors = [
         Error::BadServers { text: text() },

@@ -252,8 +252,8 @@ impl Books {
                 self.results.entry(id).or_default().push(event.topic.to_owned());
                 if event.topic == "orders.paid" {
                     let (orders, sum) = self.paid.entry(product).or_default();
-                    *orders = *orders + 1;
-                    *sum = *sum + cents;
+                    *orders += 1;
+                    *sum += cents;
                 }
             }
             topic => {

@@ -76,7 +76,7 @@ fn more_topics_than_publishers_and_subscribers() {
             for (offset, value) in fetched.expect("records").0 {
                 assert_eq!(value, counts[place].to_string());
                 topics[place].1 = offset + 1;
-                counts[place] = counts[place] + 1;
+                counts[place] += 1;
             }
         }
         counts.iter().all(|count| *count > 2).then_some(())

@@ -294,7 +294,7 @@ impl Client {
     pub fn committed(&mut self, group: &str, topic: &str) -> Result<i64, i16> {
         self.send(&request(Api::OffsetFetch, 1, |w| w.string(group).i32(1).string(topic).i32(1).i32(0)));
         self.receive(|r| {
-            let _ = first_partition(r)?;
+            first_partition(r)?;
             let offset = r.i64()?;
             let _ = r.string()?;
             let code = r.i16()?;

@@ -123,7 +123,8 @@ macro_rules! atomic {
                 match mutation {
                     Some(Mutation::Removed) => run_delayed_store(),
                     Some(Mutation::Delayed) => {
-                        let (me, cell) = (loom::thread::current().id(), StdArc::clone(&self.0));
+                        let me = loom::thread::current().id();
+                        let cell = StdArc::clone(&self.0);
                         let step = move || cell.store(value, order);
                         DELAYED.with_borrow_mut(|delayed| delayed.push((me, Box::new(step))));
                     }

@@ -72,7 +72,7 @@ fn last_messages_arrive_before_the_end() {
         let told = loop {
             turn(&mut poll);
             received += std::iter::from_fn(|| rings.batcher.peers[0].from_receiver.pop()).count() as u64;
-            if let Some(told) = rings.conductor.peers[0].closed.iter_mut().find_map(|link| link.pop()) {
+            if let Some(told) = rings.conductor.peers[0].from_receiver.pop() {
                 break told;
             }
         };

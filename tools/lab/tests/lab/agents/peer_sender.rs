@@ -64,7 +64,7 @@ fn pitfall_49_stuck_peer_is_disconnected() {
     }
     assert_eq!(states[0], LinkState { connected: Some(PEER) });
     sender.do_work(0, &[]);
-    let told = rings.conductor.peers[0].closed.iter_mut().find_map(|link| link.pop());
+    let told = rings.conductor.peers[0].from_sender.pop();
     assert_eq!(told, Some(LinkClosed::Outbound(n(2))), "the conductor must dial again");
 }
 

@@ -83,8 +83,8 @@ pub fn difference(old: &str, new: &str) -> Option<String> {
     while x < a.len() || y < b.len() {
         if x < a.len() && y < b.len() && a[x] == b[y] {
             lines.push((' ', x + 1, a[x]));
-            x = x + 1;
-            y = y + 1;
+            x += 1;
+            y += 1;
         } else if x < a.len() && (y == b.len() || common[x + 1][y] >= common[x][y + 1]) {
             lines.push(('-', x + 1, a[x]));
             x += 1;
