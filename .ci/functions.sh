@@ -2,6 +2,8 @@
 
 # Everything is compiled once, so data for later compilations would only cost time.
 export CARGO_INCREMENTAL=0
+# Without optimization, the long tests would reach the product's timeouts.
+export CARGO_PROFILE_DEV_OPT_LEVEL=1
 # With huge pages, the compiler is faster, most of all in a virtual machine.
 export MALLOC_CONF=thp:always,metadata_thp:always
 export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/compile
