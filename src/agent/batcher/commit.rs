@@ -20,6 +20,7 @@ impl<C: Clock> Batcher<C> {
     /// Applies everything up to `commit`. Where an entry cannot be applied, the node stops and sends nothing more.
     pub(super) fn apply_committed(&mut self, commit: LogIndex) {
         assert!(commit <= self.cx.log.last().index, "only appended entries are committed");
+        // This publishes the terms of the committed entries to the other agents.
         self.cx.rings.terms.follow(self.cx.raft.log(), commit);
         while self.cx.log.applied().index < commit {
             let index = self.cx.log.applied().index.next();
@@ -71,6 +72,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.counters.entries_applied.increment();
         self.cx.counters.events_committed.add(self.cx.log.applied().next_offset.0 - next_offset.0);
         self.cx.counters.bytes_committed.add(entry.len_bytes() as u64);
+        // No checkpoint is written while the state is ahead of the log. So one is requested when the log has caught up.
         if self.publishing.compare_with_checkpoint(&self.cx) {
             self.retention.checkpoints.request();
         }

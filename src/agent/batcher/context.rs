@@ -31,7 +31,9 @@ pub struct Context {
     pub settings: BatcherSettings,
     pub raft: Raft,
     pub log: LogTail,
+    /// The monotonic time of this turn.
     pub now_ns: u64,
+    /// The time of the first turn. It is zero before that turn.
     pub started_ns: u64,
     pub rings: BatcherRings,
     pub log_backlog: Backlog<LogCommand>,
@@ -45,7 +47,7 @@ pub struct Context {
     pub service_position: Offset,
     /// Why this node's tables take no puts now.
     pub refusal_of_puts: Option<Refusal<PublishErrorCode>>,
-    /// While this leader's tables are full: their recent rows. Puts that grow none of them can't add to that size.
+    /// A recent copy of the rows, while this leader's tables are full. A put that makes no row larger is still accepted.
     pub full_rows: Option<Box<Tables>>,
     /// The space for further segments on this node's disk, if it is known.
     pub disk_space: Option<DiskSpace>,

@@ -12,7 +12,7 @@ use crate::base::ids::{EntryId, LogIndex, NodeId};
 use crate::entry::{Durability, Entry};
 use crate::raft::Message;
 
-/// Whether only a leader sends this.
+/// Whether only a leader sends this kind of message.
 pub(super) const fn is_from_leader(body: &PeerMessageBody) -> bool {
     matches!(
         body,
@@ -70,6 +70,7 @@ impl<C: Clock> Batcher<C> {
 
     pub(super) fn stop_for_different_entry(&self, leader: NodeId, id: EntryId) {
         let own = self.cx.settings.node_id;
+        // `tercet format` writes the first entry from the settings, so a difference there has another cause.
         if id.index == LogIndex(1) {
             self.cx.stop_for_divergence(format!(
                 "the first entries of nodes {own} and {leader} differ: they were formatted with different settings \

@@ -59,17 +59,19 @@ pub struct ReadableEnd {
 /// The newest entries, and how far the log is appended, written, flushed and applied.
 #[derive(Debug)]
 pub struct LogTail {
-    /// All entries that are not applied or not written, and older ones as far as they fit.
+    /// Each entry that is not yet both applied and written, and older entries up to `bytes_limit`.
     entries: HotTail,
     bytes_limit: u64,
     chains: RecentChains,
     last: LogPosition,
-    /// Log time of the last entry, and this node's clock when it was appended.
+    /// The log time of the last entry.
     log_time_ns: u64,
+    /// This node's monotonic time when the last entry was appended. The log time runs on from this moment.
     appended_at_ns: u64,
     /// Unix time of the last entry. Zero after a restart.
     written_unix_ns: u64,
     applied: LogPosition,
+    /// The last entry in the files, as the log writer has reported. `flushed` is the last entry that survives a power cut.
     written: LogIndex,
     flushed: LogIndex,
     unapplied_bytes: u64,
@@ -194,7 +196,8 @@ impl LogTail {
         self.assert_order();
     }
 
-    /// Frees memory, but keeps what is not applied, and what the reader cannot read from the files yet.
+    /// Drops old entries beyond the limit of bytes, if they are applied and written. An idle turn frees a little more, so that the next
+    /// append needn't wait for that.
     pub fn trim_memory(&mut self, is_idle: bool) {
         let keep_from = self.applied.index.min(self.written).next();
         if is_idle { self.entries.trim_ahead(keep_from) } else { self.entries.trim(keep_from) }

@@ -35,6 +35,7 @@ impl<C: Clock> Batcher<C> {
                 );
             }
         } else if let Some(next) = self.members.with_named_standby(&self.peers, &self.cx) {
+            // If the Raft core refuses the change now, the next turn retries.
             let _ = self.propose_configuration(&next);
         }
     }
@@ -138,7 +139,7 @@ impl<C: Clock> Batcher<C> {
         self.cx.answer(connection, &ServerMessage::ChangeMemberReply { request_id, outcome });
     }
 
-    /// Appends a configuration entry.
+    /// Seals the open batch, and appends a configuration entry. The configuration is in force at once, before its commit.
     pub(super) fn propose_configuration(
         &mut self,
         next: &Configuration,

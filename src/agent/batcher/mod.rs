@@ -89,17 +89,20 @@ use crate::stream::Producers;
 pub struct Batcher<C> {
     cx: Context,
     raft_timeouts: RaftTimeouts,
+    /// As follower: measures the flush times that are reported to the leader.
     flush_clock: FlushClock,
     publishing: Publishing<C>,
     members: Members,
     peers: Peers,
     checkpoint_receiver: CheckpointReceiver,
-    /// The state for a client that makes a backup.
+    /// The encoded checkpoint that a backup client is fetching in pieces.
     backup_checkpoint: Option<Arc<Vec<u8>>>,
     encoder: checkpoint::encode::Encoder,
     /// Clients that wait for the end of a time window, in the order of the log.
     window_ends: VecDeque<WindowEnd>,
+    /// Samples of when events were written, for the lag of consumers and standby nodes.
     write_times: WriteTimes,
+    /// When the oldest unread event of each late consumer was written, for the metrics.
     waiting_times: status::waiting::WaitingTimes,
     retention: Retention,
     archiving: retention::archive::ArchiveTracker,
@@ -112,9 +115,9 @@ pub struct Batcher<C> {
     /// When clients learn that there is no leader, unless one is elected before.
     announcement_due_ns: Option<u64>,
     transfer: LeadershipTransfer,
-    /// The index is the kind of service.
+    /// The program's service and the tables, indexed by `ServiceKind`.
     services: [Services; 2],
-    /// As leader: when the next row is due.
+    /// As leader: the monotonic time at which the next timer is due.
     next_due_ns: Option<u64>,
     gauges: Gauges,
     standby_gauges: status::standby::StandbyGauges,
@@ -175,6 +178,7 @@ impl<C: Clock> Agent for Batcher<C> {
         self.cx.log.trim_memory(work == 0);
         work += self.encode_checkpoints();
         self.finish_drain();
+        // This also sends the periodic reports to the peers, and starts the archive's work of each second.
         self.update_gauges();
         work
     }
@@ -255,6 +259,7 @@ impl<C: Clock> Batcher<C> {
             Durability::Disk => flushed,
             Durability::Memory => written,
         };
+        // The Raft core checks the generation itself. This report can commit entries.
         self.cx.raft.log_stable(generation, stable);
         // No network is involved. So if this report commits a batch, `u64::MAX` lets the whole wait count as flush time.
         self.publishing.note_report(self.cx.settings.node_id, u64::MAX, None);
@@ -267,7 +272,7 @@ impl<C: Clock> Batcher<C> {
 
     fn fire_timers(&mut self) -> usize {
         let mut work = 0;
-        // There are six timers. More in one turn would mean that one sets itself in the past.
+        // The core has six timers, so a normal turn stays below 8. The limit stops a timer that is due again at once.
         while work < 8
             && let Some(kind) = self.raft_timeouts.take_due(self.cx.now_ns)
         {
@@ -278,7 +283,7 @@ impl<C: Clock> Batcher<C> {
         work
     }
 
-    /// As leader: appends an entry that trims the log, or that moves its time on, when one is due.
+    /// Puts the voters' retention settings in force. A leader then appends a trim, new rules of the archive, or a no-op, if one is due.
     fn trim_if_due(&mut self) -> usize {
         if !self.retention.start_check(self.cx.raft.is_transferring(), self.cx.now_ns) {
             return 0;
@@ -319,7 +324,7 @@ impl<C: Clock> Batcher<C> {
         usize::from(appended.is_some())
     }
 
-    /// As leader: this entry and this event stay in the log, whatever the settings say.
+    /// As leader: the first entry that snapshots need, and the first event that is not safely archived. No trim may pass either.
     pub(super) fn protected_log_start(&self) -> LogStart {
         LogStart { index: self.service_start(), offset: self.archive_trim_bound() }
     }

@@ -70,6 +70,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     pub(super) fn send_message(&mut self, to: NodeId, message: Message) {
+        // The flush time goes before the acknowledgement, so the leader has it when the acknowledgement commits a batch.
         if matches!(message, Message::AppendReply { .. })
             && let Some(flush_ns) = self.flush_clock.take()
             && let Some(slot) = self.peers.slot_of(to)
@@ -96,7 +97,7 @@ impl<C: Clock> Batcher<C> {
         self.peers.start_leading();
     }
 
-    /// Appends one entry and passes it to the log writer.
+    /// Appends one entry and passes it to the log writer. A configuration in the entry is in force at once.
     pub(super) fn append(&mut self, entry: Entry) {
         // The time of this turn can be from before a pause. The log time would then run ahead here, and make timers early.
         self.cx.log.append(entry.clone(), self.publishing.clock().now_ns().max(self.cx.now_ns));

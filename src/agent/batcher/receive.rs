@@ -77,6 +77,7 @@ impl<C: Clock> Batcher<C> {
                 return work;
             }
             if let Some(peer) = self.peers.take_dead(slot) {
+                // If the dead peer was the leader, the Raft core starts an election without waiting for its timeout.
                 self.cx.raft.suspect_leader(peer);
                 self.handle_ready();
             }
@@ -116,6 +117,7 @@ impl<C: Clock> Batcher<C> {
                 // nothing, because a process on a copied data directory gets one too.
                 self.members.note_start_seen(&mut self.cx);
                 let report = self.limit_to_confirmed(report);
+                // Each `receive_for_*` call handles the reports of its part, and returns any other report.
                 let report = report.and_then(|report| self.receive_for_lists(from, report));
                 if let Some(report) = report.and_then(|report| self.receive_for_archive(from, report)) {
                     self.peers.note_report(slot, report, start, self.publishing.clock(), self.cx.now_ns);
@@ -125,6 +127,7 @@ impl<C: Clock> Batcher<C> {
             PeerMessageBody::Raft { message: Message::TimeoutNow { .. }, .. }
                 if self.cx.control.client_refusal().is_some() => {}
             PeerMessageBody::Raft { message, entries, .. } => {
+                // The measurements come before `step`, because a commit uses them to attribute its wait to this peer.
                 self.note_received(slot, &message);
                 self.publishing.note_report(
                     from,
@@ -208,6 +211,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     fn receive_entries(&mut self, reply: CatchUpReply) {
+        // A finished read also shows that the disk doesn't hang.
         self.disk_watch.note_progress(self.cx.now_ns);
         match (reply.purpose, self.peers.slot_of(reply.peer)) {
             (CatchUpPurpose::Backup(reply_to), _) => self.forward_for_backup(reply_to, reply),

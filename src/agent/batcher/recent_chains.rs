@@ -36,6 +36,7 @@ impl RecentChains {
     /// Removes the values from `first_removed` on. `chain` is the value of the entry before.
     pub fn truncate_from(&mut self, first_removed: LogIndex, chain: u64) {
         let removed = self.last.next().since(first_removed) as usize;
+        // The value of the new last entry is removed too, and pushed again. So it is present even if it had been dropped before.
         self.values.truncate(self.values.len().saturating_sub(removed + 1));
         self.last = first_removed.prev().prev();
         self.push(first_removed.prev(), chain);

@@ -40,6 +40,7 @@ impl<C: Clock> Batcher<C> {
             self.take_request(request);
         }
         while work < limit && self.publishing.has_capacity(&self.cx) && self.has_space_for_events() {
+            // A partly taken frame comes before the next request, so events keep their order.
             if !self.publishing.resume_events(&mut self.cx) {
                 let Some(request) = self.cx.rings.from_dispatcher.pop() else { break };
                 self.take_request(request);
@@ -199,6 +200,7 @@ impl<C: Clock> Batcher<C> {
 
     /// If `reset_to` is `Offset::ZERO`, the consumer continues at its stored position. `filter` and `table` can be empty.
     fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset, filter: &str, table: &str) {
+        // An older cluster version can't store filters. The consumer then opens without a stored filter.
         let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE;
         let filter = &if can_store { join_filter(filter, table) } else { String::new() };
         let obstacle = match table {
@@ -206,6 +208,7 @@ impl<C: Clock> Batcher<C> {
             _ => self.obstacle_to_tables(),
         };
         let open = OpenProducer { consumer: Some(reset_to), filter, ..name.into() };
+        // Only the leader reports an obstacle. Any other node redirects the client in `Publishing::open_consumer`.
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
             Some(Refusal { code, text }) => self.cx.refuse(reply_to, code, &text),
             None => self.publishing.open_consumer(reply_to, open, false, &mut self.cx),
@@ -245,6 +248,7 @@ impl<C: Clock> Batcher<C> {
             commit_index: self.cx.log.applied().index,
             last_index: self.cx.log.last().index,
             flushed_index: self.cx.log.flushed(),
+            // Zero means that the log has no committed events.
             first_offset: if first_offset > last_offset { Offset::ZERO } else { first_offset },
             last_offset,
             log_checksum_index: self.publishing.position(&self.cx.log).index,

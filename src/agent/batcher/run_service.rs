@@ -107,6 +107,7 @@ impl<C: Clock> Batcher<C> {
             Tables => {
                 let is_full = services.is_full_leader(view.cx);
                 self.cx.refusal_of_puts = services.decide_refusal_of_puts(&view);
+                // The copy of the rows is needed only while this leader's tables are full.
                 self.cx.full_rows.take_if(|_| !is_full);
                 let late_ns = self.measure_lateness_ns().and_then(|ns| u64::try_from(ns).ok());
                 self.cx.counters.timers_late_ms.set(late_ns.unwrap_or(0) / NS_PER_MS);
@@ -120,7 +121,8 @@ impl<C: Clock> Batcher<C> {
         service.query(reply_to, name, offset, question, self.publishing.producers(), &mut self.cx);
     }
 
-    /// The other voters with nearly the whole log at which most kinds of services work.
+    /// The other voters that have nearly the whole log, and at which both kinds of service work. If there are none, a working service of
+    /// the program counts, and then working tables.
     pub(super) fn working_successors(&mut self) -> Vec<NodeId> {
         let [program, tables] = ServiceKind::ALL.map(|kind| {
             let (services, view) = self.services_with_view(kind);

@@ -150,7 +150,7 @@ counter_set!(BatcherCounters {
     cluster_id_low = "cluster_id_low",
     // Peers that refuse this node; 0 while there is a leader.
     refused_by = names::REFUSED_BY,
-    // The same, if this node is no member of their cluster.
+    // The value of `refused_by` if all those peers refuse this node as no member; otherwise 0.
     unknown_to = names::UNKNOWN_TO,
     is_copy = names::IS_COPY,
 });

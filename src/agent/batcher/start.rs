@@ -31,12 +31,14 @@ use crate::stream::Producers;
 
 /// The recovered state of a node.
 pub struct BatcherStart {
+    /// The state from which the Raft core continues.
     pub restored: Restored,
     /// The newest configuration in the log, and those that a truncation could restore.
     pub configurations: InForce<Configuration>,
     /// The entry with the oldest of these configurations.
     pub committed_configuration: Entry,
     pub log_start: LogStart,
+    /// The node writes a checkpoint right after its start; see `Retention::recover`.
     pub needs_checkpoint: bool,
     /// Where the segments after the first one begin.
     pub marks: Vec<SegmentStart>,

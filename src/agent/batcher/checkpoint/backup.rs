@@ -26,6 +26,7 @@ impl<C: Clock> Batcher<C> {
         let first = first.max(self.retention.log_start().index);
         let purpose = CatchUpPurpose::Backup(reply_to);
         let upto = self.cx.log.readable().index;
+        // A backup has no peer. `purpose` routes the reply, so this node's id only fills the field.
         let peer = self.cx.settings.node_id;
         let request = CatchUpRequest { purpose, peer, first, upto, bytes_max: COPY_BYTES_MAX };
         // This log begins after an entry that a service needs, so its backup could not be restored. The client then asks the leader.
@@ -60,6 +61,7 @@ impl<C: Clock> Batcher<C> {
         if from == 0 {
             self.backup_checkpoint = self.take_checkpoint_copy().map(|copy| copy.request.image);
         }
+        // While the checkpoint is still being encoded, the client gets an empty piece with the length zero.
         let image = self.backup_checkpoint.clone().unwrap_or_default();
         let to = from.saturating_add(COPY_BYTES_MAX).min(image.len());
         if to == image.len() {

@@ -20,15 +20,17 @@ use crate::raft::TermRuns;
 /// A copy that nobody has taken after this time is dropped.
 const COPY_AGE_NS_MAX: u64 = NS_PER_S;
 
-/// With less free space than either of these, the log could fill the disk while a checkpoint takes its time.
+/// With less free space than either limit, the log could fill the disk before a paced checkpoint is finished.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 const FREE_SEGMENTS_MIN: u64 = 16;
 
+/// A checkpoint that is partly encoded.
 struct Draft {
     image: ImageWriter,
     /// The entry at which the state ends.
     end: LogBase,
     log_start: LogStart,
+    /// The terms of the log's entries, as of the start of the encoding.
     runs: TermRuns,
     /// The checkpoint is for a peer or a backup, not for this node's files.
     is_copy: bool,
@@ -63,7 +65,7 @@ impl<C: Clock> Batcher<C> {
     pub(in super::super) fn encode_checkpoints(&mut self) -> usize {
         self.encoder.copy.take_if(|copy| self.cx.now_ns > copy.finished_ns + COPY_AGE_NS_MAX);
         self.hurry_if_space_is_short();
-        // After a failure to apply an entry the state is incomplete.
+        // A node that stops may have failed to apply an entry, so its state must not be stored. `false` requests the node's own checkpoint.
         if self.retention.checkpoints.is_due(self.cx.now_ns)
             && !self.cx.control.is_stopped()
             && let Some(bytes) = self.begin_checkpoint(false)
@@ -90,7 +92,7 @@ impl<C: Clock> Batcher<C> {
         self.disk_watch.is_full() || self.cx.disk_space.is_some_and(is_short)
     }
 
-    /// A recent state, and the entry at which it ends. `None`: call again in a later turn.
+    /// Takes the finished copy, or begins to encode one. After `None`, the caller must retry in a later turn.
     pub(super) fn take_checkpoint_copy(&mut self) -> Option<CheckpointCopy> {
         // The copy has to wait for an unfinished checkpoint.
         self.encoder.draft.iter_mut().for_each(|draft| draft.is_awaited = true);

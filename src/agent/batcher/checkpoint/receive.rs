@@ -28,7 +28,7 @@ pub struct CheckpointReceiver {
     /// The sender, and the first part.
     first: Option<(NodeId, CheckpointChunk)>,
     bytes: Vec<u8>,
-    /// Complete and valid. The core decides whether to install it.
+    /// A complete and valid checkpoint. It is here only while the Raft core decides whether to install it.
     received: Option<ReceivedCheckpoint>,
 }
 
@@ -38,7 +38,7 @@ struct ReceivedCheckpoint {
     checkpoint: Checkpoint,
     configuration: Configuration,
     producers: Producers,
-    /// The leader of its base has also written the last entry of this node. So the cluster has all events of this node.
+    /// The base and this node's last entry have the same term, so one leader wrote both. The cluster then has all events of this node.
     continues_log: bool,
 }
 
@@ -72,6 +72,7 @@ impl<C: Clock> Batcher<C> {
         bytes: &[u8],
     ) {
         let Some(image) = self.checkpoint_receiver.add(from, chunk, bytes) else { return };
+        // The sender's log must agree with this node's committed entries. A sender of an older term proves nothing.
         for id in [chunk.base.id, chunk.id] {
             let differs = self.cx.raft.term_at(id.index).is_some_and(|term| term != id.term);
             if chunk.term >= self.cx.raft.term() && id.index <= self.cx.raft.commit_index() && differs {
@@ -191,7 +192,9 @@ impl<C: Clock> Batcher<C> {
     fn distrust_archive(&mut self, new_start: LogStart) {
         let rules = self.archive_rules();
         let old_start = self.log_start_offset();
+        // The index zero means that the cluster has never had rules, so there is no archive.
         if rules.index > LogIndex::ZERO {
+            // This blocks the use of the archive until the log's files begin at the new start.
             self.cx.rings.archive_rules.set_new_log_start(new_start.index);
             self.cx.send_to_writer(LogCommand::NoteReplacedLog(ReplacedLog { old_start, new_start }));
         }

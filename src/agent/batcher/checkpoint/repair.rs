@@ -32,6 +32,7 @@ impl<C: Clock> Batcher<C> {
         let purpose = CatchUpPurpose::Repair { question, asked_last: last };
         let peer = self.peers[slot].id();
         let request = CatchUpRequest { purpose, peer, first, upto, bytes_max: ANSWER_BYTES };
+        // If the ring is full, the peer gets no answer, and retries.
         let is_reading = self.cx.rings.to_reader.push(request).is_ok();
         self.peers.set_reading_for_repair(slot, is_reading);
     }

@@ -36,6 +36,7 @@ impl<C: Clock> Batcher<C> {
         let is_needed = self.peers.needs_checkpoint(slot, &self.cx.raft);
         if is_needed && (self.peers[slot].checkpoint.is_sending() || self.start_checkpoint(slot).is_some()) {
             self.peers.send_chunks(slot, &mut self.cx.raft);
+            // The peer now counts as copying topic lists, which delays its promotion to a voter.
             self.list_copies.note_checkpoint(self.peers[slot].id(), self.cx.now_ns);
         }
         is_needed
@@ -52,11 +53,11 @@ impl<C: Clock> Batcher<C> {
         let find_start =
             |needed| self.retention.log_start_for_peer(needed, kept, &self.cx.log, self.cx.now_ns);
         let with_slack = find_start(Some(needed));
-        // At the end of the slack, the next trim overtakes a slow peer.
+        // A retry leaves out the slack. The slack is trimmed first, so the next trim would overtake a slow peer again.
         let wanted = if failures == 0 { with_slack } else { find_start(None) };
         let base = if is_too_slow { self.base_after_applied() } else { self.base_for_peer(slot, wanted)? };
         let CheckpointCopy { request, end, .. } = self.take_checkpoint_copy()?;
-        // The log has grown while the state was encoded.
+        // The log can grow while the state is encoded. The peer's log must not start after the state, or entries would be missing.
         let base = if base.id.index > end.id.index { end } else { base };
 
         let start = base.log_start();

@@ -24,14 +24,16 @@ use crate::raft::{Progress, Raft};
 /// The progress of this node's disk, and of the others.
 #[derive(Debug)]
 pub struct DiskWatch {
+    /// The setting `disk_stall_limit`.
     limit_ns: u64,
     disk_progress: DiskProgress,
     /// Steps that the disk had finished at the last check.
     steps: u64,
-    /// The last entry that is stable on some other voter, and when one of them last made progress or had everything.
+    /// The highest stable index among the other voters, at the last check.
     others_stable: LogIndex,
+    /// When another voter last made progress, or had the whole log. `None`: no voter is ahead of this disk.
     others_progress_ns: Option<u64>,
-    /// The last progress since a report is owed. `None`: none is owed.
+    /// The start of the wait for the disk. Each report or finished step restarts the wait. `None`: no report is owed.
     owed_since_ns: Option<u64>,
     is_stalled: bool,
     /// Why the log cannot grow, as the log writer reported last.
@@ -72,8 +74,8 @@ impl DiskWatch {
         }
     }
 
-    /// Whether the disk of some other voter made progress lately while this one did not. Progress from before both disks
-    /// began to hang soon counts no more. `own` and `others` are stable indexes, `last` is the end of the log.
+    /// Records the progress of the other voters, and returns whether one is ahead of this disk and still works. `own` and `others` are
+    /// stable indexes, and `last` is the end of the log.
     fn do_others_progress(&mut self, own: LogIndex, others: LogIndex, last: LogIndex, now_ns: u64) -> bool {
         let before = std::mem::replace(&mut self.others_stable, others);
         if others <= own {
@@ -81,6 +83,7 @@ impl DiskWatch {
         } else if others > before || others >= last {
             self.others_progress_ns = Some(now_ns);
         }
+        // Progress counts for only a quarter of the limit. So if all disks hang together, the wait ends before it becomes a stall.
         self.others_progress_ns.is_some_and(|at_ns| now_ns.saturating_sub(at_ns) < self.limit_ns / 4)
     }
 
@@ -119,7 +122,7 @@ impl DiskWatch {
 }
 
 impl DiskWatch {
-    /// Notifies the core when the disk stalls and when it recovers. Returns whether it did.
+    /// Notifies the Raft core when the disk stalls or recovers, which can end this node's leadership. Returns true after either change.
     pub fn watch(&mut self, members: &Members, peers: &Peers, cx: &mut Context) -> bool {
         self.check_steps(cx.now_ns);
         let is_report_owed = self.is_report_owed(&cx.raft, &cx.log, members, peers, cx.now_ns);
@@ -157,6 +160,7 @@ impl DiskWatch {
         if !raft.is_leader() {
             return own < last || members.hard_state().has_outstanding();
         }
+        // A commit beyond this disk shows that a majority works without it.
         if own < raft.commit_index() || owes_old_entries(raft, log, peers) {
             return true;
         }
@@ -166,7 +170,7 @@ impl DiskWatch {
     }
 }
 
-/// On a leader: whether followers wait for old entries, which this disk has to read, while others are not committed.
+/// As leader: whether a follower waits for old entries from this disk, while the end of the log is not committed.
 pub fn owes_old_entries(raft: &Raft, log: &LogTail, peers: &Peers) -> bool {
     raft.is_leader()
         && raft.commit_index() < log.last().index

@@ -39,7 +39,7 @@ struct Loss {
     reason: String,
     /// The leader was silent, or had no quorum, but was still connected.
     may_be_alive: bool,
-    /// It has sent a message since.
+    /// The lost leader has sent a message since the loss.
     is_alive: bool,
 }
 
@@ -64,7 +64,7 @@ struct FalseElections {
 }
 
 impl FalseElections {
-    /// The second one within [`FALSE_ELECTIONS_WINDOW_NS`] starts the back-off. Later ones extend it.
+    /// Records a false election. The second within [`FALSE_ELECTIONS_WINDOW_NS`] starts the back-off, and later ones extend it.
     fn add(&mut self, at_ns: u64) {
         let is_recent = |last_ns: u64| at_ns.saturating_sub(last_ns) <= FALSE_ELECTIONS_WINDOW_NS;
         if self.backoff_until_ns.is_some() || self.last_ns.is_some_and(is_recent) {
@@ -106,7 +106,7 @@ impl LeaderWatch {
         self.false_elections.backoff_until_ns.is_some()
     }
 
-    /// The next message of `peer` may come from a new process.
+    /// Stops counting the loss of `peer` as a possible false election, because its next message may come from a new process.
     pub fn connection_changed(&mut self, peer: NodeId) {
         self.replaced = self.replaced.filter(|replaced| replaced.node != peer);
         if let (Some((leader, _)), Some(loss)) = (self.newest, &mut self.loss)
@@ -148,8 +148,7 @@ impl LeaderWatch {
         self.loss = None;
     }
 
-    /// There is another leader, or the old one in another term. Returns the old one if only an answer can show that it is
-    /// alive.
+    /// Records and logs a new leader or term. Returns the old leader if the caller must probe whether it is alive.
     pub fn replace(&mut self, new: (NodeId, Term), cx: &Context) -> Option<(NodeId, Term)> {
         cx.counters.leader_changes.increment();
         let (leader, term) = new;
@@ -213,7 +212,7 @@ impl LeaderWatch {
         }
     }
 
-    /// Whether to log now that there is no leader. `is_expected`: there is one, or something else is logged.
+    /// Whether to log now that there is no leader. `is_expected` suppresses the warning: a leader exists, or another warning applies.
     pub fn is_report_due(&mut self, is_expected: bool, now_ns: u64) -> bool {
         if is_expected {
             self.next_report_ns = None;

@@ -22,11 +22,11 @@ use crate::raft::{Message, Progress, Role};
 const ELECTION_NS_USUAL: u64 = 50 * NS_PER_MS;
 
 impl<C: Clock> Batcher<C> {
-    /// How long the timers wait that the core sets now.
+    /// Chooses the length of the timeouts that the Raft core sets next.
     pub(in super::super) fn patience(&self) -> Patience {
         let term = self.cx.raft.term();
         if self.cx.raft.is_leader() && self.cx.raft.term_at(self.cx.raft.commit_index()) != Some(term) {
-            // The first replies come after a round trip, and some of them after a flush.
+            // This leader has committed nothing in its term yet. Its first replies need a round trip, and some also a flush.
             return Patience::Longest;
         }
         match self.cx.raft.leader() {
@@ -38,7 +38,7 @@ impl<C: Clock> Batcher<C> {
 
     /// The core has another leader, no leader, or another term. Clients of every node are notified.
     pub(in super::super) fn announce_leader(&mut self, term: Term, leader: Option<NodeId>) {
-        // Log messages contain the role and the term.
+        // The gauges are updated first, because the following log messages show the role and the term.
         self.update_gauges_now();
         self.services.iter_mut().for_each(Services::update_soon);
         let leads = leader.map(|leader| (leader, term));
@@ -59,6 +59,7 @@ impl<C: Clock> Batcher<C> {
             }
         }
         let (_, before) = std::mem::replace(&mut self.cx.announced_leader, (term, leader));
+        // A new leader, and the end of this node's own leadership, are announced at once. Otherwise the election gets time to finish.
         if leader.is_some() || before == Some(self.cx.settings.node_id) {
             self.notify_clients();
         } else {
@@ -102,7 +103,7 @@ impl<C: Clock> Batcher<C> {
         let is_expected = self.cx.raft.leader().is_some() || self.members.is_kept_out(&self.cx.raft);
         if self.leader_watch.is_report_due(is_expected, self.cx.now_ns) {
             if self.is_standby() {
-                // A broken WAN link is one problem, however long it lasts.
+                // A standby node warns only once, because a broken WAN link is one problem, however long it lasts.
                 self.leader_watch.report_at(u64::MAX);
             }
             tracing::warn!("no leader: {}", self.describe_reachable_voters());
@@ -132,6 +133,7 @@ impl<C: Clock> Batcher<C> {
         let voters = self.peers.iter().filter(|peer| self.is_voter(peer));
         let connected = voters.filter(|peer| self.members.is_linked(peer));
         let may_be_alive = connected.count() + 1 >= self.cx.raft.membership().quorum();
+        // No newer term has replaced this leader, so it has stepped down by itself.
         if is_same_term {
             self.leader_watch.report_at(self.cx.now_ns);
             return LossCause { reason: "lost quorum".to_owned(), may_be_alive };
@@ -222,6 +224,7 @@ impl<C: Clock> Batcher<C> {
     /// Starts or finishes the requested transfer.
     pub(in super::super) fn advance_transfer(&mut self) {
         if self.cx.control.is_draining() && self.transfer.begin_last() {
+            // The node stops. Its last transfer replaces any other request, and prefers a voter whose services work.
             self.transfer.finish(TransferOutcome::TimedOut, &mut self.cx);
             let working = self.working_successors();
             let stable = |node: &NodeId| self.cx.raft.progress(*node).map(Progress::stable);
@@ -241,7 +244,7 @@ impl<C: Clock> Batcher<C> {
             }
             None => self.transfer.forget_refusals(),
         }
-        // The core has its own timeout.
+        // The Raft core ends a running transfer by its own timeout.
         if self.cx.raft.is_transferring() {
             return;
         }

@@ -118,6 +118,7 @@ impl RaftTimeouts {
         let interval_ns = self.settings.heartbeat_interval_ns;
         let raised_ns = self.settings.raised_detection_ns().filter(|_| self.patience == Patience::Raised);
         let factor = self.factor(self.patience);
+        // The jitter adds up to one interval, so a raised timeout starts one interval below its maximum.
         let base_ns = raised_ns.map_or(normal_ns * factor, |longest_ns| longest_ns - interval_ns);
         match kind {
             TimerKind::Election => base_ns + self.prng.below(interval_ns * factor),

@@ -24,7 +24,7 @@ const REFUSAL_INTERVAL_NS: u64 = 60 * NS_PER_S;
 struct Request {
     target: NodeId,
     deadline_ns: u64,
-    /// `None`: no client has requested it.
+    /// `None`: this node has requested the transfer itself.
     reply_to: Option<ReplyTo>,
     /// The core has started the transfer.
     is_started: bool,
@@ -35,7 +35,7 @@ pub enum Step {
     Wait,
     Start,
     Finish(TransferOutcome<'static>),
-    /// Another node leads, or none in time.
+    /// A third node has become the leader, or no leader was elected before the deadline.
     GiveUp,
 }
 
@@ -45,6 +45,7 @@ impl Request {
         let is_late = now_ns >= self.deadline_ns;
         match leader {
             Some(leader) if leader == own => match () {
+                // The core isn't transferring now. So if this node still leads, a started transfer has failed.
                 () if self.is_started || is_late => Step::Finish(TransferOutcome::TimedOut),
                 () if is_close => Step::Start,
                 () => Step::Wait,
@@ -71,12 +72,12 @@ pub struct LeadershipTransfer {
     is_last: bool,
     /// The first and the last node that were asked because this one refuses new clients.
     asked: Option<AskedVoters>,
-    /// When they may be asked again.
+    /// When the next round may begin, after all voters have declined.
     next_ask_ns: u64,
 }
 
 impl LeadershipTransfer {
-    /// This node refuses new clients: requests that another one leads, if it is time. Returns that node.
+    /// Requests a transfer to the next voter, because this node refuses new clients. Returns that voter, or `None` if no request is due.
     pub fn request_for_clients(&mut self, raft: &Raft, now_ns: u64) -> Option<NodeId> {
         if self.is_last || self.request.is_some() || now_ns < self.next_ask_ns {
             return None;
@@ -115,7 +116,7 @@ impl LeadershipTransfer {
             Some(Request { target, deadline_ns: now_ns + TIMEOUT_NS, reply_to, is_started: false });
     }
 
-    /// The node stops. True the first time: it has yet to request its last transfer.
+    /// Records that the node stops. Returns true only at the first call, when the caller must request the last transfer.
     pub const fn begin_last(&mut self) -> bool {
         !std::mem::replace(&mut self.is_last, true)
     }

@@ -64,6 +64,7 @@ impl Members {
         while self.may_raise_version(&configuration, peers, cx) {
             configuration.cluster_version += 1;
         }
+        // Configurations store addresses from cluster version 2 on.
         if configuration.cluster_version >= 2 {
             let listed = cx.settings.listed.iter();
             let members = listed.filter(|(node, _)| configuration.member(**node).is_some());
@@ -143,8 +144,8 @@ impl Members {
         newest.learners.iter().any(can_name).then(|| self.complete(newest.clone(), peers, cx))
     }
 
-    /// With a new learner, or new addresses of a member. The learner has no incarnation: the first data directory that
-    /// connects is accepted, and named when it becomes a voter. A standby node stays one, also without `is_standby`.
+    /// The configuration with a new learner, or with new addresses of a member. The learner has no incarnation: the first data directory
+    /// that connects is accepted, and named later. A standby node stays a standby node, also without `is_standby`.
     pub fn with_member(
         &self,
         node: NodeId,
@@ -154,6 +155,7 @@ impl Members {
         cx: &Context,
     ) -> NextConfiguration {
         let newest = self.configurations.newest();
+        // Before cluster version 2, a configuration can't store the member's addresses.
         if newest.cluster_version < 2 {
             return Err(ChangeOutcome::OldClusterVersion);
         }
@@ -172,6 +174,7 @@ impl Members {
             (newest.clone(), "has new addresses")
         } else {
             let member = Member { node_id: node, incarnation: Incarnation(0) };
+            // `false` adds the member without a vote.
             (newest.with_member(member, false), "was added as a learner")
         };
         let mut next = self.complete(next, peers, cx);
@@ -217,6 +220,7 @@ impl Members {
                 (changed, "is a standby node now")
             }
             ChangeKind::Replace => {
+                // If the operator names no incarnation, the leader takes the one that has connected or dialled lately.
                 let requested = (incarnation != Incarnation(0)).then_some(incarnation);
                 if requested.is_some() && requested == self.accepted(node) {
                     return Ok(None);
@@ -233,6 +237,7 @@ impl Members {
                 let incarnation = found.ok_or(refusal)?;
                 let what =
                     if newest.is_standby(node) { "has a new data directory" } else { "is a learner now" };
+                // The new data directory lacks the log, so it starts without a vote (`false`).
                 (newest.with_member(Member { node_id: node, incarnation }, false), what)
             }
         };

@@ -14,6 +14,7 @@ use crate::raft::{InForce, Membership, MembershipError, MembershipLog};
 /// The core knows which configuration entries a truncation could bring back. Their contents are in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configurations {
+    /// The index of the entry with `newest`.
     index: LogIndex,
     newest: Configuration,
     committed: Entry,
@@ -73,8 +74,9 @@ impl Configurations {
 /// This node, as far as its membership depends on it.
 pub struct Own {
     pub id: NodeId,
-    /// Its data directory.
+    /// The incarnation of this node's data directory.
     pub incarnation: Incarnation,
+    /// The peers whose incarnation this node has stored durably.
     pub contacted: Vec<NodeId>,
     /// Another node has begun the current term, after the configuration was written.
     pub has_other_leader: bool,

@@ -11,7 +11,7 @@ use crate::agent::rings::commands::{ConductorNotice, Contact, ContactVerdict};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, NodeId};
 
-/// A node sends its clock to each peer every second.
+/// A peer that is silent for this long no longer counts as sending. A running peer sends its clock every second.
 const SILENCE_NS_MAX: u64 = 2 * NS_PER_S;
 
 impl Members {
@@ -28,8 +28,8 @@ impl Members {
         }
         let accepted = self.accepted(contact.peer);
         let index = contact.identity.configuration_index;
-        // A node that was formatted to join has no configuration yet. As a voter, it would replace one that this node has never
-        // met.
+        // A node that was formatted to join has no configuration yet. It gets no pin as a voter, because it would replace a voter to which
+        // this node has never connected.
         let is_new = index == LogIndex::ZERO && self.configurations.newest().is_voter(contact.peer);
         let is_ahead = self.has_later_configuration(contact.peer, index);
         let may_pin = contact.has_accepted && !is_ahead && !is_new;
@@ -68,6 +68,7 @@ impl Members {
         } else if pin.start != start && !contact.has_accepted {
             decide_contact(contact, ContactVerdict::Accepted, cx);
         } else if pin.start != start || self.hard_state.is_contact_outstanding(peer) {
+            // `pin` writes the hard state, and sends the verdict only after the flush.
             self.pin(contact, cx);
         } else {
             decide_contact(contact, ContactVerdict::Known, cx);
@@ -79,6 +80,7 @@ fn is_sending(peer: NodeId, peers: &Peers, now_ns: u64) -> bool {
     peers.find(peer).is_some_and(|peer| now_ns < peer.last_message_ns + SILENCE_NS_MAX)
 }
 
+/// Sends the verdict to the conductor. `Known` says that the incarnation counts. `Accepted` allows the stream, but leaves that open.
 pub fn decide_contact(contact: Contact, verdict: ContactVerdict, cx: &mut Context) {
     // If the notice is lost, the peer's handshake times out, and it dials again.
     let _ = cx.rings.to_conductor.push(ConductorNotice::Decided(contact, verdict));

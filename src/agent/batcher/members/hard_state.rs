@@ -24,14 +24,16 @@ pub type Pins = BTreeMap<NodeId, Pin>;
 
 /// The hard state, and its writes that are not durable yet.
 pub struct HardStateWriter {
+    /// The newest record, including changes that are not flushed yet.
     stored: StoredHardState,
     next_write_id: u64,
+    /// The writes that the log writer has not reported as flushed, the oldest first.
     outstanding: VecDeque<Write>,
 }
 
 struct Write {
     id: u64,
-    /// The core waits for it under this number.
+    /// The number under which the Raft core waits for this write.
     raft_version: Option<u64>,
     /// The conductor waits for the pin of this peer.
     contact: Option<Contact>,
@@ -127,7 +129,8 @@ impl Members {
         self.write_hard_state(None, Some(contact), cx);
     }
 
-    /// A peer has accepted this start of this node, and remembers it.
+    /// Records that a peer has accepted this node's start. Until then, a restart keeps the same start id, so that a rolled-back directory
+    /// can't count up to an accepted one.
     pub fn note_start_seen(&mut self, cx: &mut Context) {
         if !self.hard_state.stored.start_seen {
             self.hard_state.stored.start_seen = true;
@@ -145,7 +148,8 @@ impl Members {
         }
     }
 
-    /// A node that was removed and is added again may have a new data directory. Call this before `next` is in force.
+    /// Removes the pins of the learners that `next` adds, because a node that returns may have a new data directory. Call this before
+    /// `next` is in force.
     pub fn forget_pins_of_added(&mut self, next: &Configuration, cx: &mut Context) {
         let known = &self.configurations.newest().learners;
         let is_added = |learner: &&Member| learner.incarnation == Incarnation(0) && !known.contains(learner);
@@ -188,6 +192,7 @@ impl Members {
 /// From now on this node does not vote, lead or acknowledge.
 pub fn halt_core(cx: &mut Context) {
     cx.counters.rolled_back.set(1);
+    // The log has not failed. But this call halts the Raft core for good, which a rolled-back node needs too.
     cx.raft.log_failed();
 }
 

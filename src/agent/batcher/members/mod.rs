@@ -63,16 +63,17 @@ pub struct Members {
     refused: BTreeMap<NodeId, RefusedIncarnation>,
     /// Peers that refuse this node.
     refused_by: BTreeMap<NodeId, Exclusion>,
-    /// The last copy of this node that a peer has reported.
+    /// The start of the last copy of this node that a peer has reported. It prevents repeated warnings.
     copy: Option<StartId>,
     /// Peers that are connected to another process of this node, and when each one has last said so.
     doubted_by: BTreeMap<NodeId, u64>,
-    /// This node refuses clients: a copy would let them wait for ever, or keep their events for itself.
+    /// A peer doubts this node, or refuses it as a copy. A copy would let clients wait for ever, or keep their events from the cluster.
     may_be_copy: bool,
     /// When this node next closes the connections of its clients.
     next_close_ns: u64,
     /// Peers that belong to another cluster.
     other_cluster: BTreeSet<NodeId>,
+    /// When this node next logs why it is kept out. `None`: it is not kept out.
     next_report_ns: Option<u64>,
 }
 
@@ -165,8 +166,8 @@ impl Members {
 
     /// Forgets the refusals that are over, and decides whether clients may use this node.
     fn review_refusals(&mut self, peers: &Peers, cx: &mut Context) {
-        // Copies can elect their own leader, so a leader ends no doubt. But if the peer has ever sent to this process, it had accepted
-        // it, and now a copy answers at the peer's address.
+        // Having a leader ends no doubt, because copies can elect their own leader. But a message from the peer does: the peer had accepted
+        // this process, so the doubt comes from a copy at the peer's address.
         let has_only_refused = |peer: &Peer, doubted_ns: u64| {
             // A refusal as a copy stays valid, even if that peer goes down.
             let is_proved = self.refused_by.get(&peer.id()) == Some(&Exclusion::Copy);
@@ -187,12 +188,14 @@ impl Members {
 
         let is_copy = self.is_refused_as(Exclusion::Copy);
         let may_be_copy = is_copy || !self.doubted_by.is_empty();
+        // The old value counts too, so that the gauge is cleared when the doubt ends.
         if may_be_copy || self.may_be_copy {
             cx.counters.is_copy.set(is_copy.into());
         }
         self.is_conductor_outdated |= may_be_copy != self.may_be_copy;
         self.may_be_copy = may_be_copy;
-        // This repeats, because a ring can be full, and the conductor can still have accepted a client.
+        // The dispatcher and delivery close their clients' connections. The notice repeats each second, because a ring can be full, and the
+        // conductor can still have accepted a client.
         if self.refuses_requests(&cx.raft) && cx.now_ns >= self.next_close_ns {
             self.next_close_ns = cx.now_ns + NS_PER_S;
             cx.reply(BatcherReply::MayBeCopy);
@@ -278,7 +281,7 @@ impl Members {
             Ok((configuration, membership)) => {
                 self.forget_pins_of_added(&configuration, cx);
                 self.configurations.push(entry.index(), configuration);
-                // The leader's core knows it since the proposal.
+                // A leader's Raft core already got this membership with the proposal.
                 if cx.raft.membership_index() < entry.index() {
                     cx.raft.membership_appended(entry.index(), membership);
                 }
@@ -355,6 +358,7 @@ impl Members {
             let committed = configurations.committed().members().copied().collect();
             let id_for_clients = configurations.id_for_clients(cx.settings.cluster_id);
             cx.counters.cluster_id_low.set(id_for_clients.map_or(0, |id| id.0 as u64));
+            // Without the id, the conductor refuses new publishers and subscribers, which a possible copy must not serve.
             let id_for_clients = id_for_clients.filter(|_| !self.may_be_copy);
             let notice = ConductorNotice::Configuration { index, configuration, committed, id_for_clients };
             let sent = cx.rings.to_conductor.push(notice);
@@ -390,7 +394,8 @@ impl Members {
         !self.refused_by.is_empty() || self.hard_state.is_rolled_back() || !raft.knows_all_voters()
     }
 
-    /// Logs from time to time what keeps this node out of the cluster.
+    /// Drops outdated refusals, and closes the clients' connections if this node may be a copy. Also sets the gauges, and logs from time to
+    /// time what keeps this node out of the cluster.
     pub fn report_if_kept_out(&mut self, peers: &Peers, cx: &mut Context) {
         self.review_refusals(peers, cx);
         if !self.is_kept_out(&cx.raft) {

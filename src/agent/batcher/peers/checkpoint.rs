@@ -21,7 +21,7 @@ const SLOTS_KEPT: usize = 8;
 #[derive(Debug, Default)]
 pub struct CheckpointSender {
     outgoing: Option<Outgoing>,
-    /// Until the peer's log has reached the checkpoint.
+    /// The last attempt. It is kept until the peer's log has reached the checkpoint.
     last: Option<Attempt>,
 }
 
@@ -29,20 +29,22 @@ pub struct CheckpointSender {
 struct Outgoing {
     image: Arc<Vec<u8>>,
     id: EntryId,
-    /// The peer's log starts after it.
+    /// The entry after which the peer's log starts.
     base: LogBase,
+    /// The number of bytes of `image` that were sent.
     position: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Attempt {
     base_index: LogIndex,
+    /// The last entry that the checkpoint contains. The peer's log starts after `base_index`, which can be earlier.
     state_index: LogIndex,
     /// Attempts before this one in which the log's start has passed the peer.
     failures: u32,
     /// A reformatted peer starts with no failures.
     incarnation: Option<Incarnation>,
-    /// The stream was closed meanwhile, so the time that it took says nothing of the peer's speed.
+    /// The stream was closed during this attempt. A trim then doesn't show that the peer is slow, and counts as no failure.
     is_interrupted: bool,
 }
 
@@ -109,7 +111,7 @@ impl CheckpointSender {
 }
 
 impl Peers {
-    /// Whether the core can't send this peer entries, because the next one was trimmed.
+    /// Whether the peer needs a checkpoint, because its next entry was trimmed. If not, this drops the checkpoint that was being sent.
     pub fn needs_checkpoint(&mut self, slot: usize, raft: &Raft) -> bool {
         let peer = &mut self.slots[slot];
         let is_needed = raft.needs_checkpoint(peer.id());

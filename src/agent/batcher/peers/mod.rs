@@ -63,21 +63,21 @@ pub struct Peer {
     pub rings: BatcherPeerRings,
     /// The outbound stream, while it is connected.
     pub link: Option<PeerIdentity>,
-    /// It lacked `FEATURE_WORKERS` when it was connected last.
+    /// The peer's release lacked `FEATURE_WORKERS` at the last connection. The value stays while the peer is down.
     pub lacks_workers: bool,
-    /// When it was connected.
+    /// When the last outbound stream was connected. Zero: never.
     pub linked_ns: u64,
     /// Why the last dial failed. None once a stream is connected.
     pub dial_error: Option<DialError>,
-    /// When its last message came. Zero: never.
+    /// When the peer's last message arrived. Zero: never.
     pub last_message_ns: u64,
-    /// How long its disk took for the entries that it has acknowledged last.
+    /// The flush time that the peer has reported with its last acknowledgement.
     pub flush_ns: u64,
     /// The shortest round trip of a heartbeat on this stream.
     pub round_trip_min_ns: Option<u64>,
-    /// Whether it has subscribers, as it has reported.
+    /// Whether the peer has subscribers, by its last report.
     has_subscribers: bool,
-    /// Whether this node has subscribers, as the peer knows on this stream.
+    /// Whether this node has subscribers, as last sent to the peer. `None`: the next turn sends the report.
     reported_subscribers: Option<bool>,
     pub clock: Option<PeerClock>,
     pub retention: Option<PeerRetention>,
@@ -136,11 +136,12 @@ impl Peer {
 
     /// Whether the peer must learn of a commit at once. Otherwise the next entry or heartbeat is early enough.
     pub fn awaits_commits(&self) -> bool {
+        // A peer of an older release doesn't report its subscribers, so it may always have some.
         self.has_subscribers || self.link.is_none_or(|link| link.features & FEATURE_SUBSCRIBERS == 0)
     }
 }
 
-/// All peers since the start, also removed ones. A slot stays that of its peer.
+/// All peers since this node's start. Removed peers stay, so the slot of a peer never changes.
 pub struct Peers {
     slots: Vec<Peer>,
     /// Peers that join later register their gauges here.
@@ -196,8 +197,8 @@ impl Peers {
         }
     }
 
-    /// Takes the peer if the core has yet to learn that it is down. Only after all of the peer's messages: a heartbeat that
-    /// is handled later would protect a dead leader from an election.
+    /// Returns the id of a peer that is down, once, so that the caller notifies the Raft core. It waits until all messages of the peer are
+    /// handled, because a later heartbeat would protect a dead leader from an election.
     pub fn take_dead(&mut self, slot: usize) -> Option<NodeId> {
         let peer = &mut self.slots[slot];
         let is_dead = peer.is_down && peer.rings.from_receiver.peek().is_none();
@@ -243,6 +244,7 @@ impl Peers {
     /// Tells the sender to close the stream.
     pub fn disconnect(&mut self, slot: usize) {
         let peer = &mut self.slots[slot];
+        // If the ring is full, `is_closing` stays false, and `notify_of_members` retries in the next turn.
         peer.is_closing = peer.rings.to_sender.push(SenderCommand::Disconnect).is_ok();
     }
 
@@ -351,6 +353,7 @@ struct SentEntry {
 pub struct AckClock {
     /// An entry that the peer has not acknowledged, and when it was sent.
     awaited: Option<SentEntry>,
+    /// The duration of the last completed measurement.
     last_ns: u64,
 }
 
@@ -365,7 +368,7 @@ impl AckClock {
         }
     }
 
-    /// The awaited entry may be lost, or replaced.
+    /// Cancels the measurement, because the awaited entry may be lost or replaced.
     pub const fn interrupt(&mut self) {
         self.awaited = None;
     }
@@ -380,12 +383,12 @@ impl AckClock {
 pub struct CatchUp {
     /// The first entry of the outstanding request.
     requested: Option<LogIndex>,
-    /// Contiguous, to be sent next.
+    /// The fetched entries that were not sent yet, without gaps.
     fetched: VecDeque<Entry>,
 }
 
 impl CatchUp {
-    /// Drops what was fetched: the log or the stream is another one now.
+    /// Drops the fetched entries, because the log or the stream has changed. An outstanding request stays until the reader replies.
     pub fn clear(&mut self) {
         self.fetched.clear();
     }
@@ -404,7 +407,7 @@ impl CatchUp {
         }
         match reply.entries {
             Ok(entries) => self.fetched = entries.into(),
-            // Trimmed meanwhile. The core knows, and plans again.
+            // The entries were trimmed after the request. The Raft core knows of the trim, and makes a new plan.
             Err(ReadError::Trimmed { .. }) => self.fetched.clear(),
             // The request stays outstanding: this node is about to restart for its own repair.
             Err(ReadError::Corrupt(_)) => return,

@@ -72,6 +72,7 @@ impl Peers {
                 return sent;
             }
             let Some(plan) = cx.raft.next_send(self.slots[slot].id()) else { return sent };
+            // The peer has no subscribers, so the commit index can wait for the next entry or heartbeat.
             if plan.has_only_commit() && !self.slots[slot].awaits_commits() {
                 return sent;
             }
@@ -90,6 +91,7 @@ impl Peers {
             return false;
         }
         let Some(prev_chain) = self.chain_before(slot, plan, &entries, &cx.log) else {
+            // The header of the first entry contains the missing chain value.
             self.request_entries(slot, plan.first, plan.first, cx);
             return false;
         };
@@ -128,6 +130,7 @@ impl Peers {
             };
             bytes += entry.len_bytes();
             if !entries.is_empty() && bytes > limit {
+                // Only a fetched entry must be kept for the next frame. Newer entries are still in memory.
                 if index < cx.log.entries().first_index() {
                     catch_up.put_back(entry);
                 }

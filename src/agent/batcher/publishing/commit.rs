@@ -35,6 +35,7 @@ impl<C> Publishing<C> {
     /// Applies a committed entry. False if that is impossible, and the node stops.
     pub fn apply(&mut self, entry: &Entry, cx: &Context) -> bool {
         if matches!(entry.header().kind, EntryKind::OpenProducer | EntryKind::DeleteProducer) {
+            // The consumers may change, so `expiries.rs` must rebuild its cache of the tables that they use as state.
             self.due.states = None;
         }
         match self.producers.apply(&entry.view()) {
@@ -105,6 +106,7 @@ impl<C> Publishing<C> {
                         cx.answer(connection, &opened_reply(request_id, opened, uncounted_attempts))
                     }
                     None => {
+                        // Applying the entry has opened no producer.
                         let error = OpenError::TooMany { limit: producers_max };
                         let reply_to = ReplyTo { connection, request_id };
                         cx.refuse(reply_to, RequestErrorCode::TooManyProducers, &error.to_string());
@@ -113,6 +115,7 @@ impl<C> Publishing<C> {
             }
         });
         self.opened.clear();
+        // The times of the committed batches decide about early sealing, and go to the dispatcher for its statistics.
         for times in self.batch_clock.commit(commit, cx.now_ns) {
             self.pipeline.note_commit(&times, self.round_trip_ns);
             cx.reply(BatcherReply::Measured { times, committed_ns: cx.now_ns });

@@ -33,8 +33,10 @@ impl<C: Clock> Publishing<C> {
         cx: &mut Context,
     ) {
         let name = open.name;
+        // The position zero means that the consumer continues at its stored position.
         let is_reset = open.consumer > Some(Offset::ZERO) && !is_new;
         let refusal = match self.producers.find(name) {
+            // `open_producer` then replies that this node is not the leader.
             _ if !accepts_events(cx) => None,
             Some(known) if known.is_service => {
                 let text = match is_reset {
@@ -75,7 +77,7 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// A name is either shared or not. Returns the text for the client if the other kind exists.
+    /// A name belongs to a shared consumer or to a plain one, never to both. Returns the refusal if the other kind exists.
     fn describe_name_conflict(&self, name: &str) -> Option<&'static str> {
         let exists = |name: &str| self.producers.find(name).is_some_and(|known| known.consumer.is_some());
         match split_partition(name) {
@@ -145,7 +147,7 @@ impl<C: Clock> Publishing<C> {
         release(frame.outputs, cx);
     }
 
-    /// Returns the reply if it doesn't wait for a commit.
+    /// Returns the reply if it is known at once. `None`: the reply waits for a commit or a quorum, or a refusal was sent already.
     fn add_advance(&mut self, frame: &AdvanceFrame, cx: &mut Context) -> Option<AdvanceOutcome> {
         let PublishFrame { connection, producer_id: id, epoch, last_sequence, ref events, .. } =
             frame.outputs;
@@ -161,6 +163,7 @@ impl<C: Clock> Publishing<C> {
             }
             Admit::UnknownProducer => return Some(AdvanceOutcome::UnknownConsumer),
             _ if self.is_beyond_end(id, frame.position) => {
+                // A replaced leader may only lack the events. So the refusal waits until a quorum has confirmed this leader.
                 let last = self.producers.tail_next_offset().prev();
                 self.ask_quorum(reply_to, Query::BeyondEnd { position: frame.position, last }, cx);
                 return None;
@@ -180,7 +183,7 @@ impl<C: Clock> Publishing<C> {
             _ => {}
         }
 
-        // A repeated request has the same outputs.
+        // The first output is a duplicate, so the request is a retry. A retry has the same outputs, so its last output must be known too.
         let last_output = self.producers.classify_output(id, epoch, last_sequence);
         if matches!(last_output, Admit::Append | Admit::Gap { .. }) {
             return Some(AdvanceOutcome::BadOutputs);
@@ -193,6 +196,7 @@ impl<C: Clock> Publishing<C> {
                 return None;
             }
             Admit::Duplicate { offset } => offset,
+            // The offset of the original is no longer known.
             _ => Offset::ZERO,
         };
         Some(AdvanceOutcome::Done { first_offset })
@@ -211,6 +215,7 @@ impl<C: Clock> Publishing<C> {
         self.reply_after_positions(reply_to.connection, request, cx);
     }
 
+    /// Adds new outputs to the open batch. The result has the same meaning as in `add_advance`.
     fn add_outputs(
         &mut self,
         reply_to: ReplyTo,
@@ -255,7 +260,7 @@ impl<C: Clock> Publishing<C> {
         None
     }
 
-    /// Adds outputs to the open batch, or all of them to the next one.
+    /// Adds all outputs to one batch. If they don't fit into the open batch, that batch is sealed first.
     pub(super) fn add_together(
         &mut self,
         outputs: &Outputs<'_>,
@@ -290,6 +295,7 @@ impl<C: Clock> Publishing<C> {
         if before == 0 {
             self.batch_clock.open(received_ns, cx.now_ns);
         }
+        // The producers' table records the sequences as uncommitted, so that it recognizes a retry.
         self.producers.stage(id, first, count);
         Ok(Offset(before as u64))
     }

@@ -28,13 +28,15 @@ pub(super) struct StateTable {
 /// The question of this leader to its tables. At most one is open.
 #[derive(Default)]
 pub(super) struct ExpiryQuery {
-    /// The tables can still answer earlier numbers.
+    /// The number of the latest question. Late answers to earlier numbers are ignored.
     number: u64,
+    /// The question was asked, and its answer is neither used nor given up.
     is_open: bool,
+    /// The due rows, from their arrival until the log has capacity for their deletes.
     answer: Option<Vec<Expiry>>,
     /// The hashes of the rows that the leader has taken since the question. The answer may have older versions of them.
     changed: BTreeSet<u64>,
-    /// The tables that consumers use as their state, each with one consumer. `None`: they may have changed.
+    /// A cache of the tables that consumers use as their state. `None`: `check_timed_row` must rebuild it.
     pub(super) states: Option<BTreeSet<StateTable>>,
 }
 
@@ -83,7 +85,8 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Appends the events of the answer's rows that are due. The next question finds those that are left out.
+    /// Appends the deletes and delayed events of the answer's rows, and returns 1 if it has used an answer. A skipped row stays in the
+    /// tables, so a later question finds it.
     pub fn expire_rows(&mut self, now: ClockTimes, cx: &mut Context) -> usize {
         if self.due.answer.is_none() || !accepts_events(cx) || !self.has_capacity(cx) {
             return 0;
@@ -118,6 +121,7 @@ impl<C: Clock> Publishing<C> {
         let id = self.producers.stored(ServiceKind::Tables).expect("the tables have answered").id;
         let producer = ProducerRef { id, epoch: Epoch(1), name: TIMERS_PRODUCER };
         let was_empty = self.batch.events.is_empty();
+        // Each event gets its future offset as its sequence number, so the leader needs no counter for timers.
         let count = set_sequences(events, Sequence(self.last_taken().next().0));
         self.batch.events.push_together(cx.now_ns, producer, events, count)?;
         if was_empty {

@@ -28,7 +28,8 @@ impl<C: Clock> Publishing<C> {
         release(frame, cx);
     }
 
-    /// Answers an event if its id decides about it. Otherwise returns false: its sequence decides.
+    /// Handles an event whose id is known, or whose sequence was used up. It replies now or after a commit. Returns false for any other
+    /// event, which the caller then judges by its sequence.
     pub(super) fn take_by_id(
         &mut self,
         frame: &PublishFrame,
@@ -76,6 +77,7 @@ impl<C: Clock> Publishing<C> {
         let stored_by = match run.first_offset {
             offset if offset < applied.next_offset => applied.index,
             offset if offset < last.next_offset => last.index,
+            // The original is still in the open batch, which becomes the next entry.
             _ => last.index.next(),
         };
         match skipped_at.max(stored_by) {

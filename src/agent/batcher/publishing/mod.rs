@@ -62,6 +62,7 @@ struct OpenBatch {
     /// Requests of consumers, with the offsets of their first outputs.
     outputs: Vec<(ReplyTo, Offset)>,
     positions: OpenPositions,
+    /// The next turn continues this frame before any other request of a publisher, so events keep their order.
     unfinished: Option<UnfinishedFrame>,
 }
 
@@ -82,7 +83,7 @@ impl OpenBatch {
             Some((other, run))
                 if (*other, run.producer_id) == (connection, next.producer_id)
                     && run.first_sequence.plus(u64::from(run.count)) == next.first_sequence
-                    // Outputs of a consumer may stand between them.
+                    // The offsets must be contiguous too, because outputs of a consumer may lie between the two runs.
                     && run.first_offset.plus(u64::from(run.count)) == next.first_offset =>
             {
                 run.count += next.count;
@@ -104,30 +105,37 @@ const fn ack_run(id: ProducerId, first_sequence: Sequence, first_offset: Offset,
     AckRun { producer_id: id, first_sequence, first_offset, count: 1, kind }
 }
 
-/// The fields are private, so other parts of the batcher can't change them.
+/// The state of publishing. Its fields are private, so other parts of the batcher can't change them.
 pub struct Publishing<C> {
     clock: C,
     batch: OpenBatch,
+    /// Measures how long each batch waits, and for which node.
     batch_clock: BatchClock,
     pipeline: Pipeline,
     /// The shortest round trip to the node that has reported last.
     round_trip_ns: Option<u64>,
-    /// As of the applied entry, or of `ahead`.
+    /// The producers' table as of the applied entry, or of `ahead`, with the leader's overlay.
     producers: Producers,
     /// The end of an installed checkpoint, until the log has reached it.
     ahead: Option<LogPosition>,
     /// The producers that were opened by the entries that are being applied.
     opened: Vec<Opened>,
     waiters: Waiters,
+    /// The last program of each consumer, to decide whether its end counts as a failed attempt.
     programs: Programs,
+    /// The queries that wait until a quorum has confirmed this leader.
     queries: Queries,
+    /// The compare-and-set requests that wait for the tables.
     conditions: Conditions,
+    /// The last writes of other producers to the tables that consumers use as their state.
     states: States,
+    /// The leader's question to its tables about due timers.
     due: ExpiryQuery,
     /// When a no-op may next move the log's time on, to let producers expire.
     next_time_entry_ns: u64,
     /// The producer that each open connection uses.
     connected: BTreeMap<ConnectionId, Box<str>>,
+    /// When this node last became the leader.
     elected_ns: u64,
 }
 
@@ -284,6 +292,7 @@ impl<C: Clock> Publishing<C> {
         let run = |offset, kind| ack_run(id, event.sequence, offset, kind);
         let admit = self.producers.classify(id, frame.epoch, event.sequence);
         let key = frame.id_bytes.and_then(|_| ids::first_key(event.encoded));
+        // `take_by_id` replies itself, and can use up the event's sequence without storing the event.
         if (key.is_some() || matches!(admit, Admit::Skipped { .. }))
             && self.take_by_id(frame, event, admit, key, cx)
         {
@@ -332,14 +341,16 @@ impl<C: Clock> Publishing<C> {
         if let Some(refusal) = cx.refusal_of_rows(event.encoded) {
             return Err(refusal.code);
         }
+        // While puts can be refused, each event needs its own check, so no following events are added.
         let following = if cx.refusal_of_puts.is_some() { &[] } else { &frame.events[end..] };
+        // Before the cluster's first row, this appends the entry that begins the tables.
         self.begin_tables(cx);
         let bytes = self.add_to_batch(frame, event, key, following, cx)?;
         self.note_rows(frame.producer_id, &frame.events[end - event.encoded.len()..end + bytes], cx);
         Ok(end + bytes)
     }
 
-    /// Adds the event, and those of `following` that fit. Returns their bytes.
+    /// Adds the event, and the events of `following` that fit. Returns the number of bytes taken from `following`.
     fn add_to_batch(
         &mut self,
         frame: &PublishFrame,
@@ -372,6 +383,7 @@ impl<C: Clock> Publishing<C> {
         let count = (self.batch.events.event_count() - before) as u32;
         let first = ack_run(id, event.sequence, Offset(before as u64), AckKind::Written);
         self.batch.add_run(frame.connection, AckRun { count, ..first });
+        // This records the sequences in the overlay, so that a retry counts as a duplicate before the commit.
         self.producers.stage(id, event.sequence, u64::from(count));
         if self.batch.events.is_full() {
             self.seal_batch(cx);
@@ -459,7 +471,7 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Entries that are not committed were removed from the log.
+    /// Drops the overlay, because a truncation has removed uncommitted entries.
     pub fn forget_appended(&mut self) {
         self.producers.drop_overlay();
     }
@@ -476,6 +488,7 @@ impl<C: Clock> Publishing<C> {
             self.note_appended(entry, cx);
             index = index.next();
         }
+        // This leader's log ends before its installed checkpoint, so it lacks committed entries.
         if last < state {
             self.stop_for_lost_checkpoint(cx);
         }

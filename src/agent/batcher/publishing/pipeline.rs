@@ -18,6 +18,7 @@ pub struct Pipeline {
     commits: u16,
     /// The shortest round trip to the follower that has completed the last of these commits.
     round_trip_ns: u64,
+    /// When the last batch was sealed.
     sealed_ns: u64,
 }
 
@@ -25,7 +26,7 @@ impl Pipeline {
     /// `round_trip_ns` is the shortest one to the node whose report has committed the batch, if that is another node.
     pub fn note_commit(&mut self, times: &EventTimes, round_trip_ns: Option<u64>) {
         let [_, _, network_ns, flush_ns, _] = times.stages_ns;
-        // A longer time on the way shows a queue: for a CPU, or for a network that is full.
+        // More than 1.5 shortest round trips show a queue, for a CPU or a full network. A flush beyond one round trip shows a slow disk.
         let is_only_network = |least_ns: &u64| network_ns <= least_ns + least_ns / 2 && flush_ns <= *least_ns;
         let round_trip_ns = round_trip_ns.filter(is_only_network);
         self.commits = (self.commits << 1) | u16::from(round_trip_ns.is_some());

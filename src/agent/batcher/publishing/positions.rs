@@ -12,14 +12,14 @@ use crate::base::clock::Clock;
 use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::entry::{ConsumerPosition, POSITIONS_MAX, encode_advance};
 
-/// Many duplicates of one publisher need only one position, but each needs a reply.
+/// The entry is sealed at this many waiters. The limit of positions isn't enough, because all duplicates of a publisher share one position.
 const WAITERS_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct OpenPositions {
     positions: Vec<ConsumerPosition>,
     waiters: Vec<Waiter>,
-    /// When the first of them has waited for long enough.
+    /// When the entry must be sealed at the latest. `None`: there are no positions.
     deadline_ns: Option<u64>,
 }
 
@@ -90,7 +90,7 @@ impl<C: Clock> Publishing<C> {
         if self.batch.positions.deadline_ns.is_none() {
             return;
         }
-        // If leadership was lost in this turn, `stop_leading` drops them.
+        // If leadership was lost in this turn, `stop_leading` drops the positions and notifies their clients.
         let Ok(id) = cx.raft.propose() else { return };
         assert!(self.batch.events.is_empty(), "positions follow the events that arrived before them");
         let OpenPositions { positions, waiters, .. } = std::mem::take(&mut self.batch.positions);

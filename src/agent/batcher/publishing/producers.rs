@@ -58,6 +58,7 @@ impl<C: Clock> Publishing<C> {
         }
 
         if let Err(error) = self.make_space_for(open, cx) {
+            // An abandoned producer can be deleted once it has been idle for long enough, so the client should retry.
             return match self.find_abandoned() {
                 Some(_) => cx.refuse(
                     reply_to,
@@ -74,7 +75,7 @@ impl<C: Clock> Publishing<C> {
         // Offset zero opens a consumer without a reset. Its last attempt may not be the event's fault, and is then not counted.
         let known = self.producers.find(open.name).filter(|_| open.consumer == Some(Offset::ZERO));
         let uncounted = known.is_some_and(|known| !self.programs.open(known.id, cx.now_ns));
-        // Older builds refuse an entry with the flag.
+        // Older releases refuse an entry with `is_anonymous`, so the flag is stored only in a cluster that remembers names.
         let is_anonymous = open.is_anonymous && self.producers.remembers_names();
         let open = OpenProducer { is_anonymous, ..open };
         let appended = self
@@ -106,11 +107,12 @@ impl<C: Clock> Publishing<C> {
             self.next_time_entry_ns = cx.now_ns + TIME_ENTRY_INTERVAL_NS;
             outcome = self.producers.check_open(open);
         }
-        // Anonymous producers can exceed the limit of names, so one deletion may not be enough.
+        // After an election, publishers need time to reconnect. Until then, their producers only look abandoned.
         let has_waited = cx.now_ns >= self.elected_ns + ABANDONED_AFTER_NS;
+        // Anonymous producers can exceed the limit of names, so one deletion may not be enough.
         for _ in 0..DELETED_PER_OPEN_MAX {
             let Err(refusal) = outcome else { break };
-            // The limit of names refuses no anonymous producer, so space is only welcome then, and not needed.
+            // An anonymous producer opens even beyond the limit of names. For that limit, it displaces only dispensable producers.
             let is_needed = !open.is_anonymous || matches!(refusal, OpenError::TooMany { .. });
             let abandoned = || {
                 let known = (is_needed && has_waited).then(|| self.find_abandoned())??;
@@ -165,7 +167,7 @@ impl<C: Clock> Publishing<C> {
     }
 
     pub fn delete_producer(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
-        // Older clients don't know the code for this case.
+        // Older clients don't know the code `OtherKindOfName`.
         let refusal = WrongKind {
             code: RequestErrorCode::BadProducerName,
             text: "it is a consumer; use `tercet consumer delete`",
@@ -214,6 +216,7 @@ impl<C: Clock> Publishing<C> {
         }
         let id = known.map(|known| known.id);
         let reply = reply(known);
+        // An unknown name needs no entry. The reply is then an empty list.
         let Some(id) = id else { return cx.answer(connection, &reply) };
         self.programs.remove(id);
         match self.append_request(cx, |context| encode_delete_producer(context, id)) {

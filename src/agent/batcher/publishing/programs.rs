@@ -23,18 +23,18 @@ const REFUSED_NS: u64 = 2 * NS_PER_S;
 struct Program {
     epoch: Epoch,
     connection: ConnectionId,
-    /// The name was opened then, or this leader got its first request.
+    /// When the consumer was last opened, or else when this leader got its first request.
     opened_ns: u64,
-    /// Its connection has closed soon after its start, and not after a refusal.
+    /// The connection has closed within `START_NS` after `opened_ns`, and not just after a refusal.
     has_died: bool,
-    /// The event that it started last may have killed it.
+    /// The program's last stored attempt can count. This becomes false if a successor opens the name while `has_died` is false.
     attempt_counts: bool,
 }
 
 /// The last program of each consumer. A new leader starts with none.
 #[derive(Default)]
 pub struct Programs {
-    /// At most one for each consumer.
+    /// The last program, by the id of its consumer.
     all: BTreeMap<ProducerId, Program>,
     /// When outputs on each connection were last refused for now.
     refused_ns: BTreeMap<ConnectionId, u64>,
@@ -44,7 +44,7 @@ impl Programs {
     /// Another program opens the name. Returns whether the attempt that was stored last counts.
     pub fn open(&mut self, consumer: ProducerId, now_ns: u64) -> bool {
         let Some(last) = self.all.get_mut(&consumer) else { return false };
-        // If the new program stores nothing, this is also the answer for the one after it.
+        // The result is stored, because the same attempt is judged again if the new program stores no position.
         last.attempt_counts &= last.has_died;
         last.opened_ns = now_ns;
         last.attempt_counts
@@ -73,6 +73,7 @@ impl Programs {
     /// The leader has refused outputs for now, so all partitions of this connection can be held up.
     pub fn note_refusal(&mut self, connection: ConnectionId, now_ns: u64) {
         if self.refused_ns.insert(connection, now_ns).is_none() {
+            // Old records are dropped whenever a new one is added, which bounds the map.
             self.refused_ns.retain(|_, at_ns| now_ns < *at_ns + REFUSED_NS);
         }
     }

@@ -18,7 +18,8 @@ pub enum Query {
     Tables(Box<ClientRead>),
     Commit,
     Terms,
-    /// A consumer has sent this position, when the log had this last event. A deposed leader may only lack the events.
+    /// A consumer has sent a position beyond the log's last event, `last`. Only a confirmed leader may refuse it, because a replaced leader
+    /// may just lack the events.
     BeyondEnd {
         position: Offset,
         last: Offset,
@@ -95,6 +96,7 @@ fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context)
     None
 }
 
+/// Replies with the commit position if `is_allowed`, and otherwise with the leader. `from_leader`: a quorum has confirmed this node.
 fn answer(
     ReplyTo { connection, request_id }: ReplyTo,
     is_allowed: bool,

@@ -24,10 +24,11 @@ use crate::stream::Admit;
 const WAIT_NS_MAX: u64 = NS_PER_S;
 
 struct Condition {
-    /// It has one row.
+    /// The request, which has exactly one row.
     frame: PublishFrame,
+    /// The version that the row must have: the offset of its last put, or zero for no row.
     if_offset: Offset,
-    /// The hash of the table and the key. If two are equal by chance, the tables are only asked once more.
+    /// The hash of the table and the key. A collision is harmless: it only makes the leader ask the tables again.
     hash: u64,
     /// [`WantedKey::changes`] at the time of its question.
     changes: u64,
@@ -35,6 +36,7 @@ struct Condition {
 
 #[derive(Default)]
 struct WantedKey {
+    /// The number of conditions that wait for this key.
     conditions: usize,
     /// The number of rows with this key that the leader has taken while conditions waited for it.
     changes: u64,
@@ -50,11 +52,15 @@ struct AnsweredCondition {
 /// The conditions that wait for this leader's tables.
 #[derive(Default)]
 pub(super) struct Conditions {
-    /// By their numbers, which follow their arrival. The queues can still have the numbers of refused conditions.
+    /// The conditions by number, which is their order of arrival. `unasked` and `answered` can still have the numbers of refused
+    /// conditions.
     waiting: BTreeMap<u64, Condition>,
     last_number: u64,
+    /// The keys of the waiting conditions, by hash.
     keys: BTreeMap<u64, WantedKey>,
+    /// The numbers of the conditions whose question has yet to go to the tables.
     unasked: VecDeque<u64>,
+    /// The answers that wait until the log has capacity.
     answered: VecDeque<AnsweredCondition>,
 }
 
@@ -98,9 +104,9 @@ impl Conditions {
         }
     }
 
-    /// Drops them all. Returns their connections.
+    /// Drops all conditions, and returns their connections.
     pub(super) fn clear(&mut self, cx: &mut Context) -> Vec<ConnectionId> {
-        // The tables can still answer old numbers.
+        // The numbering continues, so that a late answer of the tables can't match a new condition.
         let Self { waiting, .. } =
             std::mem::replace(self, Self { last_number: self.last_number, ..Self::default() });
         let connections = waiting.values().map(|waiting| waiting.frame.connection).collect();
@@ -110,14 +116,14 @@ impl Conditions {
 }
 
 impl<C: Clock> Publishing<C> {
-    /// Call this before a row is added to the batch.
+    /// Appends the entry that begins the tables, if the log lacks it. Call this before a row is added to the batch.
     pub(super) fn begin_tables(&mut self, cx: &mut Context) {
         if self.producers.can_begin_tables() && self.append_request(cx, encode_begin_tables).is_some() {
             tracing::info!("the tables begin at offset {}", self.producers.tail_next_offset());
         }
     }
 
-    /// These events were added to the open batch, and some of them are rows.
+    /// Records the rows that have just joined the open batch. They can outdate conditions, due timers, and the caches of consumers.
     pub(super) fn note_rows(&mut self, producer: ProducerId, events: &[u8], cx: &Context) {
         self.conditions.note_taken(events);
         self.due.note_taken(events);
@@ -128,7 +134,7 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// An event after which only this consumer has written the table.
+    /// Starts or renews the watch in `states.rs`. Returns an offset after which only this consumer has written the table.
     pub fn watch_other_writes(&mut self, table: &str, consumer: &str, cx: &Context) -> Offset {
         let last = self.last_taken();
         self.states.ask(table, consumer, last, cx.now_ns)
@@ -214,6 +220,7 @@ impl<C: Clock> Publishing<C> {
         work
     }
 
+    /// Publishes the row if its condition holds, and otherwise reports a conflict. `take_events` also handles a row that is no longer new.
     fn decide(&mut self, frame: PublishFrame, holds: bool, cx: &mut Context) {
         if holds || !self.is_new(&frame, cx) {
             return self.take_events(frame, 0, cx);

@@ -53,7 +53,7 @@ impl States {
 
     /// The leader has taken these events of `writer`, up to the offset `last`.
     pub fn note_taken(&mut self, events: &[u8], writer: &str, last: Offset, now_ns: u64) {
-        // The remaining events of this topic change nothing.
+        // `done` is the last topic whose watches are up to date, so its further events can be skipped.
         let mut done = "";
         for event in checked_events(events) {
             if event.topic == done {

@@ -31,7 +31,7 @@ pub enum WaitingRequest {
         /// The offset of the first output, or zero.
         first_offset: Offset,
     },
-    /// Its reply is known already.
+    /// Deletes a producer or a consumer. The reply is made in advance, while the deleted name is still known.
     Delete(Box<ServerMessage<'static>>),
     /// The number is the client's request id.
     ChangeMember(u64),
@@ -81,6 +81,7 @@ impl Waiters {
             for waiter in waiters.drain(..) {
                 reply(self.base, waiter);
             }
+            // The limit keeps a burst of entries from holding memory for ever.
             if self.pool.len() < 64 {
                 self.pool.push(waiters);
             }

@@ -18,11 +18,13 @@ const NS_PER_SEGMENT: u64 = 3 * NS_PER_S;
 
 #[derive(Debug, Default)]
 pub struct CheckpointSchedule {
+    /// A checkpoint is needed, whatever the segments and trims say.
     is_requested: bool,
+    /// A checkpoint has begun, and the log writer has neither written nor refused it yet.
     is_outstanding: bool,
     /// The log was trimmed since the last checkpoint.
     has_trim: bool,
-    /// The number of segments that have begun since then.
+    /// The number of segments that have begun since the last checkpoint.
     new_segments: usize,
     /// This many new segments need no checkpoint.
     segments_to_skip: usize,

@@ -54,7 +54,7 @@ impl fmt::Display for Excess {
 
 /// A mark before which the settings keep nothing.
 struct ExpiredMark {
-    /// Its position in [`Retention::marks`].
+    /// The mark's position in [`Retention::marks`].
     at: usize,
     reason: Excess,
 }
@@ -69,10 +69,11 @@ struct PendingTrim {
 /// Where the log starts, and where it could start.
 #[derive(Debug)]
 pub struct Retention {
-    /// As of the applied entry.
+    /// The first entry and offset that the applied trims have kept.
     log_start: LogStart,
     /// Where segments begin after the log's start, ascending.
     marks: VecDeque<SegmentStart>,
+    /// The largest settings among the voters. While those of a voter are missing, this is the default, which keeps everything.
     in_force: RetentionSettings,
     /// The age at which the log writer ends a segment.
     segment_age_ns: Option<u64>,
@@ -81,6 +82,7 @@ pub struct Retention {
     /// How the settings of the nodes differ, as last logged.
     differences: String,
     pending_trim: Option<PendingTrim>,
+    /// When the settings and the next trim are checked again. Zero: in the next turn.
     next_check_ns: u64,
     pub checkpoints: CheckpointSchedule,
 }
@@ -102,7 +104,8 @@ impl Retention {
         retention
     }
 
-    /// At the start of a node. The last process may have ended before both checkpoints had its last trim.
+    /// Continues after a start. A node keeps two checkpoints, and `needs_checkpoint` requests one, because the last process may have ended
+    /// before both had its last trim.
     pub fn recover(log_start: LogStart, marks: Vec<SegmentStart>, needs_checkpoint: bool) -> Self {
         let mut retention = Self::new(log_start, marks);
         if needs_checkpoint {
@@ -127,7 +130,7 @@ impl Retention {
         while self.marks.pop_front_if(|mark| mark.log_start.index <= self.log_start.index).is_some() {}
     }
 
-    /// The log writer has begun a segment. After a truncation it replaces later ones.
+    /// Records a segment that the log writer has begun. Marks at or after its start are of truncated entries, and are dropped.
     pub fn add_segment(&mut self, mark: SegmentStart) {
         while self.marks.pop_back_if(|last| last.log_start.index >= mark.log_start.index).is_some() {}
         self.marks.push_back(mark);
@@ -190,13 +193,15 @@ impl Retention {
                 // Members that are further behind get a checkpoint. Consumers report the gap.
                 break;
             }
+            // If even the first mark would delete needed entries, there is no trim.
             at = at.checked_sub(1)?;
         }
         Some((self.marks[at].log_start, reason))
     }
 
-    /// The age at which a segment is to end. While events stay although they are much too old, for example because the leader is of an
-    /// older release, each segment only costs space. So none ends by its age, or with an archive fewer and fewer.
+    /// The age at which the log writer ends a segment: normally the retention age. If events stay for more than four times that age, trims
+    /// don't work, and more segments would only cost space. Then no segment ends by age. An archive needs ended segments, so with one the
+    /// limit only grows, to half the age of the oldest events.
     fn segment_age_limit_ns(&self, log_time_ns: u64) -> Option<u64> {
         let keep_ns = self.in_force.age_ns?;
         let oldest = self.marks.iter().find(|mark| mark.log_start.offset > self.log_start.offset);
@@ -228,7 +233,7 @@ impl Retention {
         next_offset > self.log_start.offset
             && self.marks.back().is_none_or(|newest| {
                 let is_closed = next_offset == newest.log_start.offset;
-                // Members that are behind may delay the trim.
+                // The last events need an entry to end their segment. After that, slow members can delay the trim until it is overdue.
                 !is_closed || log_time_ns.saturating_sub(newest.log_time_ns) <= overdue_ns
             })
     }
@@ -369,8 +374,8 @@ impl Retention {
         }
     }
 
-    /// Where the log of a peer is to start that gets a checkpoint. It gets what the settings keep, what the slack holds for `needed`,
-    /// and `kept` if this node has that. The log may be trimmed up to there before the peer has fetched more.
+    /// Where the log of a peer starts after a checkpoint. The peer gets the entries that the settings keep, the slack for `needed`, and all
+    /// from `kept` on. Earlier entries could be trimmed before the peer has fetched them.
     pub fn log_start_for_peer(
         &self,
         needed: Option<LogStart>,

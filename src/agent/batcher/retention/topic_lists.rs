@@ -27,13 +27,14 @@ pub(in super::super) struct ListCopies {
     source: Option<NodeId>,
     /// The copy has made progress since the last tick.
     has_progressed: bool,
+    /// The progress of each peer that copies lists from this node.
     served: BTreeMap<NodeId, Served>,
 }
 
 /// The last answer that has brought a peer further.
 #[derive(Clone, Copy)]
 struct Served {
-    /// `None`: it was a checkpoint, which leaves the peer without lists.
+    /// The start of the list that was sent. `None`: the peer got a checkpoint, which leaves it without lists.
     start: Option<Place>,
     sent_ns: u64,
 }
@@ -54,6 +55,7 @@ impl ListCopies {
 impl<C: Clock> Batcher<C> {
     pub(super) fn want_list(&mut self, wanted: Option<Place>) {
         let copies = &mut self.list_copies;
+        // An older list continues the copy from the same peer. A new copy begins at the leader.
         let is_continued = wanted.zip(copies.wanted).is_some_and(|(next, last)| next.index < last.index);
         if !is_continued {
             copies.source = self.cx.raft.leader();
@@ -63,7 +65,7 @@ impl<C: Clock> Batcher<C> {
         self.request_list();
     }
 
-    /// Call this every second.
+    /// Asks the next connected peer if the copy has made no progress since the last call. Call this every second.
     pub(in super::super) fn tick_list_copies(&mut self) {
         let copies = &mut self.list_copies;
         if copies.wanted.is_none() || std::mem::take(&mut copies.has_progressed) {
@@ -96,7 +98,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Takes a message of a peer about topic lists. Returns any other one.
+    /// Handles a peer's report about topic lists. Returns any other report to the caller.
     pub(in super::super) fn receive_for_lists(&mut self, peer: NodeId, report: Report) -> Option<Report> {
         let task = match report {
             Report::FetchTopicList(end) => ArchiveTask::CopyList { peer, end },

@@ -40,16 +40,16 @@ struct SaveRequest {
 pub(super) struct SaveSchedule {
     /// Bytes of other entries since the last valid state, or since this node's start.
     grown_bytes: u64,
-    /// The time of the last request or part, and a pause. Saves that fail must not keep the nodes busy, or end them all at once.
-    /// Older nodes show only by their parts that they save.
+    /// No snapshot is requested before this time, so failing snapshots can't keep all nodes busy, or crash them together. Each request and
+    /// each applied part restarts the pause, because older releases show only by their parts that they save.
     pause_end_ns: u64,
     /// The request that no save has followed yet.
     request: Option<SaveRequest>,
-    /// The nodes that were asked for the next state.
+    /// The nodes that were asked since the last valid snapshot, the most recent last.
     asked: Vec<NodeId>,
     /// The log has parts after the last valid state.
     has_parts: bool,
-    /// A small state could free each new segment. Such saves begin only after this time.
+    /// Before this time, freeing the log is no reason for a snapshot. Otherwise a small state would be saved after each segment.
     rest_end_ns: u64,
 }
 
@@ -117,6 +117,7 @@ impl Services {
             self.saves.request = None;
         }
 
+        // A follower finds the request in the leader's report. The leader isn't its own peer, so it uses its own report.
         let leader = view.cx.raft.leader().and_then(|leader| view.peers.find(leader));
         let of_leader = leader
             .and_then(|leader| leader.services[self.kind as usize].as_ref())
@@ -153,7 +154,7 @@ impl Services {
         found.map(|(_, report)| report.name.clone())
     }
 
-    /// The snapshot of a standby node would cross the WAN link twice, and retention would wait for that link.
+    /// The reports without those of standby nodes. Their snapshots would cross the WAN link twice, and retention would wait for that link.
     fn reports_of_savers<'a>(&'a self, view: &View<'a>) -> impl Iterator<Item = (NodeId, &'a ServiceReport)> {
         let membership = view.cx.raft.membership();
         self.reports(view).filter(|(node, _)| !membership.is_standby(*node))
@@ -171,6 +172,7 @@ impl Services {
         let Some(claim) = self.log_claim(view) else { return };
         let space = Space::measure(claim, other, view);
         let Some(reason) = self.find_reason_to_save(&stored, &space, view) else { return };
+        // Only the tables know the size of their next snapshot in advance.
         if self.estimate_state_bytes().is_some() && space.would_fill_majority() {
             tracing::warn!(
                 "cannot save the tables: {} MiB would fill most disks, so the log is not trimmed; delete rows, or enlarge the disks",
@@ -251,8 +253,8 @@ impl Services {
         work
     }
 
-    /// Only a leader writes outputs. So if its service doesn't work, and that of another voter is further, that one should lead. It
-    /// must be `allowed`.
+    /// Chooses a successor if this leader's service doesn't work, because only a leader writes outputs. The successor's service must be
+    /// further, and `is_allowed` must accept the node. The caller requests the transfer.
     pub fn find_better_leader(
         &mut self,
         own: &ServiceReport,
@@ -284,7 +286,7 @@ impl Services {
         None
     }
 
-    /// The voters at which this service is worse than here.
+    /// The members that are no working successors. The list is empty if this node's service doesn't work either.
     pub fn list_worse_nodes(&self, view: &View<'_>) -> Vec<NodeId> {
         let works = |node: &NodeId| self.working_successors(view).any(|(other, _)| other == *node);
         let members = view.cx.raft.membership().members();

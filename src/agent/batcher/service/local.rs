@@ -46,7 +46,8 @@ pub(super) struct LocalService {
     sent_bytes: u64,
     /// The service has an entry that it should apply at once.
     needs_wake: bool,
-    /// For tables: one entry after each `entries_bytes` of the log, the newest first. They show how far the tables are behind.
+    /// For tables: the index of one entry after each `entries_bytes` of the log, the newest first. If the tables haven't applied the oldest
+    /// of `BACKLOG_FACTOR` marks, they refuse puts.
     backlog_marks: VecDeque<LogIndex>,
     bytes_since_mark: u64,
     /// The assignment that the service has got last.
@@ -57,31 +58,34 @@ pub(super) struct LocalService {
     pub(super) problem: Option<String>,
     /// The service is ready when it has applied this entry.
     ready_at: LogIndex,
-    /// A leader has confirmed that entry as the last committed one.
+    /// `ready_at` includes a commit index from a current leader, and no longer changes.
     is_confirmed: bool,
+    /// The node's start no longer waits for the service. This can become false again only until `is_confirmed` is set.
     is_ready: bool,
     lag: Lag,
-    /// The output that the log must reach, and since when.
+    /// For the gauge of waiting outputs: the sequence that the log must reach. The next field has the start of that wait.
     awaited_output: Sequence,
     output_awaited_since_ns: u64,
     has_warned_of_upgrade: bool,
     queries: WaitingQueries,
     /// The number of the leader's last request to save.
     last_request: u64,
-    /// Until the service begins that save: the entry that it must reach before.
+    /// A requested snapshot must contain all entries before this index. `None`: no request waits.
     save_at: Option<LogIndex>,
+    /// The snapshot that this node is writing to the log.
     pub(super) save: Option<Save>,
-    /// Why its last save has failed, until any node has saved a state.
+    /// Why this node's last snapshot has failed. A valid snapshot of any node clears the text.
     pub(super) save_problem: Option<String>,
 }
 
 /// Measures how long the service takes to reach what is committed.
 #[derive(Default)]
 struct Lag {
+    /// The entry that was the last committed one at `since_ns`. The next measurement begins when the service has applied it.
     awaited: LogIndex,
     since_ns: u64,
     is_late: bool,
-    /// The entry before was late. Otherwise a service with a constant lag would seem to recover after each measurement.
+    /// The previous measurement was late. Without this flag, a service with a constant lag would seem to recover after each measurement.
     was_late: bool,
 }
 
@@ -164,13 +168,14 @@ impl LocalService {
         cx: &Context,
     ) {
         let bytes = entry.len_bytes() as u64;
+        // An entry that isn't sent here is not lost: the service reads it from the files.
         if self.takes_entries()
             && self.sent_bytes - self.rings.progress.taken_bytes() < bytes_max
             && self.rings.entries.push(entry.clone()).is_ok()
         {
             self.sent_bytes += bytes;
         }
-        // Other entries can wait until the next update, or the next read. Only a leader must notice a due row at once.
+        // The tables are woken only for a query, or on a leader for rows, which may be due at once. Otherwise the next update wakes them.
         self.needs_wake |= self.kind == ServiceKind::Program
             || !self.queries.is_empty()
             || (cx.raft.is_leader() && entry.events().is_ok_and(|it| it.may_have_rows()));
@@ -182,6 +187,7 @@ impl LocalService {
                 self.bytes_since_mark = 0;
             }
         }
+        // The entry can confirm a part. The snapshot is dropped when it is complete, or when another one replaces it.
         self.save.take_if(|save| !save.note_applied(entry, part, cx.now_ns));
         if part.is_some_and(StatePart::is_last) {
             self.save_at = None;
@@ -208,7 +214,7 @@ impl LocalService {
         self.save_at = None;
     }
 
-    /// For how long computed outputs have been missing in the log. `written` is the first one that it lacks.
+    /// How long computed outputs have been missing in the log. `written` is the sequence of the first output that the log lacks.
     fn measure_outputs(&mut self, written: Option<Sequence>, now_ns: u64) -> u64 {
         let computed = self.rings.progress.next_output();
         if written.is_none_or(|written| written >= computed.min(self.awaited_output)) {
@@ -237,6 +243,7 @@ impl LocalService {
 }
 
 impl Services {
+    /// Adds the service's outputs to the open batch, and handles its answers and reports.
     pub fn take_from_service(&mut self, publishing: &mut Publishing<impl Clock>, cx: &mut Context) -> usize {
         let Some(local) = &mut self.local else { return 0 };
         let mut work = 0;
@@ -246,6 +253,7 @@ impl Services {
             && let Some((term, outputs)) = local.rings.outputs.pop()
         {
             work += 1;
+            // Outputs of an earlier term are dropped. The current leader's service writes those that the log lacks.
             if let Some(assignment) = local.assignment.filter(|_| term == cx.raft.term()) {
                 publishing.add_service_outputs(assignment.id, &outputs, cx);
             }
@@ -265,6 +273,7 @@ impl Services {
                     continue;
                 }
                 ServiceEvent::Saving(mut started) => {
+                    // This random id distinguishes the parts of this snapshot from those of any other.
                     let clocks = [cx.now_ns, publishing.clock().unix_ns()];
                     started.part.save = clocks.into_iter().fold(cx.settings.seed, fold64);
                     local.save = Some(Save::new(self.kind, started, self.limits.part_bytes, cx.now_ns));
@@ -276,6 +285,7 @@ impl Services {
                     local.save = None;
                 }
             }
+            // A new snapshot or a stop changes this node's report, so the update is due at once.
             self.next_update_ns = 0;
         }
         work
@@ -298,6 +308,7 @@ impl Services {
                     let command = SenderCommand::Report(Report::StatePart { part: Box::new(part), bytes });
                     peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, cx);
                 }
+                // Parts are due only while there is a leader. It is no peer, so this node leads.
                 None => self.receive_part(part, bytes),
             }
         }
@@ -322,7 +333,7 @@ impl Services {
         self.local.iter_mut().flat_map(|local| local.queries.take_due_rows())
     }
 
-    /// The earliest due time of each clock, as far as these tables have applied the log.
+    /// The earliest due time in log time and in wall-clock time, as far as these tables have applied the log.
     pub fn first_due(&self) -> ClockTimes {
         self.local.as_ref().map_or(ClockTimes::NONE, |local| local.rings.progress.first_due())
     }
@@ -337,6 +348,7 @@ impl Services {
         let bytes_max = view.cx.settings.limits.tables_bytes_max;
         let ProgressView { phase, next_index, .. } = local.rings.progress.get();
         let bytes = local.rings.progress.size().bytes;
+        // New tables have no snapshot to load, so they may take puts before they run.
         let is_new = view.stored()?.saved.first_part == LogIndex::ZERO && !view.lacks_state();
         let is_behind = (phase != Phase::Running && !is_new)
             || !local.is_ready
@@ -363,7 +375,7 @@ impl Services {
         self.local.as_ref().is_some_and(|local| local.is_full_leader(cx))
     }
 
-    /// The size of the next saved state, if these are tables that run. Only a save shows that of a program's service.
+    /// The size of the next snapshot, if these are running tables. The size of a program's state is known only after a snapshot.
     pub(super) fn estimate_state_bytes(&self) -> Option<u64> {
         let is_known = self.kind == ServiceKind::Tables && self.report.condition == ServiceCondition::Running;
         self.local
@@ -378,7 +390,7 @@ impl Services {
         }
     }
 
-    /// Finds out the condition of this node's service. Returns what the others must know of it.
+    /// Updates the problem, readiness and gauges of this node's service, and wakes it if entries wait. Returns the report for the peers.
     pub fn update_local_service(&mut self, view: &View<'_>) -> ServiceReport {
         let Some(mut local) = self.local.take() else { return ServiceReport::default() };
         let ProgressView { phase, next_index, offset } = local.rings.progress.get();
@@ -390,6 +402,7 @@ impl Services {
         update_readiness(&mut local, condition, next_index, view);
 
         let committed = view.cx.log.applied().index;
+        // Only a running service can lag. Any other counts as up to date, which restarts the measurement.
         let reached = if condition == ServiceCondition::Running { next_index } else { committed.next() };
         let is_behind = local.lag.is_behind(reached, committed, view.cx.now_ns)
             || local.queries.is_held_up(LAG_NS_MAX, view.cx.now_ns);
@@ -426,13 +439,14 @@ impl Services {
         counters.timers.set(local.rings.progress.due_rows());
         counters.is_starting.set((!local.is_ready).into());
         counters.has_later_state.set(stored.is_some_and(|stored| has_later_state(report, &stored)).into());
+        // Zero means that no snapshot runs, so the time is rounded up.
         let saving_ms = local.save.as_ref().map(|save| (now_ns - save.started_ns) / NS_PER_MS + 1);
         counters.saving_ms.set(saving_ms.unwrap_or(0));
         let waiting_ns = local.measure_outputs(stored.map(|stored| stored.next_output), now_ns);
         counters.outputs_waiting_ms.set(waiting_ns / NS_PER_MS);
     }
 
-    /// Sends the service what has changed.
+    /// Sends the service its assignment, if that has changed. If the ring is full, the next update retries.
     pub fn send_assignment(&mut self, view: &View<'_>) {
         let Some(local) = &mut self.local else { return };
         let producers = view.producers;
@@ -440,6 +454,7 @@ impl Services {
         let assignment = view.stored().filter(|stored| stored.name == local.name).map(|stored| {
             let last = local.assignment.filter(|last| last.id == stored.id);
             let newest = producers.find_service().filter(|newest| newest.id == stored.id && raft.is_leader());
+            // `leading` stays fixed within a term, and `valid_at` for a snapshot. Otherwise each entry would change the assignment.
             let announced = last.and_then(|last| last.leading).filter(|(term, _)| *term == raft.term());
             let same_state = last.filter(|last| last.saved == stored.saved);
             ServiceAssignment {
@@ -503,6 +518,8 @@ fn diagnose_service(local: &LocalService, phase: Phase, view: &View<'_>) -> Diag
     Diagnosis { condition: ServiceCondition::Refused, problem: Some(refusal) }
 }
 
+/// Decides whether the node's start still waits for the service. The start doesn't wait for a service with a problem, nor long for a
+/// leader.
 fn update_readiness(
     local: &mut LocalService,
     condition: ServiceCondition,
@@ -522,7 +539,7 @@ fn update_readiness(
         _ if local.problem.is_some() => true,
         _ if expects_commit => false,
         ServiceCondition::Waiting => !local.is_confirmed,
-        // Its outputs can't be written without a leader.
+        // A paused service waits for its outputs, which can't be written without a leader.
         ServiceCondition::Paused if !local.is_confirmed => true,
         ServiceCondition::Running | ServiceCondition::Paused => next_index > local.ready_at,
         _ => false,

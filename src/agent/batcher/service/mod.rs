@@ -57,11 +57,11 @@ struct ServiceCounters {
     offset: Counter,
     /// 1 until the service has applied what was committed at the start.
     is_starting: Counter,
-    /// The last valid state. The first entry that it doesn't contain is 0 if the cluster has no service.
+    /// The first entry that the last valid snapshot doesn't contain, or 0 if the cluster has no service.
     saved_at: Counter,
     saved_offset: Counter,
     saved_bytes: Counter,
-    /// 1 if the service has stopped, and would get past that with the saved state.
+    /// 1 if the service has stopped at an event that the last valid snapshot already contains.
     has_later_state: Counter,
     /// 0 unless this node saves.
     saving_ms: Counter,
@@ -141,9 +141,11 @@ impl View<'_> {
 pub fn service_start(kind: ServiceKind, producers: &Producers, retention: &Retention) -> LogIndex {
     // The tables begin at their own entry, which no trim can pass before it is committed.
     match (producers.stored(kind), producers.find_service().filter(|_| kind == ServiceKind::Program)) {
+        // The entry that opens the service isn't committed yet. That service begins at the log's start, so nothing may be trimmed.
         (stored, Some(newest)) if stored.is_none_or(|stored| stored.id != newest.id) => {
             retention.log_start().index
         }
+        // Without a service, the highest index sets no bound.
         (stored, _) => stored.map_or(LogIndex(COUNTER_MAX), |stored| stored.saved.next_index),
     }
 }
@@ -161,8 +163,9 @@ pub struct Services {
     /// False for tables before their first entry. Until then they cost nothing.
     is_used: bool,
     limits: ServiceLimits,
+    /// `None`: this node runs no service of this kind.
     local: Option<LocalService>,
-    /// What this node reports, and when it repeats that.
+    /// This node's last report. It is sent when the condition or the saver changes, and again at `next_report_ns`.
     report: ServiceReport,
     next_report_ns: u64,
     next_update_ns: u64,
@@ -233,7 +236,7 @@ impl Services {
         self.local.iter_mut().for_each(LocalService::wake);
     }
 
-    /// The leader or a connection has changed.
+    /// Makes the next turn check the condition and send the report, for example because the leader or a connection has changed.
     pub const fn update_soon(&mut self) {
         self.next_update_ns = 0;
         self.next_report_ns = 0;
@@ -262,7 +265,7 @@ impl Services {
 
     /// Gives this node a service. `at_start` is the last entry that is known to be committed.
     pub fn set_local(&mut self, name: String, rings: BatcherServiceRings, at_start: LogIndex) {
-        // A node stays ready when the tables begin.
+        // Tables that haven't begun get no entry to wait for. So the node stays ready when they begin later.
         self.local = Some(LocalService::new(self.kind, name, rings, self.is_used.then_some(at_start)));
         self.counters.is_starting.set(self.is_used.into());
     }
@@ -295,7 +298,7 @@ impl Services {
         is_due
     }
 
-    /// Returns the first event that no node's service has applied.
+    /// Sends the service its assignment, and sets the gauges of the snapshot. Returns the first event that no node's service has applied.
     pub fn finish_update(&mut self, view: &View<'_>) -> Offset {
         self.send_assignment(view);
         let stored = view.stored();
@@ -303,6 +306,7 @@ impl Services {
         counters.saved_at.set(stored.map_or(0, |stored| stored.saved.next_index.0));
         let has_saver =
             self.saves.is_unfinished() || self.reports(view).any(|(_, report)| report.saver.is_some());
+        // `first_part` is zero until the service has its first snapshot.
         let stored = stored.filter(|stored| stored.saved.first_part > LogIndex::ZERO);
         let has_late_parts = has_saver || (stored.is_some() && self.late_parts.may_follow_last_event());
         counters.has_late_parts.set(has_late_parts.into());
@@ -397,13 +401,15 @@ impl Services {
         };
         let request_id = reply_to.request_id;
         let text = &text[..];
+        // A wrong name fails on every node. After any other problem, another node may be able to answer.
         let outcome =
             if is_misnamed { QueryOutcome::Failed { text } } else { QueryOutcome::Unavailable { text } };
         cx.answer(reply_to.connection, &ServerMessage::QueryReply { request_id, outcome });
     }
 }
 
-/// Whether this service has stopped before the saved state. If it could not load a state, it has stopped at that one.
+/// Whether the service has stopped before the last valid snapshot, and could continue from it. A service that failed to load that snapshot
+/// has stopped at it, not before it.
 fn has_later_state(report: &ServiceReport, stored: &StoredService<'_>) -> bool {
     report.condition == ServiceCondition::Stopped
         && stored.next_offset > report.offset.next()

@@ -14,6 +14,7 @@ use crate::base::ids::Offset;
 use crate::protocol::client::{QueryOutcome, ServerMessage};
 use crate::tables::Expiry;
 
+/// The maximum size of all waiting queries together.
 const BYTES_MAX: usize = 16 << 20;
 /// A query waits this long for its offset and its turn. Then the client can ask another node.
 const WAIT_NS: u64 = 200 * NS_PER_MS;
@@ -36,7 +37,7 @@ pub struct Reply<T> {
 }
 
 struct Waiting {
-    /// `None`: it has its reply, but the service still has the query.
+    /// `None`: the query has timed out and the asker has its reply, but the service hasn't returned the query yet.
     asker: Option<Asker>,
     claim: Claim,
     deadline_ns: u64,
@@ -48,12 +49,13 @@ pub(super) struct WaitingQueries {
     waiting: BTreeMap<u64, Waiting>,
     bytes: usize,
     last_number: u64,
+    /// Answers to the leader's conditions, until `publishing` takes them. `due_rows` has the answers about timers.
     versions: Vec<Reply<Offset>>,
     due_rows: Vec<Reply<Vec<Expiry>>>,
 }
 
 impl WaitingQueries {
-    /// False: too many wait.
+    /// Passes a query to the service. Returns false if too many queries wait.
     pub(super) fn add(
         &mut self,
         asker: Asker,

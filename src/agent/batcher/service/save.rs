@@ -32,20 +32,21 @@ pub(super) struct SnapshotPart {
 #[derive(Default)]
 pub(super) struct DueParts {
     pub parts: Vec<SnapshotPart>,
-    /// How many of them were sent before.
+    /// How many of these parts were sent before.
     pub repeated: u64,
 }
 
 pub(super) struct Save {
     kind: ServiceKind,
-    /// The next part.
+    /// The description that the next part gets. Its `position` counts the bytes of the earlier parts.
     next: StatePart,
-    /// `None`: the program has written the whole state.
+    /// The bytes of the state, as the program writes them. `None`: all pieces were taken.
     pieces: Option<Receiver<SavePiece>>,
+    /// The parts that were sent, and that this node hasn't applied yet, the oldest first.
     unconfirmed: VecDeque<SnapshotPart>,
-    /// Zero until the first part is in the log.
+    /// The index of the entry with the first part. It is zero until that entry is applied.
     first_part: LogIndex,
-    /// Who has got the unconfirmed parts, and when they are sent again.
+    /// The leader that has got the unconfirmed parts. They are sent again if the leader or the term changes, or at `resend_ns`.
     leader: Option<(NodeId, Term)>,
     resend_ns: u64,
     part_bytes: usize,
@@ -100,7 +101,8 @@ impl Save {
             return true;
         };
         if part.save != self.next.save {
-            // Of two saves, the later one continues.
+            // The part is of another snapshot. The snapshot that begins later in the log continues. So this one ends only if it has begun,
+            // and the part is the other's first.
             return part.position > 0 || self.first_part == LogIndex::ZERO;
         }
         if self.unconfirmed.pop_front_if(|oldest| oldest.part == *part).is_some() {
@@ -108,12 +110,13 @@ impl Save {
                 self.first_part = entry.index();
             }
             self.resend_ns = now_ns + RESEND_NS;
+            // The pause is twice as long as the burst took, so parts are in flight for about a third of the time.
             self.next_burst_ns = now_ns + (2 * (now_ns - self.busy_since_ns)).min(PAUSE_NS_MAX);
         }
         !part.is_last()
     }
 
-    /// `None`: the save has failed, or nobody needs it.
+    /// Returns the parts to send now. `None`: the snapshot has failed, its service is deleted, or the log has one that is at least as new.
     pub(super) fn take_due(
         &mut self,
         stored: Option<StoredService<'_>>,

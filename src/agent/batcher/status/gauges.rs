@@ -21,6 +21,7 @@ const LAG_ENTRIES_MAX: u64 = 1000;
 
 /// How often each node sends its clock to each peer. So they also notice when a connection is dead.
 const CLOCK_EVERY_NS: u64 = NS_PER_S;
+/// A peer that sends clocks is shown as disconnected after this much silence.
 const SILENCE_NS_MAX: u64 = 3 * CLOCK_EVERY_NS;
 /// On average, at most this many consumers are looked up per second. In a large table, each can take microseconds.
 const CONSUMERS_PER_S: u64 = 10;
@@ -76,7 +77,9 @@ struct SentHeartbeat {
 pub struct Gauges {
     counters: GaugeCounters,
     next_update_ns: u64,
+    /// When the work of each second is due next.
     next_clock_ns: u64,
+    /// When a leader next looks up the late consumers. The pause grows with their number.
     next_consumers_ns: u64,
     /// Since when this node knows no leader.
     leaderless_since_ns: Option<u64>,
@@ -138,6 +141,7 @@ impl<C: Clock> Batcher<C> {
             self.send_retention(slot);
             self.send_standby_report(slot);
             self.send_disk_space(slot);
+            // This makes the next turn repeat the report about subscribers.
             self.peers.forget_report(slot);
         }
     }
@@ -183,6 +187,8 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
+    /// Sets the gauges. It also notifies the dispatcher of a member with an old release, and decides whether publishers wait for disk
+    /// space.
     pub(in super::super) fn update_gauges_now(&mut self) {
         self.gauges.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
         self.announce_old_node();
@@ -230,6 +236,7 @@ impl<C: Clock> Batcher<C> {
     pub(in super::super) fn update_id_gauges(&self) {
         let ids = self.publishing.producers().id_count();
         let forgotten_ns = self.publishing.producers().newest_forgotten_id_ns();
+        // Zero means that no id was forgotten, so the age is rounded up.
         let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
         self.gauges.counters.ids.set(ids as u64);
         self.gauges.counters.ids_max.set(self.publishing.producers().ids_max().into());
@@ -254,7 +261,7 @@ impl<C: Clock> Batcher<C> {
     }
 }
 
-/// The node's supervisor measures the disk, because that call can hang.
+/// Reads the free space from the counters, in whole segments. The supervisor measures the disk, because that call can hang.
 fn read_disk_space(counters: &Counters) -> Option<DiskSpace> {
     counters.value(names::DISK_SIZE_BYTES).filter(|bytes| *bytes > 0)?;
     let segment_bytes = counters.value(names::SEGMENT_BYTES)?;
@@ -265,7 +272,7 @@ fn read_disk_space(counters: &Counters) -> Option<DiskSpace> {
     })
 }
 
-/// Whether the peer is connected, and recent enough to exchange clocks.
+/// Whether the peer is connected, and its release sends its clock.
 fn sends_clock(peer: &Peer) -> bool {
     peer.link.is_some_and(|link| link.features & FEATURE_CLOCK_TIME != 0)
 }

@@ -20,7 +20,7 @@ pub struct BatchClock {
     received_ns: u64,
     opened_ns: u64,
     sealed: VecDeque<SealedBatch>,
-    /// The node that has reported last how much of the log it has stored, and how long its disk took.
+    /// The node that has last reported how much of the log it has stored. `last_flush_ns` is the time that its disk took.
     last_reporter: NodeId,
     last_flush_ns: u64,
 }
@@ -75,13 +75,14 @@ impl BatchClock {
             // The report is about the oldest batch. The others have the same time on the network, but a shorter flush.
             let network_ns = *report_network_ns.get_or_insert(waited_ns.saturating_sub(flush_ns));
             let network_ns = network_ns.min(waited_ns);
+            // The last stage follows the commit, so it isn't known here.
             let stages_ns = [batch.receive_ns, batch.batch_ns, network_ns, waited_ns - network_ns, 0];
             times.push(EventTimes { offset: batch.offset, node_id, age_ns: 0, stages_ns });
         }
         times
     }
 
-    /// After a loss of leadership.
+    /// Drops the measurements after a loss of leadership.
     pub fn clear(&mut self) {
         self.sealed.clear();
     }

@@ -22,7 +22,7 @@ const INTERVAL_NS: u64 = 5 * NS_PER_S;
 /// The results for the metrics.
 #[derive(Default, Debug)]
 pub struct WaitingTimes {
-    /// The log time of each consumer's oldest event. `None`: no event waits.
+    /// The log time of each consumer's oldest unread event. `None`: no event waits.
     known: BTreeMap<String, Option<u64>>,
     /// When the next search may begin. `u64::MAX` while one runs.
     next_ns: u64,
@@ -40,6 +40,7 @@ impl<C: Clock> Batcher<C> {
             return self.cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
         }
         let is_visible = |name| limited.is_none_or(|client| client.may_use(name));
+        // A hidden consumer gets the empty name, which is unknown. So the results keep the order of the request.
         let names = names.lines().take(SEARCHED_MAX).map(|name| if is_visible(name) { name } else { "" });
         // The search includes each event that was acknowledged before.
         let search = self.plan_search(Some(reply_to), names, self.cx.log.applied().next_offset);
@@ -83,6 +84,7 @@ impl<C: Clock> Batcher<C> {
             if let Some(ReplyTo { connection, request_id }) = search.reply_to {
                 self.cx.answer(connection, &ServerMessage::Waiting { request_id, results });
             } else if results.contains(&Waiting::Searching) && self.cx.raft.is_leader() {
+                // The reader hasn't finished, so the search goes back to it.
                 self.search_for_metrics(search);
             } else {
                 let to_known = |SearchedConsumer { name, result, .. }| {
@@ -122,6 +124,7 @@ impl<C: Clock> Batcher<C> {
     /// `None`: the consumer is unknown, or a partition has no filter or position. If workers have different filters, all of these count.
     fn find_filter_and_positions(&self, name: &str) -> Option<(TopicFilter, Vec<Offset>)> {
         let producers = self.publishing.producers();
+        // A shared consumer is stored as its partitions, with the names `NAME*0`, `NAME*1` and so on.
         let rows: Vec<_> = match producers.find(name) {
             Some(known) => vec![known],
             None => producers
@@ -131,6 +134,7 @@ impl<C: Clock> Batcher<C> {
         };
         let count = if split_partition(rows.first()?.name).is_some() { PARTITIONS } else { 1 };
         let mut texts = Vec::new();
+        // A partition that isn't stored keeps the highest offset, so no event waits for it.
         let mut positions = vec![Offset(COUNTER_MAX); count];
         for row in rows {
             let partition = split_partition(row.name).map_or(0, |parts| parts.partition);

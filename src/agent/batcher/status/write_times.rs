@@ -40,7 +40,7 @@ impl<C: Clock> Batcher<C> {
     pub(in super::super) fn start_time_search(&mut self, reply_to: ReplyTo, unix_ns: u64) {
         let ReadableEnd { index: upto, last_offset } = self.cx.log.readable();
         let purpose = CatchUpPurpose::Time { reply_to, unix_ns, next_offset: last_offset.next() };
-        // A search has no peer, and returns no entries.
+        // A search has no peer and no range of bytes, so `peer` and `bytes_max` only fill the request.
         let peer = self.cx.settings.node_id;
         let request = CatchUpRequest { purpose, peer, first: upto, upto, bytes_max: 0 };
         if self.cx.rings.to_reader.push(request).is_err() {
@@ -48,6 +48,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
+    /// Replies with the result of the reader's search. If it has found no entry, the answer is `next_offset`, the end of the searched log.
     pub(in super::super) fn answer_time(
         &mut self,
         reply_to: ReplyTo,
@@ -98,7 +99,8 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// As leader: tells how far consumers are behind. `limited` gets only its own ones. Unless `is_single`, the list begins after `name`.
+    /// As leader: replies how far consumers are behind. A restricted client (`limited`) gets only its own consumers. With `is_single`, the
+    /// reply has only `name`; otherwise the list begins after `name`.
     pub(in super::super) fn describe_consumers(
         &mut self,
         ReplyTo { connection, request_id }: ReplyTo,
@@ -217,6 +219,7 @@ impl WriteTimes {
     const SAMPLES_MAX: usize = 8192;
     /// After thinning, the time between two samples is at least their age divided by this number.
     const ACCURACY: u64 = 128;
+    /// The shortest time between two samples.
     const NEWEST_APART_NS: u64 = 1_000_000;
 
     /// The next entry is committed.
@@ -260,7 +263,8 @@ impl WriteTimes {
         });
     }
 
-    /// When the event at `offset` was written. `None`: it isn't known.
+    /// The log time of the last sample at or before `offset`. An older event gets the time of the first sample. `None`: there are no
+    /// samples.
     pub fn at(&self, offset: Offset) -> Option<u64> {
         let behind = self.samples.partition_point(|sample| sample.first <= offset);
         self.samples.get(behind.saturating_sub(1)).map(|sample| sample.log_time_ns)

@@ -28,6 +28,7 @@ impl<C: Clock> Batcher<C> {
         obstacle.filter(|_| self.cx.raft.is_leader())
     }
 
+    /// Why this leader refuses well-formed rows. For a frame without rows or with a bad key, the result is `None`.
     pub(in super::super) fn obstacle_to_valid_rows(
         &mut self,
         frame: &PublishFrame,
@@ -86,7 +87,7 @@ impl<C: Clock> Batcher<C> {
         work
     }
 
-    /// Without an offset, the answer includes all that was acknowledged before.
+    /// Starts a read. Without an offset, the answer includes all events that were acknowledged before the request.
     pub(in super::super) fn read_table(
         &mut self,
         reply_to: ReplyTo,
@@ -107,6 +108,7 @@ impl<C: Clock> Batcher<C> {
                 return self.list_owners(reply_to, &read, limited, false);
             }
         }
+        // A list of tables or timers must show a restricted client only the topics that it may read.
         let lister = limited.filter(|_| matches!(read.kind, ReadKind::Tables | ReadKind::Timers));
         let read =
             Box::new(ClientRead::new(read, lister.map(LimitedClient::readable_topics).unwrap_or_default()));
@@ -116,9 +118,10 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// A quorum has confirmed this leader.
+    /// Continues a read of the current value, after a quorum has confirmed this leader.
     pub(in super::super) fn read_current_table(&mut self, reply_to: ReplyTo, read: Box<ClientRead>) {
         if read.request().kind == ReadKind::Owners {
+            // `read_table` has checked the client's permissions already.
             self.list_owners(reply_to, &read.request(), None, true);
         } else {
             self.query_tables(reply_to, self.cx.log.applied().last_offset(), read);
@@ -133,6 +136,7 @@ impl<C: Clock> Batcher<C> {
             let tables = &mut self.services[Tables as usize];
             return tables.query(reply_to, stored.name, offset, question, producers, &mut self.cx);
         }
+        // The tables haven't begun, so there are no rows, and the batcher answers itself.
         let applied = self.cx.log.applied().last_offset();
         // Rows from before the cluster version with tables never count, so a reader of the log must start after them.
         let outcome = match offset <= applied && producers.may_have_tables() && !self.publishing.is_ahead() {
@@ -156,7 +160,8 @@ impl<C: Clock> Batcher<C> {
     ) {
         let producers = self.publishing.producers();
         let name = str::from_utf8(read.key).unwrap_or_default();
-        // The name and those of its partitions follow this prefix.
+        // `consumers_after` excludes its argument. So the search starts at the name without its last character, and finds the name and its
+        // partitions.
         let prefix = &name[..name.floor_char_boundary(name.len().saturating_sub(1))];
         let consumers = producers.consumers_after(prefix).take_while(|known| known.name.starts_with(prefix));
         let mut owners: Vec<_> = consumers

@@ -39,13 +39,13 @@ fn majority_time_ns(mut clocks_ns: Vec<u64>, quorum: usize) -> Option<u64> {
 }
 
 impl<C: Clock> Batcher<C> {
-    /// As leader: the earliest due time of each clock.
+    /// As leader: the earliest due time in log time, and the earliest in wall-clock time.
     fn first_due(&self) -> ClockTimes {
         let tables = &self.services[Tables as usize];
         if tables.is_used() && self.cx.raft.is_leader() { tables.first_due() } else { ClockTimes::NONE }
     }
 
-    /// `None`: the node has not sent its clock recently.
+    /// Estimates a node's wall clock from its last report and the time since. `None`: the node has not sent its clock recently.
     fn read_wall_clock(&self, node: NodeId) -> Option<u64> {
         if node == self.cx.settings.node_id {
             return Some(self.publishing.clock().unix_ns());
@@ -63,7 +63,8 @@ impl<C: Clock> Batcher<C> {
         majority_time_ns(clocks_ns.collect(), membership.quorum())
     }
 
-    /// Call this before the requests of publishers, which could take all capacity.
+    /// Fires the timers of the tables' last answer, then asks again or sets the next deadline. Call this before the requests of publishers,
+    /// which could take all capacity.
     pub(in super::super) fn expire_rows(&mut self) -> usize {
         self.next_due_ns = None;
         let first_due = self.first_due();
@@ -78,6 +79,7 @@ impl<C: Clock> Batcher<C> {
             self.publishing.note_due_rows(reply.number, reply.answer);
         }
         let work = self.publishing.expire_rows(now, &mut self.cx);
+        // No timer fires before the cluster version supports due times.
         if !self.publishing.producers().may_have_times() {
             return work;
         }
@@ -87,6 +89,7 @@ impl<C: Clock> Batcher<C> {
             Some(0) => self.ask_due_rows(now.plus(LOOKAHEAD_NS)),
             // Other deadlines come within a heartbeat, so a long wait doesn't miss a change of a clock.
             Some(wait_ns) => self.next_due_ns = Some(self.cx.now_ns.saturating_add(wait_ns)),
+            // No row waits, or the wall clocks of a majority are not known.
             None => {}
         }
         work
@@ -117,7 +120,7 @@ impl<C: Clock> Batcher<C> {
     /// Whether the log needs an entry that only moves its time on.
     pub(in super::super) fn needs_time_for_rows(&self) -> bool {
         let quiet_ns = self.cx.log.quiet_ns(self.cx.now_ns);
-        // A node that has just started knows only the time of the last entry.
+        // A peer that has connected since the last entry may have restarted. It then knows only that entry's time, and needs a newer entry.
         let is_new = |peer: &Peer| peer.link.is_some() && peer.linked_ns + quiet_ns > self.cx.now_ns;
         (quiet_ns > QUIET_NS_MAX || self.peers.iter().any(is_new))
             && self.first_due().log_ns.is_some()

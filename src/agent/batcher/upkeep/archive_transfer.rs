@@ -20,6 +20,7 @@ pub(super) struct VoterArchive {
     pub end: Offset,
 }
 
+/// A period in which the leader's archive stays at `own_end`, while a majority is further. Any progress ends it.
 #[derive(Clone, Copy)]
 struct Stall {
     own_end: Offset,
@@ -56,6 +57,7 @@ impl ArchiveTransfer {
         if now_ns < stall.next_transfer_ns {
             return None;
         }
+        // The voter that has archived most is asked first. Each retry takes the next voter.
         ahead.sort_by_key(|voter| (std::cmp::Reverse(voter.end), voter.node));
         let successor = ahead[stall.transfer_count % ahead.len()];
         assert!(successor.end > own_end, "the next leader can trim more");

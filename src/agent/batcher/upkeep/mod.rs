@@ -45,11 +45,12 @@ struct ExtraTrim {
 pub(super) struct Upkeep {
     space: Space,
     handover: ArchiveTransfer,
-    /// The last request that the log writer has got.
+    /// The last request to the log writer to clear erased events out of its files for recycling.
     purge: PurgeRequest,
     extra_trim: Option<ExtraTrim>,
-    /// While there are rules: the size of a segment.
+    /// The size of a segment. `None` while there are no rules, which turns off the checks of disk space in this file.
     segment_bytes: Option<u64>,
+    /// As leader: too few voters have their whole reserve, so the requests of publishers stay in their ring.
     must_events_wait: bool,
     counters: UpkeepCounters,
 }
@@ -172,6 +173,7 @@ impl<C: Clock> Batcher<C> {
             }),
         };
         if let Some(plan) = self.upkeep.space.update_plan(&needs, self.cx.now_ns) {
+            // On a full disk, the log writer holds its commands back. So it also learns the borrower from this shared value.
             self.cx.control.lend_reserve(plan.borrower);
             self.cx.send_to_writer(LogCommand::Reserve(plan));
         }
@@ -196,6 +198,7 @@ impl<C: Clock> Batcher<C> {
         self.check_disks_of_voters();
     }
 
+    /// Reports this node's free space to a peer. While there are rules, zero bytes mean that the node is short.
     pub(super) fn send_disk_space(&mut self, slot: usize) {
         let space = match (self.upkeep.segment_bytes, self.cx.disk_space) {
             (Some(segment_bytes), _) if self.upkeep.space.is_short() => {
@@ -213,6 +216,7 @@ impl<C: Clock> Batcher<C> {
         self.peers.send_if_supported(slot, FEATURE_DISK_SPACE, command, &self.cx);
     }
 
+    /// Decides whether publishers must wait for disk space, and logs each change.
     pub(super) fn check_disks_of_voters(&mut self) {
         let must_wait = self.upkeep.segment_bytes.is_some()
             && self.cx.raft.is_leader()
@@ -250,7 +254,7 @@ impl<C: Clock> Batcher<C> {
     /// Whether the disks allow this node to take the next request of a publisher.
     pub(super) fn has_space_for_events(&self) -> bool {
         let Some(segment_bytes) = self.upkeep.segment_bytes else { return true };
-        // Other nodes only refuse the requests.
+        // A node that accepts no events only redirects publishers, which needs no space.
         let accepts_events = self.cx.raft.is_leader() && !self.cx.control.is_draining();
         // The entries that are on their way must fit into the segment that the log gets from the reserve.
         let pending_bytes = self.cx.log.unapplied_bytes().max(self.cx.log.unwritten_bytes());

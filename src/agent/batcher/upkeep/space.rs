@@ -37,7 +37,9 @@ pub(super) struct Needs {
 pub(super) struct Space {
     /// The last plan that the log writer has got.
     plan: Option<ReservePlan>,
+    /// When the same plan is sent again, so that the log writer retries an incomplete reserve.
     retry_ns: u64,
+    /// The archive may use the reserve until this time. Zero: it has no loan.
     loan_end_ns: u64,
     /// Why the reserve is not whole, as the log writer reported last.
     refusal: Option<DiskErrorKind>,
@@ -55,6 +57,7 @@ impl Space {
     /// The plan that the log writer should get now.
     pub fn update_plan(&mut self, needs: &Needs, now_ns: u64) -> Option<ReservePlan> {
         let archive_files = needs.archive_bytes.min(MERGED_BYTES).div_ceil(needs.segment_bytes);
+        // One file of the reserve is for the log, and the others are for the archive.
         let file_count = 1 + archive_files.min(ARCHIVE_FILES_MAX) as usize;
         let plan = match needs.has_rules {
             true => ReservePlan { file_count, borrower: self.choose_borrower(needs, now_ns) },
@@ -75,6 +78,7 @@ impl Space {
         } else if needs.is_archive_full {
             self.loan_end_ns = now_ns + LOAN_NS;
         }
+        // The log comes first, because it must store the newer rules before the archive can free space under them.
         let has_log_borrowed = self.plan.is_some_and(|plan| plan.borrower == Some(Borrower::Log));
         if needs.can_log_free_space && (needs.is_log_full || has_log_borrowed) {
             return Some(Borrower::Log);

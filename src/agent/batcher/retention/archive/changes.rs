@@ -19,7 +19,7 @@ use crate::entry::{
 /// The log before the entry with the next rules.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
-    /// The index of that entry.
+    /// The index that the entry with the next rules will get.
     pub index: LogIndex,
     pub log_start: Offset,
     pub next_offset: Offset,
@@ -31,6 +31,7 @@ pub(super) struct Keep<'a> {
     pub pattern: &'a str,
     /// Zero stops the rule.
     pub age_ns: u64,
+    /// The operator has confirmed with `--yes` that a shorter age may delete events.
     pub may_delete: bool,
 }
 
@@ -53,6 +54,7 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
         let age = if old_age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(old_age_ns) };
         return Err(format!("'{pattern}' is kept for {age}, so this deletes events; to do that, add --yes"));
     }
+    // A requested age must not look like the mark of a remnant.
     let own_age_ns = age_ns.max(REMNANT_NS + 1);
     let applied_age_ns = next.effective_age_ns(pattern);
     match find_rule(next, pattern) {
@@ -62,6 +64,7 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
         Err(at) => next.rules.insert(at, make_rule(next, pattern, own_age_ns, place)),
     }
     if count_own_rules(next) > KEEP_RULES_MAX {
+        // Beyond the limit, the new rule replaces the narrower rules that it makes redundant.
         take_over(next, pattern, own_age_ns);
     }
     drop_remnants(next, place.index);
@@ -119,7 +122,7 @@ fn take_over(rules: &mut ArchiveRules, pattern: &str, age_ns: u64) {
 
 /// This rule is about to delete the events that are older than `age_ns`. Leaves remnants for those that it shares with a longer rule.
 fn leave_intersections(rules: &mut ArchiveRules, deleting: &KeepRule, age_ns: u64) {
-    // Release 0.4 can't read such patterns.
+    // Rules without a history must stay readable for release 0.4, which doesn't know the patterns of intersections.
     if rules.history.is_none() {
         return;
     }
@@ -152,6 +155,7 @@ fn drop_remnants(next: &mut ArchiveRules, index: LogIndex) {
     // Uncovered remnants are removed first, so that the next loop leaves no events to one of them.
     for remnant in Vec::from_iter(uncovered.cloned()) {
         next.rules.retain(|rule| rule.pattern != remnant.pattern);
+        // The age 0 means that the remnant deletes all its events.
         leave_intersections(next, &remnant, 0);
         next.note_stop(remnant.pattern, index);
     }
@@ -181,7 +185,7 @@ pub(super) fn give_up(next: &mut ArchiveRules, lost: &[Span], place: Place) -> R
     check_limits(next, "lost spans; restore a backup, or shorten the rules to drop the oldest ones")
 }
 
-/// `aged` has, for each rule, the offset before which its events are too old. A rule loses no event that the log has.
+/// Moves the first offset of each rule to its offset in `aged`, before which events are too old, but never beyond the log's start.
 pub(super) fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
     assert_eq!(aged.len(), next.rules.len(), "the offsets are those of these rules");
     let mut deleting = Vec::new();

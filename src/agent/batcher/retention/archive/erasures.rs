@@ -17,7 +17,7 @@ use crate::protocol::archive::ArchiveReport;
 #[derive(Clone, Copy)]
 pub(super) struct Member<'a> {
     pub node: NodeId,
-    /// `None`: the leader has no recent one.
+    /// `None`: the leader has no recent report of this member.
     pub report: Option<&'a ArchiveReport>,
 }
 
@@ -32,10 +32,11 @@ impl Member<'_> {
 pub(super) enum Obstacle {
     /// The rules can't store the index of a record that goes.
     NoHistory,
+    /// The leader has no recent report of this member.
     Silent(NodeId),
-    /// Its log still has events from before the oldest erasure.
+    /// The member's log files still have events from before the oldest erasure.
     InLog(NodeId),
-    /// It has not checked its archive yet, or would forget that in a restart.
+    /// The member has not checked its archive yet, or would forget the check in a restart.
     InArchive(NodeId),
 }
 
@@ -72,13 +73,15 @@ pub(super) fn drop_obsolete(
     let is_obsolete = |erasure: &&Erasure| {
         erasure.before <= first_stored && members.iter().all(|member| member.is_clean_of(erasure))
     };
+    // The newest records always stay, so that users can ask whether the last copy is gone.
     let older = &rules.erasures[..rules.erasures.len().saturating_sub(limits.recent)];
     // `before` and `since` rise from record to record, so the obsolete ones come first.
     let count = older.iter().take_while(is_obsolete).count();
     rules.erasures.drain(..count);
 }
 
-/// `rules` are the newest ones of the log, without the obsolete records. After an error, they are unchanged.
+/// Adds the record, which replaces an older one with the same selector. The caller must drop the obsolete records first. After an error,
+/// `rules` are unchanged.
 pub(super) fn add(
     rules: &mut ArchiveRules,
     erasure: Erasure,
@@ -106,9 +109,10 @@ fn forget_oldest(
 ) -> Result<(), Obstacle> {
     let history = rules.history.as_mut().ok_or(Obstacle::NoHistory)?;
     let oldest = rules.erasures[0];
-    // After a restart, a member is clean of fewer erasures than it has reported, and must not refuse its own files.
+    // In a restart, a member can forget that it is clean of its last `lag` erasures. So it must be that far ahead of the oldest record, or
+    // it would then refuse its own files.
     let needed_index = rules.erasures[limits.lag].since;
-    // That lag has a limit only under rules with a history. Until a record has gone, earlier rules may have had none.
+    // `lag` is a limit only under rules with a history. So before the first record goes, each member must use the newest rules.
     let needed_rules = if history.forgotten == LogIndex::ZERO { rules.index } else { LogIndex::ZERO };
     for Member { node, report } in members.iter().copied() {
         let report = report.ok_or(Obstacle::Silent(node))?;

@@ -55,7 +55,8 @@ pub(in super::super) struct ArchiveTracker {
     rules: Arc<ArchiveRules>,
     /// The last report of this node's reader.
     own: Option<ArchiveReport>,
-    /// With that report: for each rule, the offset before which its events are too old.
+    /// For each committed rule, the offset before which its events are too old. It is empty until the reader has reported under these
+    /// rules.
     aged: Vec<Offset>,
     /// How often the log needs an entry, or the rules a change, so that events age.
     step_ns: Option<u64>,
@@ -103,8 +104,8 @@ impl<C: Clock> Batcher<C> {
         self.retention.log_start().offset
     }
 
-    /// Call this when a configuration is committed, before the other agents learn of that. `written_unix_ns` is the time of its
-    /// entry; `None`: it is from a checkpoint.
+    /// Publishes the committed rules to the other agents. Call this before they learn of the commit. `written_unix_ns` is the time of the
+    /// configuration's entry, or `None` for a checkpoint.
     pub(in super::super) fn follow_archive_rules(&mut self, written_unix_ns: Option<u64>) {
         let rules = self.members.configurations().committed().archive;
         if rules != self.archiving.rules {
@@ -131,7 +132,7 @@ impl<C: Clock> Batcher<C> {
         counters.first_offset.set(if rules.rules.is_empty() { 0 } else { rules.first_offset().0 });
         let log = &self.cx.log;
         let raft = &self.cx.raft;
-        // A leader's first entry follows all that earlier ones have committed.
+        // An applied entry of the current term proves that this node has all that earlier leaders have committed.
         let is_caught_up = raft.leader().is_some()
             && log.applied() == log.last()
             && log.readable().index == log.last().index
@@ -149,6 +150,7 @@ impl<C: Clock> Batcher<C> {
             match event {
                 ArchiveEvent::Report { report, aged, failure, has_just_failed } => {
                     self.note_own_report(report, aged, failure);
+                    // This can change the reserve of disk space, append a no-op, or request a transfer of leadership.
                     self.keep_up_archive(failure, has_just_failed);
                 }
                 ArchiveEvent::WantedList(end) => self.want_list(end),
@@ -160,6 +162,7 @@ impl<C: Clock> Batcher<C> {
                 ArchiveEvent::Answer(ArchiveAsker::Peer(peer, first), answer) => {
                     let piece = match answer {
                         Ok(ArchiveAnswer::Events { piece }) => piece,
+                        // An empty piece tells the peer that this node can't send the events.
                         _ => Piece { span: Span::new(first, first), boundary: NEVER, ..Piece::default() },
                     };
                     self.send_report(peer, Report::ArchivePiece(Box::new(piece)));
@@ -205,7 +208,7 @@ impl<C: Clock> Batcher<C> {
         self.retention.check_soon();
     }
 
-    /// Takes a message of a peer about the archive. Returns any other one.
+    /// Passes a peer's piece or request to the reader. Returns any other report to the caller.
     pub(in super::super) fn receive_for_archive(&mut self, from: NodeId, report: Report) -> Option<Report> {
         // If the ring is full, the sender repeats its request.
         let _ = self.cx.rings.archive.sender.push(match report {
@@ -222,7 +225,7 @@ impl<C: Clock> Batcher<C> {
         None
     }
 
-    /// What a member has now, unless it has restarted since, is silent, or doesn't know each rule.
+    /// The last report of a member. `None` if the member has restarted since, is silent, or has reported under rules that don't fit.
     pub(in super::super) fn report_of(&self, node: NodeId) -> Option<&ArchiveReport> {
         let report = if node == self.cx.settings.node_id {
             self.archiving.own.as_ref()?
@@ -232,7 +235,7 @@ impl<C: Clock> Batcher<C> {
             let is_current = peer.link?.start == *start && self.cx.now_ns < received_ns + REPORT_AGE_NS_MAX;
             is_current.then_some(&**report)?
         };
-        // A report under later rules has no gap where they have removed events.
+        // Both later and earlier rules can hide a gap: later rules may have removed the events, and earlier ones may not have kept them.
         let rules = &self.members.configurations().newest().archive;
         (report.rules_index <= rules.index && rules.incomplete_from(report.rules_index) == NEVER)
             .then_some(report)
@@ -353,7 +356,7 @@ impl<C: Clock> Batcher<C> {
         if is_ageing_due {
             changes::age(&mut next, &self.archiving.aged, place);
         }
-        // Without space for their remnants, events stay longer.
+        // If the new remnants exceed the limits of the rules, nothing is appended, and the old events stay longer.
         let configuration = next.is_within_limits().then(|| self.with_rules(next, place)).flatten();
         let is_appended = configuration.is_some_and(|next| self.propose_configuration(&next).is_ok());
         if is_appended {

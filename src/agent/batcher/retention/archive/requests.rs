@@ -92,6 +92,7 @@ impl<C: Clock> Batcher<C> {
             ArchiveQuestion::Consumers { topic, after } => {
                 return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
             }
+            // No rule keeps an event of this span, so the reader needn't look.
             ArchiveQuestion::Topics { span, .. } if self.archiving.rules.first_offset() >= span.next => {
                 Handled::Answer(ArchiveAnswer::Topics { next_offset: span.next, rows: Vec::new() })
             }
@@ -128,6 +129,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
+    /// Finds the first offset from which a reader with this filter misses nothing. If `unix_ns` isn't zero, the reader searches that time.
     fn handle_start_question(&self, filter: Option<&str>, unix_ns: u64) -> Handled {
         let log_start = self.retention.log_start().offset;
         let first = filter.map_or(NEVER, |filter| self.archiving.rules.find_start(filter, Offset::ZERO));
@@ -139,6 +141,8 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
+    /// Finds a step of the wall clock that affects a read from this time. The producers' table records such steps. Only events from before
+    /// that record need a search in the files.
     fn handle_clock_step_question(&self, unix_ns: u64) -> Handled {
         let first_stored = self.archiving.rules.first_offset().min(self.retention.log_start().offset);
         let future_ns = self.publishing.clock().unix_ns().saturating_add(CLOCK_ERROR_NS_MAX);
@@ -154,13 +158,17 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
+    /// Finds the first stored event for this filter from `offset` on, or from `unix_ns` if that isn't zero. The answer also says which
+    /// missing events the client would skip.
     fn handle_stored_question(&self, filter: Option<&str>, offset: Offset, unix_ns: u64) -> Handled {
         let rules = &self.archiving.rules;
         let log_start = self.retention.log_start().offset;
         let offset = offset.max(Offset(1));
         let in_log = offset.max(log_start);
+        // A reader of all topics never skips missing events.
         let can_pass = filter.is_some_and(|filter| !matches!(filter, "" | "*"));
         let answer = match filter.filter(|filter| rules.keeps_any_from(filter) < log_start) {
+            // The archive keeps nothing for this filter before the log's start, so only the log counts.
             None => StoredAnswer {
                 stored: Stored { first: in_log, ..Stored::default() },
                 can_pass,
@@ -197,7 +205,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// The largest retention of the voters. Until each one has sent its settings, none are in force, so this includes the own ones.
+    /// The largest retention settings of this node and the voters. Until all voters have sent theirs, these are only this node's settings.
     pub(super) fn cluster_retention(&self) -> RetentionSettings {
         let voters = self.voters_retention().into_iter().flatten();
         voters.fold(self.cx.settings.retention, |all, (_, one)| all.max(one))
@@ -251,9 +259,11 @@ impl<C: Clock> Batcher<C> {
             },
             Err(outcome) => Err(outcome),
         };
+        // The rules are part of the configuration, so this call appends them, and replies after the commit.
         self.change_members(reply_to, "the rules of the archive", next);
     }
 
+    /// Returns a changed copy of the newest rules. This changes no state.
     fn apply_change(
         &self,
         change: ArchiveChange<'_>,
@@ -268,6 +278,7 @@ impl<C: Clock> Batcher<C> {
             ArchiveChange::Erase { topic_crc, selector: [low, high] } => {
                 let selector = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
                 let erasure = Erasure { topic_crc, selector, before: place.next_offset, since: place.index };
+                // A client of release 0.4 doesn't check whether snapshots of the tables have a copy. The history records such erasures.
                 if let Some(history) = next.history.as_mut().filter(|_| features & FEATURE_STORED == 0) {
                     history.unchecked = place.index;
                 }
@@ -290,6 +301,7 @@ impl<C: Clock> Batcher<C> {
         place: changes::Place,
     ) -> Result<ArchiveRules, Refusal<RequestErrorCode>> {
         if self.needs_history() {
+            // `age_archive` appends rules with a history, so a retry can succeed.
             let text = "the leader upgrades the rules of the archive".to_owned();
             return Err(Refusal { code: RequestErrorCode::NotReady, text });
         }

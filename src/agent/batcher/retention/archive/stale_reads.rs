@@ -23,7 +23,7 @@ pub(super) struct StaleReads {
     /// The node has had neither a leader nor a reader since its start.
     is_starting: bool,
     last_erasure: LogIndex,
-    /// No warning has followed that erasure yet.
+    /// An erasure has arrived late, and no warning has followed yet.
     has_late_erasure: bool,
     next_warning_ns: u64,
 }
