@@ -134,6 +134,7 @@ impl<S: Service> StateMachine for Adapter<S> {
             attributes: event.attributes,
         };
         let mut outputs = Outputs::of_service(&self.name, &event, next_output);
+        // `check` returns the first error of `Outputs::send`, which the program may have ignored.
         let applied = self.service.apply(event, &mut outputs).and_then(|()| Ok(outputs.check()?));
         if let Err(error) = applied {
             outputs = Outputs::of_service(&self.name, &event, next_output);

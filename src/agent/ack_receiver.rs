@@ -15,6 +15,7 @@ use crate::metrics::{Counter, Counters};
 use crate::protocol::frame::RefuseCode;
 use crate::protocol::peer::{PeerFrame, PeerHelloReply, decode_peer_frame};
 
+/// The bytes that one turn reads. With `FRAMES_LIMIT`, this keeps a fast peer from delaying the thread's other agents.
 const READ_BUDGET: usize = 1 << 20;
 const INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 512 << 10, limit_bytes: FRAME_BYTES_MAX };
 const FRAMES_LIMIT: usize = 64;
@@ -84,7 +85,9 @@ impl<N: Net> AckReceiver<N> {
         while let Some(new) = self.rings.from_conductor.pop() {
             work += 1;
             match new {
+                // If the new stream can't be registered, `replace` sets `is_lost`, and `do_work` reports the loss.
                 Some(new) => drop(self.stream.replace(new)),
+                // The conductor closes the stream, because the peer or its CA was removed.
                 None => self.stream.lose(),
             }
         }
@@ -142,6 +145,7 @@ impl<N: Net> AckReceiver<N> {
                 PeerFrame::Checkpoint { chunk, bytes, .. } => {
                     PeerMessageBody::Checkpoint { chunk, bytes: bytes.to_vec() }
                 }
+                // The peer checks this node's start after this node has accepted its dial. So this refusal can follow the handshake.
                 PeerFrame::HelloReply(PeerHelloReply::Refuse { code: RefuseCode::RolledBack, .. }) => {
                     PeerMessageBody::RolledBack
                 }

@@ -63,16 +63,21 @@ const STARTS_SKIPPED: u64 = 1 << 32;
 /// Rebuilds the batcher's state. Recovery passes every entry once, in order.
 struct Rebuild {
     producers: Producers,
+    /// The committed configuration and all later configurations. `None` until recovery has passed the first.
     configurations: Option<InForce<Configuration>>,
     /// The entry of the committed configuration. The first one counts as committed.
     configuration_entry: Option<Entry>,
+    /// The latest start of the log that a committed trim entry names.
     log_start: LogStart,
+    /// The last entry that was applied.
     applied: LogPosition,
+    /// The entries after the commit hint, which are not applied.
     suffix: Vec<Entry>,
     chains: RecentChains,
     write_times: WriteTimes,
     /// The last entry that the checkpoint covers, if the log does not reach it yet.
     ahead: Option<LogPosition>,
+    /// The first error. A visitor can't return errors, so `boot_with` reports this error after recovery.
     failure: Option<String>,
 }
 
@@ -120,8 +125,8 @@ impl Rebuild {
 }
 
 impl RecoveryVisitor for Rebuild {
-    /// The state is the checkpoint's. The entries that follow come after it, or are older if the checkpoint is ahead
-    /// of the log.
+    /// Loads the producers and the configuration from a checkpoint. Recovery then passes the entries after the checkpoint. If the log
+    /// doesn't reach the checkpoint yet, recovery passes the log's older entries instead.
     fn checkpoint(&mut self, stored: &StoredCheckpoint) {
         let checkpoint = &stored.checkpoint;
         let configuration = match checkpoint.configuration() {
@@ -164,6 +169,7 @@ impl RecoveryVisitor for Rebuild {
             return;
         }
         let header = entry.header();
+        // The checkpoint already contains the effects of such an entry, so applying the entry would repeat them.
         let is_in_state = self.ahead.is_some_and(|ahead| header.index <= ahead.index);
         if header.kind == EntryKind::Configuration && !is_in_state {
             self.configuration_entry(entry, commit_hint);
@@ -178,6 +184,7 @@ impl RecoveryVisitor for Rebuild {
         if !is_in_state && let Err(error) = self.producers.apply(entry) {
             self.fail(format!("the entry at {}: {error}", header.id()));
         }
+        // Only a trim entry names a log start. For other kinds, `trim` returns an error.
         if let Ok(log_start) = entry.trim() {
             self.log_start = self.log_start.max(log_start);
         }
@@ -251,10 +258,12 @@ pub fn boot_with<D: Disk + Clone>(
         ));
     }
 
+    // A rolled-back node doesn't know which entries it has lost, so its discarded tail has no known index.
     let of_rollback = recovered.hard_state.rolled_back.then(|| unknown_tail(recovered.hard_state.term));
     let discarded_tail = recovered.unconfirmed_tail.or(of_rollback).filter(|_| accept_loss);
     let mut stored = hard_state_for_start(&recovered, durability, boot_id.as_deref(), mount, accept_loss);
     stored.start = next_start(&recovered.hard_state, nonce, accept_loss);
+    // No peer has accepted a new start id yet.
     stored.start_seen &= stored.start == recovered.hard_state.start;
     if stored != recovered.hard_state {
         store.write_hard_state(&stored)?;
@@ -344,6 +353,8 @@ fn hard_state_for_start(
     stored
 }
 
+/// Whether entries that were only in the page cache may be lost. The record of the log's end in `/dev/shm` decides (`has_cache`). Without
+/// that record, the boot id and the mount decide.
 fn may_have_lost_cache(recovered: &Recovered, boot_id: Option<&str>, mount: u64) -> bool {
     let before = &recovered.hard_state;
     if let Some(has_cache) = recovered.has_cache {

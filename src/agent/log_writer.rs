@@ -36,7 +36,7 @@ const WAITING_COMMANDS_MAX: usize = 16 * COMMANDS_LIMIT;
 const URGENT_PIECES_MAX: usize = 16;
 /// Bytes after which a write takes no more commands.
 const BYTES_LIMIT: usize = 4 << 20;
-/// Idle work starts after this long without a command. At 1,000 events/s, the timer then wakes the thread for few of them.
+/// Idle work starts after this long without a command. At 1,000 events/s, the next command usually comes before this timer.
 const IDLE_AFTER_NS: u64 = 5 * NS_PER_MS;
 /// After a vote or a new term, another one may follow soon. Idle work would delay it by several flushes.
 const IDLE_AFTER_VOTE_NS: u64 = 1_000 * NS_PER_MS;
@@ -130,20 +130,25 @@ pub struct LogWriter<D: Disk, C> {
     waiting: VecDeque<LogCommand>,
     /// The next retry while the log cannot grow.
     retry_at_ns: Option<u64>,
+    /// When `idle` runs next. `None`: there is no idle work until the next command.
     next_idle_ns: Option<u64>,
+    /// In a `memory` cluster: the earliest time of the next flush.
     next_flush_ns: u64,
     /// When the next piece of a large checkpoint may be written.
     next_piece_ns: u64,
+    /// Disk space is short, so the requested checkpoint is written without pauses.
     is_checkpoint_urgent: bool,
+    /// The batcher was notified that the requested checkpoint lacks disk space.
     has_reported_checkpoint_refusal: bool,
     /// The number of finished disk operations at the last turn.
     finished_steps: u64,
-    /// The last time at which that number had changed, or no sync was in progress.
+    /// The last time at which `finished_steps` had changed, or no sync was in progress.
     sync_progress_ns: u64,
     /// A write of the thread `node` has left the background work to the next turn.
     is_background_due: bool,
     /// A bit for each of the last 32 writes, set if that write was slow.
     slow_writes: u32,
+    /// An error that can't be retried has ended all writes and reports.
     failed: bool,
 }
 
@@ -203,6 +208,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         let generation = store.generation();
         let flushed = store.flushed_index();
         if durability == Durability::Memory {
+            // The syncs travel with the catalog changes. The reader passes them on to the thread `sync` (rule 7).
             store.leave_syncs_to_reader();
         }
         Self {
@@ -319,6 +325,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         if self.retry_at_ns.is_some_and(|at_ns| now_ns < at_ns) {
             return Ok(work);
         }
+        // The store takes the result of a sync that the thread `sync` has finished.
         if let Some(took) = self.store.continue_syncs()? {
             self.count_flush(took.as_nanos() as u64);
         }
@@ -372,7 +379,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             }
         }
         if self.store.is_syncing() {
-            // The reader does not notify this agent.
+            // Nothing wakes this agent when the sync ends, so it checks again soon.
             self.next_idle_ns = Some(now_ns + PREPARE_EVERY_NS);
         }
         self.send_catalog();
@@ -399,7 +406,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             self.unsent_refusal = Some(LogEvent::Refusal(Some(kind)));
         }
         self.retry_at_ns = Some(now_ns + REFUSAL_RETRY_NS);
-        // Entries may be staged already, and no other command may follow.
+        // The store may have entries that are not written yet. If no further command comes, idle work must write them.
         self.next_idle_ns = Some(now_ns);
     }
 
@@ -440,7 +447,8 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         Ok(Taken { commands, hard_state })
     }
 
-    /// The command that has waited for a file, unless it would take the space that the archive has borrowed.
+    /// Takes the held command for a retry. If the batcher has lent the reserve, this first deletes the reserve's files. While the archive
+    /// is the borrower, the command stays held, because it would take the freed space.
     fn take_held(&mut self, now_ns: u64) -> Result<Option<LogCommand>, LogError> {
         let Some(borrower) = self.held.as_ref().and_then(|_| self.control.borrower()) else {
             return Ok(self.held.take());
@@ -479,12 +487,13 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         Ok(())
     }
 
+    /// Counts appended bytes, also in the store, which doesn't fill the next segment with zeros while the log grows fast.
     fn count_bytes(&mut self, bytes: usize, now_ns: u64) {
         self.counters.bytes_written.add(bytes as u64);
         self.store.note_growth(bytes as u64, self.are_writes_quick(), now_ns);
     }
 
-    /// Returns the appended bytes. Holds the command when the system refuses a file.
+    /// Passes a command to the store, and returns the appended bytes. Holds the command when the system refuses a file.
     fn carry_out(&mut self, command: LogCommand, now_ns: u64) -> Result<usize, LogError> {
         let (done, bytes) = match &command {
             LogCommand::Append(entry) => (self.store.append(entry.clone()), entry.len_bytes()),
@@ -553,15 +562,16 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         Ok(())
     }
 
+    /// In a `memory` cluster, starts writing the page cache to the disk. Otherwise the next sync would write a whole segment at once.
     fn begin_writeback(&mut self) -> Result<(), LogError> {
         let is_needed = self.durability == Durability::Memory && !self.store.is_syncing();
         if is_needed { self.store.begin_writeback() } else { Ok(()) }
     }
 
-    /// Follows a write, because under load the log is never idle.
+    /// Does a small step of sealing, checkpointing, preparing or purging. This follows a write, because a log under load is never idle.
     fn do_background_work(&mut self) -> Result<(), LogError> {
-        // A checkpoint takes a few steps for each segment, and frees files for the next one. Deleting files must not wait for
-        // it: under load there may always be another step.
+        // A checkpoint comes before the preparation of the next segment, because it frees files for that segment. Deleting files must not
+        // wait for the checkpoint: under load there may always be another step.
         let stepped = !self.store.is_syncing() && (self.store.seal_step()? || self.checkpoint_step()?);
         self.begin_writeback()?;
         if self.store.has_removed_files() {
@@ -593,6 +603,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         Ok(())
     }
 
+    /// Updates `sync_progress_ns`. Returns whether commands must wait, because a sync has made no progress for `SYNC_LIMIT_NS`.
     fn waits_for_sync(&mut self, now_ns: u64) -> bool {
         let steps = self.store.disk_progress().finished_steps();
         if !self.store.is_syncing() || steps != self.finished_steps {
@@ -606,13 +617,13 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
         self.store.is_syncing() && now_ns.saturating_sub(self.sync_progress_ns) >= SYNC_LIMIT_NS
     }
 
-    /// Does one step of a requested checkpoint, if there is one.
+    /// Continues a requested checkpoint. Returns whether it has done a step.
     fn checkpoint_step(&mut self) -> Result<bool, LogError> {
         if !self.store.has_checkpoint_work() {
             return Ok(false);
         }
         let now_ns = self.clock.now_ns();
-        // No entry is written while a command is held.
+        // While a command is held, no entry can be written, so writing the whole checkpoint delays no entry.
         let pieces_max = match (&self.held, self.is_checkpoint_urgent) {
             (Some(_), _) => usize::MAX,
             (None, true) => URGENT_PIECES_MAX,
@@ -621,6 +632,7 @@ impl<D: Disk, C: Clock> LogWriter<D, C> {
             }
             (None, false) => 1,
         };
+        // This loop writes only pieces. The step after the loop can finish the checkpoint, and then returns true.
         for _ in 1..pieces_max {
             if !self.store.is_writing_image() {
                 break;

@@ -94,6 +94,7 @@ impl<N: Net> PeerSender<N> {
         let mut work = 0;
         while let Some(new) = self.rings.from_conductor.pop() {
             work += 1;
+            // With `None`, the conductor closes the stream.
             let Some(mut new) = new else {
                 self.lose_stream();
                 continue;
@@ -162,6 +163,7 @@ impl<N: Net> PeerSender<N> {
         }
     }
 
+    /// Notifies the batcher of the stream's state, and the conductor of a lost stream. If a ring is full, a later turn retries.
     fn report(&mut self) -> usize {
         let mut work = 0;
         if let Some(state) = self.unreported.take() {

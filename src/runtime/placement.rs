@@ -100,6 +100,7 @@ impl ThreadSettings {
         let mut threads: Vec<ThreadPlan> = if self.resolved_mode(peers.len()) == ThreadingMode::Dedicated {
             roles.map(alone).collect()
         } else {
+            // The two agents that wait for the disk always have their own threads. The conductor has its own thread only with TLS.
             let apart = &[LogWriter, Reader, Conductor][..2 + usize::from(is_secure)];
             let roles = roles.filter(|role| !apart.contains(role)).collect();
             let node = ThreadPlan { roles, ..ThreadPlan::unpinned(NODE) };
@@ -108,6 +109,7 @@ impl ThreadSettings {
 
         for (place, thread) in threads.iter_mut().enumerate() {
             thread.idle = match thread.roles[..] {
+                // No new event passes these agents, so spinning would gain nothing.
                 [Conductor | Reader] => IdleStrategy::Park,
                 [LogWriter] => self.idle_on_own_core(place),
                 _ => self.idle,

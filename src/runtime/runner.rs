@@ -49,6 +49,7 @@ struct AgentSlot {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     All,
+    /// The agents that had work when they last ran.
     Busy,
     OnlyInput,
 }
@@ -59,6 +60,7 @@ pub(super) struct Runner {
     poll: Poller,
     wake: WakeHandle,
     idle: IdleState,
+    /// An agent has a network. Otherwise the thread needs its poll only to sleep.
     has_sockets: bool,
     control: Control,
     /// When the last pass began.
@@ -69,7 +71,8 @@ pub(super) struct Runner {
     has_skipped_poll: bool,
 }
 
-/// Asked after each pass whether to end the run. It gets whether the thread had waited for work before this turn.
+/// Decides after each pass whether to end the run, for example so that `node` can write entries (`shared.rs`). Its argument says whether
+/// the thread had waited for work before this turn.
 type EndCheck<'a> = &'a mut dyn FnMut(bool) -> bool;
 
 impl Runner {
@@ -141,6 +144,7 @@ impl Runner {
                 readiness.clear();
                 has_any_worked |= *has_worked;
                 if !*has_worked {
+                    // Nothing notifies a stalled agent when the full ring has space, so all agents are due again at once.
                     let due_ns = if agent.is_stalled() { Some(0) } else { agent.next_deadline_ns() };
                     self.all_due_ns = self.all_due_ns.min(due_ns.unwrap_or(u64::MAX));
                 }
@@ -202,7 +206,8 @@ struct Run<'a> {
 impl Run<'_> {
     fn step(&mut self) -> io::Result<()> {
         self.turn(Pass::Busy);
-        // The caller's write should not wait for a poll. But if each turn ends the run, the other sockets must get their turn too.
+        // The caller ends a run to write entries, and that write should not wait for a poll. But the poll is never skipped twice in a row,
+        // or no socket would be read while each turn ends the run.
         self.runner.has_skipped_poll = self.has_ended && !self.runner.has_skipped_poll;
         if self.has_ended {
             return if self.runner.has_skipped_poll { Ok(()) } else { self.runner.poll_sockets() };
@@ -210,12 +215,13 @@ impl Run<'_> {
         match self.runner.idle.next_step(self.runner.now_ns) {
             Step::Again => std::hint::spin_loop(),
             Step::Yield => std::thread::yield_now(),
+            // `sleep` calls `look` and then `wait` below. It returns `None` if `look` has found work.
             Step::Sleep => return sleep(self).unwrap_or_else(|| self.runner.poll_sockets()),
         }
         self.runner.poll_sockets()
     }
 
-    /// Returns whether an agent had work.
+    /// Runs the pass `first`, and further passes while agents notify each other. Returns whether an agent had work.
     fn turn(&mut self, first: Pass) -> bool {
         let runner = &mut *self.runner;
         runner.now_ns = OsClock.now_ns();

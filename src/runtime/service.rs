@@ -38,6 +38,7 @@ const STACK_BYTES: usize = 8 << 20;
 pub struct ServiceThread {
     plan: ServicePlan,
     marker: PathBuf,
+    /// The latest thread of this service. The next start, or `wait_for_end`, takes it.
     thread: Arc<Mutex<Option<Started>>>,
 }
 
@@ -73,6 +74,7 @@ impl ServiceThread {
         let parker = Parker::new();
         let unparker = parker.unparker().clone();
         let for_end = parker.unparker().clone();
+        // For the tables, this holds the closure that starts their thread. The first wake-up runs that closure.
         let begin = Arc::<Mutex<Option<Box<dyn FnOnce() + Send>>>>::default();
         let at_first_wake = Arc::clone(&begin);
         let wake = WakeHandle::new(move || {
@@ -88,7 +90,7 @@ impl ServiceThread {
         let first_wake = wake.clone();
         let own_control = control.clone();
         let run = move || {
-            // A pinned thread may have started this one.
+            // This thread may have inherited the core of a pinned thread. If the move fails, only speed suffers.
             let _ = cores.map(|cores| sched_setaffinity(None, &cores));
             // The earlier thread must end first: the old and the new state machine may share data of the program.
             if let Some(Started { thread, unparker }) = earlier {
@@ -121,6 +123,7 @@ impl ServiceThread {
                         .fail(Fatal::Unknown(format!("cannot start the thread of the tables: {error}"))),
                     None => {}
                 }));
+            // A handle runs its closure only for a sleeper, so the thread that doesn't exist yet must count as asleep.
             first_wake.announce_sleep();
         }
         Ok(AgentEnds { name: self.plan.name.clone(), of_batcher, of_reader })

@@ -29,7 +29,9 @@ type Shared<D> = Arc<Takeover<Runner, LogWriter<D, OsClock>>>;
 /// When `node` may write.
 #[derive(Clone, Copy)]
 struct InlinePolicy {
+    /// `node` may write although it had no pause before this turn.
     when_busy: bool,
+    /// `node` may write if it had waited for work before this turn.
     when_idle: bool,
     bytes_max: usize,
 }
@@ -40,8 +42,9 @@ impl InlinePolicy {
         let writer_parks = writer == IdleStrategy::Park;
         let spins_alone = node != IdleStrategy::Park && writer_parks;
         Self {
-            // During a flush, a busy thread gains more from its other work.
+            // With `disk`, a write includes a flush. A busy thread gains more from doing its other work meanwhile.
             when_busy: is_memory,
+            // A spinning `log-writer` needs no wake-up, so a flush on `node` would save nothing.
             when_idle: is_memory || writer_parks,
             bytes_max: if spins_alone { SPINNING_INLINE_BYTES_MAX } else { INLINE_BYTES_MAX },
         }
@@ -81,6 +84,7 @@ fn run_node<D: Disk>(shared: &Shared<D>, commands: &WakeHandle, policy: InlinePo
         }
         has_commands && may_write
     };
+    // `Some(true)`: commands wait for the log writer. `Some(false)`: the node stops. `None`: the other thread has panicked.
     while shared.with_agents(|runner| runner.run_until(&mut wants_to_write)) == Some(true) {
         let now_ns = OsClock.now_ns();
         shared.write_or_wake(
@@ -91,6 +95,7 @@ fn run_node<D: Disk>(shared: &Shared<D>, commands: &WakeHandle, policy: InlinePo
     }
 }
 
+/// The agent of the thread `log-writer`. It keeps copies of the writer's deadline and stall flag, because `node` may hold the writer.
 struct WriterThread<D: Disk> {
     shared: Shared<D>,
     takeovers: Counter,

@@ -10,7 +10,7 @@ use crate::base::net::Readiness;
 use crate::log::SyncTask;
 use crate::metrics::Counter;
 
-/// Only one sync is in progress. The others in the ring are those that the log writer has done itself.
+/// The capacity of the ring. The log has only one sync in progress, but the ring can still hold syncs that the log writer has run itself.
 const TASKS_MAX: usize = 64;
 
 struct Syncer {

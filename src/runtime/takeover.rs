@@ -74,11 +74,13 @@ impl<A, W> Takeover<A, W> {
             && can_write(&watched.writer)
         {
             watched.wanted_until_ns = now_ns.saturating_add(self.watch_ns);
+            // Without the timer, nobody would notice a hanging write. Then `log-writer` is woken to write, and starts its timer.
             if watched.is_watched {
                 self.writing_since_ns.store(now_ns, Ordering::Relaxed);
                 let has_left_work = write(&mut watched.writer);
                 drop(watched);
                 self.writing_since_ns.store(NOT_WRITING, Ordering::Relaxed);
+                // After a takeover, `log-writer` may sleep with the agents. It must wake up to release them.
                 self.wake_agents.notify();
                 if !has_left_work {
                     return;
@@ -101,6 +103,7 @@ impl<A, W> Takeover<A, W> {
             run_writer(&mut watched.writer);
             return watched.is_watched.then_some(now_ns + WATCH_EVERY_NS);
         }
+        // `node` holds the writer. If it is not writing, `NOT_WRITING` makes this difference zero.
         if now_ns.saturating_sub(self.writing_since_ns.load(Ordering::Relaxed)) >= TAKE_OVER_AFTER_NS
             && let Ok(mut agents) = self.agents.try_lock()
         {

@@ -119,6 +119,7 @@ struct AgentPlace {
     wake: WakeHandle,
 }
 
+/// The threads before their start, and the agents that were added to them.
 struct Plan {
     threads: Vec<PendingThread>,
     /// Only in `shared` mode, where `node` decides which thread takes the commands for the log writer.
@@ -131,6 +132,7 @@ struct Plan {
 
 impl Plan {
     fn new(threads: Vec<ThreadPlan>, Threads { control, other_cores, .. }: &Threads) -> io::Result<Self> {
+        // This handle only records a notification, and wakes nobody. `node` checks it after each pass.
         let commands = (threads[0].name == NODE).then(|| WakeHandle::new(|| ()));
         let mut plan =
             Self { threads: Vec::new(), commands, node: None, place: BTreeMap::new(), wakes: Vec::new() };
@@ -170,11 +172,13 @@ impl Plan {
         self.runner(role).add_agent(Box::new(agent), wake);
     }
 
-    /// Must be the last agent that is added.
+    /// Adds the log writer, which must be the last agent. In `shared` mode this removes `node` from `threads`, so the indexes in `place`
+    /// become invalid.
     fn add_log_writer<D: Disk + 'static>(&mut self, writer: LogWriter<D, OsClock>, counters: &Counters) {
         let Some(commands) = self.commands.take() else {
             return self.add_agent(AgentRole::LogWriter, writer);
         };
+        // `plan_threads` puts `node` first and `log-writer` second.
         let PendingThread { thread, runner } = self.threads.remove(0);
         let PendingThread { thread: writer_thread, runner: log_writer } = &mut self.threads[0];
         let wake = self.place[&AgentRole::LogWriter].wake.clone();
@@ -310,6 +314,7 @@ impl Threads {
         let threads = self.clone();
         let thread = std::thread::Builder::new().name(plan.name.clone()).spawn(move || {
             threads.place(&plan);
+            // While this block exists, the C library can't shrink the prepared heap.
             let _heap = (plan.idle != IdleStrategy::Park).then(|| reserve_heap(&plan.roles));
             body();
             // When one thread ends, all must end. Wakes the sleeping ones.
@@ -484,6 +489,7 @@ fn place_agents<D: Disk + Clone + 'static>(
     let mut store = parts.store;
     let durability = parts.durability;
     let mut limits = ListLimits::default();
+    // The reader and the thread `sync` may share a core with a spinning thread, so both work in short steps.
     if threads.settings.idle != IdleStrategy::Park {
         limits = limits.with_short_steps();
         store.slice_writeback();

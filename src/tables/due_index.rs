@@ -37,7 +37,7 @@ impl Expiry {
 pub(super) struct DueRow {
     pub table: Bytes,
     pub key: Key,
-    /// As in [`RowDue`].
+    /// The encoded event that a timer publishes, without its body, which is the row's value. `None`: the row only expires.
     pub event: Option<Bytes>,
 }
 
@@ -95,7 +95,7 @@ impl<'a> Found<'a> {
 #[derive(Clone, Default)]
 pub(super) struct DueIndex {
     by_offset: Map<u64, RowTime>,
-    /// For each clock.
+    /// The rows in the order of their due times. The index is a `DueClock`.
     by_time: [Map<DuePlace, DueRow>; 2],
 }
 
@@ -114,6 +114,7 @@ impl DueIndex {
     /// Removes the due time of the row with this offset. Returns the bytes that this frees of `tables.bytes_max`.
     #[inline]
     pub fn remove(&mut self, offset: u64) -> u64 {
+        // `get` comes first, because `remove` copies shared nodes even if the key is absent.
         if self.len() == 0 || self.by_offset.get(&offset).is_none() {
             return 0;
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::base::prefetch::{prefetch, prefetch_shared};
 
+/// A node with more entries or children is split.
 const ENTRIES_MAX: usize = 32;
 
 #[derive(Clone)]
@@ -26,7 +27,8 @@ enum Node<K, V> {
     Branch(Children<K, V>),
 }
 
-/// Each child has a key that is above all keys of the children before it, and above none of its own. Searches ignore the first key.
+/// A subtree. `key` is greater than all keys in earlier children, and at most the lowest key in this child. Searches ignore the `key` of
+/// the first child.
 #[derive(Clone)]
 struct Child<K, V> {
     key: K,
@@ -52,7 +54,7 @@ fn find_entry<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> 
     entries.binary_search_by(|(other, _)| other.borrow().cmp(key))
 }
 
-/// A `Vec` would double its memory, and never return it.
+/// Inserts an item, and grows the list by at most 8 places. A `Vec` would double its memory, and never return it.
 fn insert_at<T>(list: &mut Vec<T>, at: usize, item: T) {
     if list.len() == list.capacity() {
         list.reserve_exact(list.len().clamp(1, 8));
@@ -260,6 +262,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     /// The map must not have this key.
     pub fn insert(&mut self, key: K, value: V) {
         let root = Arc::make_mut(&mut self.root);
+        // Only a full root can split, and only then is a copy of the key needed below.
         let unused_key = (root.len() == ENTRIES_MAX).then(|| key.clone());
         root.insert(key, value);
         self.len += 1;
@@ -295,6 +298,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         K: Borrow<Q>,
     {
         let mut root = Some(&*self.root);
+        // For each level above the current leaf, this has the children that are not visited yet.
         let mut branches = Vec::new();
         let mut leaf = [].iter();
         std::iter::from_fn(move || {
@@ -308,6 +312,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
                         branches.push(children[find_child(children, key)..].iter());
                     }
                     (Node::Leaf(entries), _) => {
+                        // The bound matters only in the first leaf. All later leaves are read from their start.
                         let at = match std::mem::replace(&mut first, Bound::Unbounded) {
                             Bound::Unbounded => 0,
                             Bound::Included(key) => find_entry(entries, key).unwrap_or_else(|at| at),

@@ -96,7 +96,7 @@ impl Table {
         name.len() as u64 + TABLE_OVERHEAD_BYTES
     }
 
-    /// Returns the offset of the key's earlier row.
+    /// Puts a row, or deletes it if `value` is `None`. Returns the offset of the key's earlier row.
     fn change(&mut self, key: Key, value: Option<&[u8]>, offset: u64) -> Option<u64> {
         let size = |value: &[u8]| size_of_row(key.borrow(), value);
         let Some(value) = value else {
@@ -110,7 +110,7 @@ impl Table {
             return None;
         };
         self.bytes -= size(old);
-        // A save may share the old value.
+        // The old value is overwritten only if it has the same length and no clone of the tables shares it.
         match Arc::get_mut(old).filter(|old| old.len() == value.len()) {
             Some(old) => old.copy_from_slice(value),
             None => *old = value.into(),
@@ -141,6 +141,7 @@ impl Tables {
     pub fn apply_event(&mut self, event: &EventView<'_>, producer: &str, offset: u64, log_time_ns: u64) {
         let Some(row) = event.row() else { return };
         self.change(row, offset);
+        // A due time counts only if its attribute was made for this producer, which `time_of` checks.
         if let Some(mut time) = row.time.and_then(|_| row.time_of(producer)) {
             if time.clock == DueClock::Log {
                 // The event has a duration, which counts from the log time of its entry.
@@ -156,6 +157,7 @@ impl Tables {
         self.set(row.table.as_bytes(), row.key, row.value, offset);
     }
 
+    /// Puts or deletes a row, cancels the earlier row's due time, and updates the sizes. Creates or removes the table as needed.
     fn set(&mut self, name: &[u8], key: &[u8], value: Option<&[u8]>, offset: u64) {
         let Some(table) = self.tables.get_mut(name) else {
             let table = Table::new(name);
@@ -273,6 +275,7 @@ impl Tables {
                 encode_page(row.map(|row| (RowRef { value: &[], ..row }, None)), None, bytes_max)
             }
             ReadKind::Page | ReadKind::TimedPage => {
+                // `key` is the prefix of the wanted keys, and `after` is the last key of the previous page.
                 let first = if request.after < request.key {
                     Bound::Included(request.key)
                 } else {
@@ -291,7 +294,7 @@ impl Tables {
         }
     }
 
-    /// `None`: the clock or the filter is not valid.
+    /// Returns a page of timers. The request's key has one byte for the clock, and then a topic filter. `None`: either is not valid.
     fn list_timers(&self, read: &ClientRead, log_time_ns: u64, bytes_max: usize) -> Option<Vec<u8>> {
         let (clock, filter) = read.request().key.split_first()?;
         let clock = DueClock::from_code(*clock)?;
@@ -306,7 +309,7 @@ impl Tables {
         Some(encode_page(rows, Some(log_time_ns), bytes_max))
     }
 
-    /// The rows that the leader can delete for one commit.
+    /// Encodes the deletes of the rows that are due by `until`, as many as the leader writes for one commit. No row changes here.
     pub fn list_due_rows(&self, until: ClockTimes, timestamp_unix_ns: u64) -> Vec<Expiry> {
         let mut expiries = Vec::new();
         let mut bytes = 0;
@@ -386,6 +389,7 @@ impl Tables {
         {
             self.read_time(record).ok_or_else(|| io::Error::other("a due time is not valid"))?;
         }
+        // Due times are found by offset, so two rows with the same offset would share one due time.
         if self.due.len() > 0 && self.count_due_rows() != self.due.len() {
             return Err(io::Error::other("two rows have the same offset"));
         }
@@ -424,6 +428,7 @@ impl Tables {
     /// Returns unused memory to the system, if there is much of it. The rows that are left would keep most pages of the heap in use, so
     /// it copies them.
     pub fn compact(&mut self) {
+        // Copying pays only after the tables have shrunk to half of their peak, and by at least `FREED_BYTES_MIN`.
         if self.bytes + self.bytes.max(FREED_BYTES_MIN) > self.peak_bytes {
             return;
         }

@@ -34,6 +34,7 @@ pub(super) struct Accepted {
     pub agreed: Agreed,
 }
 
+/// Checks a peer's hello, and returns the agreed protocol. `can_reply` says that this node knows the peer's address.
 pub(super) fn check_peer(
     settings: &ConductorSettings,
     pins: &Pins,
@@ -52,6 +53,7 @@ pub(super) fn check_peer(
     let known = match known {
         // This node could not reply to a peer whose address is unknown.
         _ if !can_reply => KnownPeer::Unknown,
+        // Expecting the peer's own incarnation lets a possible leader pass the check of incarnations.
         _ if may_lead(settings, hello.from, PeerIdentity::of(hello), known) => {
             KnownPeer::Pinned(hello.incarnation)
         }
@@ -192,7 +194,7 @@ pub(super) fn check_client(
     let own = match hello.purpose {
         Purpose::Control => settings.cluster_id,
         Purpose::Publisher | Purpose::Subscriber => {
-            // The log of a removed node ends early.
+            // A removed node gets no further entries, so its clients would wait for ever.
             let is_member = settings.committed.iter().any(|member| member.node_id == settings.node_id);
             id_for_clients.filter(|_| is_member).ok_or_else(|| {
                 let text = "this node is no member of its cluster, or not yet, or it runs on a copy; `tercet status` shows why";

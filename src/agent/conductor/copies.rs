@@ -85,8 +85,8 @@ pub(super) struct Source {
 pub(super) struct SecondSource {
     pub first: IpAddr,
     pub second: IpAddr,
-    /// The process is still connected from the first address, and answers this node's dial there. So the second one belongs to a clone.
-    /// Otherwise either can, or the route has changed.
+    /// The second address belongs to a clone, because the process still has both its streams at the first address. If this is false, either
+    /// address can belong to a clone, or the route has changed.
     pub is_clone: bool,
 }
 
@@ -136,6 +136,7 @@ struct Rival {
 pub(super) struct Rivals(VecDeque<Rival>);
 
 impl Rivals {
+    /// Records a dial of this start. The start counts as a copy if it still dials `COPY_AFTER_NS` after its first dial.
     pub fn judge(&mut self, start: StartId, now_ns: u64) -> Rivalry {
         let Some(rival) = self.0.iter_mut().find(|rival| rival.start == start) else {
             if self.0.len() == RIVALS_MAX {

@@ -33,7 +33,7 @@ enum State {
     Waiting {
         until_ns: u64,
     },
-    /// `check_ns` is set for a host name.
+    /// A handshake is in progress. For a host name, `check_ns` is the next time to check that the name still has this address.
     Dialling {
         address: SocketAddr,
         check_ns: Option<u64>,
@@ -47,6 +47,7 @@ pub(super) struct Dial {
     pub(super) is_member: bool,
     resolver: Resolver,
     state: State,
+    /// The longest wait after the next failure. Each failure doubles this time.
     backoff_ns: u64,
     warnings: RecentWarnings,
     /// The warnings since the last connection, if one end is a standby node.
@@ -57,7 +58,7 @@ pub(super) struct Dial {
     /// The open streams from the peer and to it.
     inbound: Option<OpenStream>,
     outbound: Option<OpenStream>,
-    /// Until then, a stream from the peer can wait for this node's dial.
+    /// Until this time, an inbound stream of the peer waits for this node's dial. So even a node that is no member is dialled.
     awaited_until_ns: u64,
     pub(super) rivals: Rivals,
     pub(super) replacements: Replacements,
@@ -128,7 +129,7 @@ impl Dial {
         self.outbound.as_ref().map(|stream| stream.process)
     }
 
-    /// Compares a new connection of a process with its last one.
+    /// Returns both IP addresses if this process has opened its last inbound stream from another address.
     pub(super) fn check_source(&self, process: Process, ip: IpAddr) -> Option<SecondSource> {
         let first = self.last_source.filter(|last| last.process == process && last.ip != ip)?;
         let answers_at_first = self.outbound.as_ref().and_then(OpenStream::source) == Some(first);
@@ -177,6 +178,7 @@ impl Dial {
         self.outbound.as_ref().is_some_and(|stream| !access.allows_peer(&stream.connection, self.peer))
     }
 
+    /// Notes that no process listens at the peer's address. This counts as evidence only after an outbound stream has closed.
     pub(super) const fn dial_was_refused(&mut self) {
         self.evidence.refused = self.evidence.lost;
     }
@@ -191,6 +193,7 @@ impl Dial {
         gone
     }
 
+    /// The time of the next dial, or of the next check of a dial's address.
     pub(super) const fn due_ns(&self) -> Option<u64> {
         match self.state {
             State::Waiting { until_ns } if self.is_member || self.evidence.inbound => Some(until_ns),
@@ -208,6 +211,7 @@ impl Dial {
     pub(super) fn lost(&mut self, now_ns: u64) {
         self.outbound = None;
         self.rivals.forget_undecided();
+        // The address is from an earlier process, so the next dial must look the host name up again.
         if self.resolver.is_old() {
             self.resolver.note_failure();
         }
@@ -257,6 +261,7 @@ impl<N: Net> Conductor<N> {
             }
 
             let peer = dial.peer;
+            // There is no address while the lookup of the host name runs.
             let Some(address) = dial.resolver.next_address() else {
                 dial.state = State::Waiting { until_ns: self.now_ns + LOOKUP_CHECK_NS };
                 continue;
@@ -304,7 +309,7 @@ impl<N: Net> Conductor<N> {
         work
     }
 
-    /// Gives up a dial if the peer's name has another address by now. The old one of a pod often answers nothing until the timeout.
+    /// Gives up a dial if the peer's name has another address by now. A pod's old address often answers nothing until the timeout.
     fn check_address(&mut self, place: usize, address: SocketAddr) -> usize {
         let dial = &mut self.dials[place];
         let is_connecting = |handshake: &&mut Option<Handshake<N::Stream>>| matches!(handshake, Some(Handshake { stage: Stage::Connecting { peer }, has_sent: false, .. }) if *peer == dial.peer);
@@ -332,6 +337,8 @@ impl<N: Net> Conductor<N> {
         self.settings.known_addresses.set(hosts);
     }
 
+    /// Reports a failed dial, and records a refused connection as evidence that the peer is down. If the peer has no TLS and plaintext is
+    /// allowed, this schedules a dial without TLS instead.
     pub(super) fn note_dial_error(&mut self, peer: NodeId, error: &io::Error) {
         let is_tls = TlsError::of(error).is_some();
         let error_kind = if is_tls { DialError::Tls } else { DialError::Io(error.kind()) };
@@ -361,10 +368,10 @@ impl<N: Net> Conductor<N> {
         self.warn_dial_failed(peer, error_kind, &text);
     }
 
-    /// Logs why a peer is unreachable or refuses this node, at most once a minute. The WAN link to a second site can be broken for
-    /// long, so each reason is logged only once there.
+    /// Notifies the batcher of a failed dial, and logs each reason at most once a minute. The WAN link to a standby node can be broken for
+    /// long, so there each reason is logged only once for each outage.
     pub(super) fn warn_dial_failed(&mut self, peer: NodeId, error: DialError, text: &str) {
-        // May get lost: the next dial sends it again.
+        // A full ring may drop this report, because the next failed dial repeats it.
         let _ = self.rings.to_batcher.push(ConductorRequest::DialFailed { peer, error });
         let ConductorSettings { configuration, node_id, .. } = &self.settings;
         let is_far = configuration.is_standby(peer) || configuration.is_standby(*node_id);
@@ -386,7 +393,7 @@ impl<N: Net> Conductor<N> {
         for dial in &mut self.dials {
             if dial.take_down_report() {
                 work += 1;
-                // May get lost: the election timer will notice too.
+                // A full ring may drop this report, because the election timeout also detects a dead leader.
                 let _ = self.rings.to_batcher.push(ConductorRequest::PeerDown(dial.peer));
             }
         }

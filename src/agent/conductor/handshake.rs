@@ -110,14 +110,16 @@ pub(super) struct Handshake<S> {
     pub(super) has_sent: bool,
     /// A client gets at most one invitation to shared memory.
     pub(super) may_invite: bool,
+    /// The socket was offered to another agent, so `close` must not count the dial as failed.
     is_forwarded: bool,
+    /// The index in the conductor's handshakes, from which the socket's token in the poll is computed.
     pub(super) slot: usize,
 }
 
 impl<S: NetStream> Handshake<S> {
     pub(super) fn new(stream: S, stage: Stage, deadline_ns: u64) -> Self {
         let size = InboxSize { usual_bytes: HELLO_FRAME_BYTES_MAX, limit_bytes: HELLO_FRAME_BYTES_MAX };
-        // The system reports when a new connection is writable.
+        // A dialled socket is neither readable nor writable until the poll reports the result of the connect.
         let mut connection = Connection::new(stream, size, &[]);
         let is_open = !matches!(stage, Stage::Connecting { .. });
         connection.readable = is_open;
@@ -206,6 +208,7 @@ impl<N: Net> Conductor<N> {
         }
         if handshake.deadline_ns <= self.now_ns {
             self.counters.timed_out.increment();
+            // This call only reports a failed dial. The connection closes with any outcome.
             let _ = self.fail_handshake(&handshake, &ErrorKind::TimedOut.into());
             return self.close(handshake);
         }
@@ -312,6 +315,7 @@ impl<N: Net> Conductor<N> {
         }
     }
 
+    /// Decodes and checks the next frame. `Err` means that no hello is accepted yet, and need not be a failure.
     fn check_frame(
         &mut self,
         handshake: &mut Handshake<N::Stream>,
@@ -389,7 +393,7 @@ impl<N: Net> Conductor<N> {
         Ok(Stage::AwaitPin { peer: hello.from, identity: PeerIdentity::of(hello), agreed })
     }
 
-    /// Refuses a start while this node's dial is connected to another one.
+    /// Refuses a process of a peer while this node's dial is connected to a rival of that process.
     fn check_for_copy(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
         let peer = hello.from;
         let start = hello.start;
@@ -420,7 +424,7 @@ impl<N: Net> Conductor<N> {
         Err(Refusal::new(code, text))
     }
 
-    /// A clone of a running machine would take the place of the original's stream.
+    /// Warns of signs that a peer's running machine was cloned. Refuses a certain clone, which would replace the original's stream.
     fn check_for_clone(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
         let peer = hello.from;
         let process = Process::of(PeerIdentity::of(hello));
@@ -488,14 +492,14 @@ impl<N: Net> Conductor<N> {
                     RefuseCode::UnknownMember => excluded(Exclusion::NoMember),
                     RefuseCode::NotReady => Some(ConductorRequest::DoubtedBy(peer)),
                     RefuseCode::Copy => excluded(Exclusion::Copy),
-                    // A peer that has an open stream to this node has accepted this start. Then a copy has answered.
+                    // A peer with an open inbound stream has accepted this start. A refusal then comes from a copy of that peer.
                     RefuseCode::RolledBack if inbound.is_none() => Some(ConductorRequest::RolledBack),
                     RefuseCode::WrongCluster => Some(ConductorRequest::OtherCluster(peer)),
                     _ => None,
                 };
                 // The batcher keeps `DoubtedBy` only beside a refused dial, so the refusal is reported first.
                 let outcome = self.dial_refused(peer, &format!("node {peer} refuses this node: {text}"));
-                // May get lost: the next dial sends it again.
+                // A full ring may drop this report, because the next dial repeats it.
                 let _ = request.map(|request| self.rings.to_batcher.push(request));
                 Err(outcome)
             }
@@ -518,8 +522,8 @@ impl<N: Net> Conductor<N> {
         Outcome::Over
     }
 
-    /// Incarnations that the log names pass at once. The batcher decides about first contacts and new starts, and stores them
-    /// first.
+    /// Accepts a peer at once if the log names its incarnation and its start is pinned, or if the peer may lead. Otherwise the handshake
+    /// waits for the batcher's verdict. If the batcher's ring is full, the connection closes, and a later dial retries.
     fn forward_or_ask_batcher(&mut self, handshake: &mut Handshake<N::Stream>) -> Outcome {
         let Some(contact) = handshake.stage.contact() else { return Outcome::Waiting };
         let identity = contact.identity;
@@ -537,6 +541,7 @@ impl<N: Net> Conductor<N> {
         }
     }
 
+    /// Applies the batcher's verdict to each handshake that waits for this contact.
     pub(super) fn continue_handshakes(&mut self, decided: Contact, verdict: ContactVerdict) {
         let Contact { peer, identity, .. } = decided;
         for slot in 0..self.handshakes.len() {
@@ -567,6 +572,7 @@ impl<N: Net> Conductor<N> {
         }
     }
 
+    /// Forwards an outbound stream at once. An inbound stream gets its reply, and then waits in `Stage::AwaitDial`.
     fn accept_peer(&mut self, handshake: &mut Handshake<N::Stream>) -> Outcome {
         let Stage::AwaitPin { peer, agreed, identity } = handshake.stage else {
             return self.forward_peer(handshake);
@@ -621,6 +627,7 @@ impl<N: Net> Conductor<N> {
         Outcome::Waiting
     }
 
+    /// Gives the socket to the peer's ack receiver or sender, and records the stream in the peer's dial.
     fn forward_peer(&mut self, handshake: &mut Handshake<N::Stream>) -> Outcome {
         let (peer, is_inbound, identity) = match handshake.stage {
             Stage::AwaitDial { peer, identity } => (peer, true, identity),
@@ -628,6 +635,7 @@ impl<N: Net> Conductor<N> {
             _ => unreachable!("only an accepted peer is forwarded"),
         };
         let Some((mut stream, leftover)) = self.take_socket(handshake) else { return Outcome::Over };
+        // This closes nothing now. If this process is killed, the stream closes before the connections of clients.
         stream.close_first();
         let rings = self.rings.peers.iter_mut().find(|rings| rings.peer == peer);
         let Some(rings) = rings else { return Outcome::Over };
@@ -664,7 +672,7 @@ impl<N: Net> Conductor<N> {
         Outcome::Over
     }
 
-    /// False: the connection has failed.
+    /// Sends a client the starts of this node and of its connected peers. Returns false if the connection has failed.
     fn send_starts(&self, handshake: &mut Handshake<N::Stream>) -> bool {
         let Some(connection) = handshake.connection.as_mut() else { return false };
         let message = ServerMessage::Starts {
@@ -735,7 +743,7 @@ impl<N: Net> Conductor<N> {
         }
         let group = self.settings.group;
         if let Some(connection) = handshake.connection.as_mut() {
-            // `check_for_copy` and `check_for_clone` warn of these.
+            // `check_for_copy` and `check_for_clone` log their own warnings for these refusals.
             let is_rival = matches!(
                 (&handshake.stage, code),
                 (Stage::AwaitPeerHello, RefuseCode::Copy | RefuseCode::NotReady)
@@ -771,7 +779,7 @@ impl<N: Net> Conductor<N> {
         self.close(handshake)
     }
 
-    /// A failed dial is repeated later.
+    /// Closes the socket, unless another agent has it, and schedules the retry of a failed dial. Returns 1, the amount of work.
     pub(super) fn close(&mut self, mut handshake: Handshake<N::Stream>) -> usize {
         if let Some(mut connection) = handshake.connection.take() {
             let _ = self.net.deregister(&mut connection.stream);

@@ -23,6 +23,7 @@ impl<N: Net> Conductor<N> {
         Self { shared_memory_bytes, ..self }
     }
 
+    /// Invites a local client, and moves its handshake to `AwaitTransport`. Without an invitation, the hello is next answered on TCP.
     pub(super) fn send_invitation(
         &mut self,
         handshake: &mut Handshake<N::Stream>,
@@ -55,6 +56,7 @@ impl<N: Net> Conductor<N> {
             return Outcome::Waiting;
         }
         match connection.stream.poll_invitation() {
+            // The client has not answered the invitation yet.
             Ok(false) => return Outcome::Waiting,
             Ok(true) => {}
             // A failed invitation is normal behind a proxy, where a remote client seems to be local.

@@ -102,9 +102,10 @@ counter_set!(ConductorCounters {
 
 const PEER_LISTENER: Token = Token(0);
 const CLIENT_LISTENER: Token = Token(1);
+/// A handshake's token is this number plus its slot.
 const FIRST_HANDSHAKE: u32 = 2;
 const ACCEPT_LIMIT: usize = 64;
-/// Clients send something at once, but a busy machine can delay them.
+/// A full port may close a connection that was silent for this long. Clients send at once, but a busy machine can delay them.
 const SILENCE_NS: u64 = 200 * NS_PER_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,6 +139,7 @@ pub struct Conductor<N: Net> {
     net: N,
     settings: ConductorSettings,
     listeners: Ports<Listener<N::Listener>>,
+    /// The unfinished handshakes, by slot. `None` is a free slot.
     handshakes: Vec<Option<Handshake<N::Stream>>>,
     dials: Vec<Dial>,
     /// Addresses that peers have told, of members that this node's log does not name yet.
@@ -145,6 +147,7 @@ pub struct Conductor<N: Net> {
     add_peer: AddPeer<N::Stream>,
     /// The size of the rings for local clients. `None`: all clients stay on TCP.
     shared_memory_bytes: Option<usize>,
+    /// A copy of the incarnation and latest start that the batcher has stored for each peer.
     pins: Pins,
     /// The id for publishers and subscribers. `None` until the batcher sends it: then they are refused.
     id_for_clients: Option<ClusterId>,
@@ -153,6 +156,7 @@ pub struct Conductor<N: Net> {
     control: Control,
     counters: ConductorCounters,
     now_ns: u64,
+    /// When to try both listeners again, after an error or a full port. The poll doesn't report waiting connections twice.
     accept_again_ns: Option<u64>,
     recent_warnings: RecentWarnings,
     /// The value of [`Access::changes`] when the open streams were last checked.
@@ -291,6 +295,7 @@ impl<N: Net> Conductor<N> {
             work += 1;
             match notice {
                 ConductorNotice::Decided(contact, verdict) => {
+                    // A peer is pinned only after it has accepted this node's dial.
                     if verdict == ContactVerdict::Known && contact.has_accepted {
                         self.pins.insert(contact.peer, contact.identity.pin());
                     }
@@ -364,6 +369,7 @@ impl<N: Net> Conductor<N> {
         let Some((deadline_ns, slot)) = useless.map(|one| (one.deadline_ns, one.slot)).min() else {
             return false;
         };
+        // The deadline lies one timeout after the accept or the refusal, so this is the time since then.
         let silent_ns = (self.now_ns + self.settings.handshake_timeout_ns).saturating_sub(deadline_ns);
         if silent_ns < SILENCE_NS {
             self.accept_again_ns = Some(self.now_ns + SILENCE_NS - silent_ns);

@@ -99,7 +99,7 @@ impl<N: Net> Conductor<N> {
             let was_member = dial.is_member;
             dial.is_member = configuration.member(dial.peer).is_some()
                 || self.settings.committed.iter().any(|member| member.node_id == dial.peer);
-            // A removed node connects again, and the reply tells it that it is no member.
+            // Closing the stream of a removed node makes that node dial again. The refusal then says that it is no member.
             let rings = self.rings.peers.iter_mut().find(|rings| rings.peer == dial.peer);
             if let Some(rings) = rings.filter(|_| was_member && !dial.is_member) {
                 // `None` closes the inbound stream.
@@ -137,6 +137,7 @@ impl<N: Net> Conductor<N> {
             }
         }
         self.close_forbidden_invitations();
+        // If a ring was full, the change stays unhandled, and the next turn repeats this check.
         if is_done {
             self.access_changes = changes;
         }

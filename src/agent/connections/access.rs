@@ -23,9 +23,10 @@ use crate::protocol::client::{ClientMessage, Permission, Purpose};
 use crate::protocol::frame::kind;
 use crate::stream::{ClientPermissions, Clients, TopicFilter};
 
+/// The notes of logged uses and refusals are cleared at this size. Clearing them only repeats some log messages.
 const SEEN_MAX: usize = 4096;
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
-/// Clients that are refused try again within this time.
+/// A refusal for an empty clients file counts as recent for this long. Refused clients retry within this time.
 const LOCKOUT_SECONDS: u64 = 300;
 
 /// A client that may not do everything.
@@ -49,11 +50,12 @@ impl LimitedClient {
             Permission::OpenProducer(name) | Permission::UseProducer(name) => use_name("producer", name),
             Permission::UseConsumer(name) => use_name("consumer", name),
             Permission::Publish(publish) | Permission::PublishOutputs(publish) => {
+                // A consumer needs no permission to write failed events to its own dead-letter topic.
                 let is_dead_letter = |topic: &str| {
                     let consumer = topic.strip_suffix(DEAD_LETTER_SUFFIX).filter(|_| is_output);
                     consumer.is_some_and(|consumer| self.may_use(consumer))
                 };
-                // The dispatcher reports damaged events.
+                // The check can stop at a damaged event, because the dispatcher then refuses the whole frame.
                 return publish.events().map_while(Result::ok).find_map(
                     |EventView { topic, attributes, .. }| {
                         if !may.may_publish(topic) && !is_dead_letter(topic) {
@@ -69,9 +71,11 @@ impl LimitedClient {
             Permission::Read(filter) => {
                 // Delivery reports an invalid filter.
                 let topics = TopicFilter::parse_list(filter)?;
+                // `?` returns without a refusal if the client may read each part of the filter.
                 (false, format!("read '{}'", topics.parts().iter().find(|part| !may.may_read(part))?))
             }
             Permission::ReadTable(table) => (self.may_read(table), format!("read the table '{table}'")),
+            // The result of a compare-and-set reveals the row's version, so the client must also be allowed to read the table.
             Permission::PublishIf(publish) => {
                 let table = publish.events().next()?.ok()?.topic;
                 let missing = self.explain_refusal(Permission::Publish(publish));
@@ -108,7 +112,7 @@ impl LimitedClient {
         self.permissions.may_publish(topic)
     }
 
-    /// Whether a rule of the archive concerns a topic that it may read.
+    /// Whether a rule of the archive concerns a topic that this client may read.
     pub fn may_see(&self, rule: &crate::entry::KeepRule) -> bool {
         let is_within =
             TopicFilter::parse(&rule.pattern).ok().is_none_or(|filter| self.permissions.may_read(&filter));
@@ -188,7 +192,9 @@ struct Rules {
     credentials: SharedCredentials,
     allows_plaintext: bool,
     clients: Mutex<Clients>,
+    /// How often the clients or the CAs have changed.
     changes: AtomicU64,
+    /// The connections without TLS. The index is a `PlaintextUser`.
     plaintext: Mutex<[PlaintextUsers; 2]>,
     /// Certificates and the machines that have used them.
     seen: Mutex<BTreeSet<CertificateUse>>,
@@ -199,7 +205,7 @@ struct Rules {
 }
 
 impl Rules {
-    /// A connection can be older than a change of the CAs.
+    /// Checks that the certificate's CA is still accepted. The TLS handshake can be older than a change of the CAs.
     fn check_authority(&self, certificate: &Certificate) -> Result<(), String> {
         let is_known = self.credentials.get().trusts(certificate);
         is_known
@@ -252,12 +258,13 @@ impl Drop for PlaintextConnection {
 #[derive(Default)]
 pub struct PeerConnection {
     certificate: Option<Certificate>,
+    /// Dropping this value removes the stream from the open connections without TLS.
     _plaintext: Option<PlaintextConnection>,
 }
 
 /// A connected client.
 pub struct User {
-    /// `None`: it may do everything.
+    /// `None`: the client may do everything.
     limited: Option<Arc<LimitedClient>>,
     plaintext: Option<PlaintextConnection>,
     /// Its address and certificate.
@@ -270,7 +277,7 @@ impl User {
         self.limited.as_ref()
     }
 
-    /// Why the client may not send this message.
+    /// Checks the permission for a message. A client without TLS appears in the status once it needs any permission.
     pub(in super::super) fn check(&mut self, needed: Permission<'_>) -> Result<(), String> {
         if let Some(limited) = &self.limited {
             return limited.explain_refusal(needed).map_or(Ok(()), Err);
@@ -483,7 +490,7 @@ impl Access {
         }
     }
 
-    /// Logs a refusal. Equal ones of a machine appear once a minute, with their number.
+    /// Logs a refusal. Equal refusals of one machine are logged once a minute, with their number.
     pub(in super::super) fn log_refusal(&self, user: &User, text: &str) {
         let Some(rules) = &self.0 else { return };
         let key = RefusalKey { host: host_of(&user.label).to_owned(), text: text.to_owned() };

@@ -29,8 +29,10 @@ pub(in super::super) struct Client<S, T> {
 pub(in super::super) struct Clients<N: Net, T> {
     net: N,
     greeter: ClientGreeter,
+    /// `None` is a free slot, or a client that the agent has taken out. Only the slots in `free` are reused.
     slots: Vec<Option<Client<N::Stream, T>>>,
     free: Vec<u32>,
+    /// The generation of the last accepted client.
     generation: u32,
     gauge: ConnectionGauge,
 }

@@ -39,6 +39,7 @@ pub struct Connection<S> {
     pub readable: bool,
     /// The socket has taken everything so far.
     pub writable: bool,
+    /// Whether a short read shows that the socket is empty, or only `WouldBlock` does.
     read_until: ReadUntil,
     /// The end of the stream, or an error, was read. Never reset.
     ended: bool,
@@ -72,6 +73,7 @@ impl<S: NetStream> Connection<S> {
     pub fn note(&mut self, readiness: &Readiness) {
         self.readable |= readiness.readable;
         self.writable |= readiness.writable;
+        // No further event will come, so a short read must not stop before the end of the stream.
         if readiness.closed {
             self.read_until = ReadUntil::WouldBlock;
         }
@@ -194,6 +196,7 @@ impl<N: Net> PeerStream<N> {
         }
     }
 
+    /// Closes the stream, and notes that the conductor must be notified.
     pub fn lose(&mut self) {
         self.close();
         self.is_lost = true;

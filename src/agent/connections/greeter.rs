@@ -32,7 +32,7 @@ pub struct ClientAddresses(Arc<Mutex<Vec<ClientAddress>>>);
 pub struct ClientAddress {
     pub node_id: NodeId,
     pub address: String,
-    /// Most clients connect to all members that a node names, so it doesn't name those of another site.
+    /// The reply to a hello omits other standby nodes: most clients connect to all listed members, and should stay at their site.
     pub is_standby: bool,
 }
 

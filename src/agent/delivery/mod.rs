@@ -86,6 +86,7 @@ struct Reading {
 /// A client's request for the terms of the log. Each new term gets another answer.
 struct TermsRequest {
     request_id: u64,
+    /// The newest term in the last answer. `None` before the first answer.
     newest_sent: Option<Term>,
 }
 
@@ -93,13 +94,15 @@ pub struct Delivery<N: Net> {
     clients: Clients<N, Reading>,
     limits: DeliveryLimits,
     rings: DeliveryRings<N::Stream>,
-    /// The subscriber whose turn comes first, because the last turn had no time or no read left for it.
+    /// The slot at which the next turn begins, so that the same subscribers don't always use up the turn's bytes or reads.
     first: Option<u32>,
     /// What is left of [`DeliveryLimits::turn_bytes`].
     turn_bytes: usize,
     window: Window,
     reads: Reads,
+    /// The commit index when subscribers were last served. A full ring drops notices, so only this index shows each commit.
     seen_commit: u64,
+    /// The earliest time at which a `progress` message is due, or a read must be retried.
     deadline_ns: Option<u64>,
     /// A subscriber needs another turn, and no event will announce it.
     needs_turn: bool,
@@ -204,6 +207,7 @@ impl<N: Net> Delivery<N> {
         work
     }
 
+    /// Reads one subscriber's requests, queues its entries, and writes to its socket. Closes the connection after an error.
     fn serve(&mut self, slot: u32, now_ns: u64) -> usize {
         let Some(mut subscriber) = self.clients.take(slot) else { return 0 };
         let mut work = 0;
@@ -243,8 +247,8 @@ impl<N: Net> Delivery<N> {
         usize::from(work > 0)
     }
 
-    /// Entries stop at the outbox' limit. Only this check limits answers and messages about leaders that a subscriber
-    /// does not read.
+    /// Whether unread messages have piled up. Entries exceed the outbox's limit by at most one frame. Other messages, such as those about
+    /// leaders, may use a further 1 MiB.
     fn is_too_slow(&self, subscriber: &Subscriber<N::Stream>) -> bool {
         subscriber.connection.outbox.len_bytes()
             > self.limits.outbox_bytes_limit + FRAME_BYTES_MAX + (1 << 20)
@@ -362,7 +366,8 @@ impl<N: Net> Delivery<N> {
         self.deadline_ns = Some(self.deadline_ns.map_or(at_ns, |earlier| earlier.min(at_ns)));
     }
 
-    /// Call this after the commit index was read. Then the client knows the term of each index that it gets.
+    /// Queues the log's terms if the client has asked for them and lacks the newest term. Call this after the commit index was read, so
+    /// that the client knows the term of each index that it gets.
     fn queue_terms(&self, subscriber: &mut Subscriber<N::Stream>) {
         let Some(TermsRequest { request_id, newest_sent }) = &mut subscriber.state.terms else { return };
         let newest = self.rings.terms.newest();
@@ -373,6 +378,7 @@ impl<N: Net> Delivery<N> {
         }
     }
 
+    /// Queues the next frames of each subscription, and asks the reader for entries that the window lacks.
     fn queue_entries(&mut self, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> usize {
         let mut work = 0;
         let target = self.target(now_ns);
@@ -412,6 +418,7 @@ impl<N: Net> Delivery<N> {
                 &target,
             );
             if self.turn_bytes == 0 {
+                // This subscriber has used up the turn, so the next turn begins with the subscriber after it.
                 self.first = Some(subscriber.id.slot + 1);
                 self.needs_turn = true;
                 work += 1;

@@ -62,7 +62,7 @@ impl<N: Net> Delivery<N> {
         let key = self.reads.last_key + 1;
         let bytes_max = self.limits.cold_read_bytes;
         if self.reads.open.len() >= self.limits.cold_reads_limit {
-            // Otherwise long searches would keep all reads for themselves.
+            // This subscriber comes first in the next turn. Otherwise long searches would keep all reads for themselves.
             self.first.get_or_insert(read.connection.slot);
         } else if is_stored {
             let request = ColdReadRequest { key, wanted, filter: filter.clone(), offset, upto, bytes_max };
@@ -93,6 +93,7 @@ impl<N: Net> Delivery<N> {
         work
     }
 
+    /// Gives the reader's answer to its subscription, or ends that subscription with an error.
     fn take_entries(&mut self, connection: ConnectionId, id: u32, reply: ColdReadReply) {
         let group = self.clients.greeter().group();
         let log_start = self.log_start();
@@ -117,6 +118,7 @@ impl<N: Net> Delivery<N> {
                 .may_erase_from(&subscription.filter().to_string(), reply.offset);
         let error = match reply.found {
             Ok(_) if may_lack_changes && is_trimmed => below_log_start(id, log_start),
+            // The watcher has moved on since the request, so it doesn't need this answer.
             Ok(_) if may_lack_changes => return,
             Ok(found) => return subscription.set_fetched(found),
             Err(ColdReadError::Trimmed) if is_trimmed => {
@@ -129,6 +131,7 @@ impl<N: Net> Delivery<N> {
                 );
                 below_log_start(id, if start > reply.offset { start } else { log_start })
             }
+            // The error is not about a deleted event at the subscription's present position. The subscription can request another read.
             Err(ColdReadError::Trimmed) => return,
             Err(error) => {
                 let code = SubscriptionErrorCode::ReadFailed;
@@ -138,7 +141,7 @@ impl<N: Net> Delivery<N> {
             }
         };
 
-        // The read may end before the missing event.
+        // `progress` precedes the error, because the client may want only events before the missing event.
         for message in subscription.last_progress().into_iter().chain([error]) {
             subscriber.connection.outbox.push_with(|out| message.encode(group, out));
         }

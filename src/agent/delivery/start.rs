@@ -23,10 +23,13 @@ const BELOW_LOG_START: &str = "retention has removed the next events of this sub
 /// One of the messages that start a subscription.
 pub(super) struct Request<'a> {
     subscribe: Subscribe<'a>,
+    /// Set for a watcher of a table, which gets only the rows whose keys have this prefix.
     key_prefix: Option<&'a [u8]>,
-    /// `None`: this kind of message has no `passing`. Then `Earliest` means the first event after all missing events.
+    /// The missing events that the client skips without an error. With `None`, `Earliest` means the first event after all missing events.
     passing: Option<Passing>,
+    /// The client skips deleted parts of the log that had only rows of timers.
     passes_timers: bool,
+    /// The client gets whole entries, which also contain the events of other topics.
     gets_entries: bool,
 }
 
@@ -100,6 +103,7 @@ impl<N: Net> Delivery<N> {
 
         let may_pass = || !rules.get().passable_span(&filter.to_string(), start, passing).is_empty();
         let is_deleted = start < first_offset && !may_pass();
+        // A subscriber of all topics needs each deleted event. For other subscribers, the reader must check the topic lists first.
         if is_deleted && !is_filtered && !request.passes_timers {
             return Some(below_log_start(id, first_offset));
         }

@@ -50,7 +50,9 @@ struct EntryEnd {
 pub(super) struct Subscription {
     /// Number of the subscription, chosen by the client.
     pub id: u32,
+    /// The filter, and the offset of the next event to check.
     cursor: Cursor,
+    /// The missing events that the client skips without an error.
     pub passing: Passing,
     /// The client follows the rows of a table. If it missed an erased delete, it would keep that row for ever.
     pub is_watcher: bool,
@@ -60,7 +62,7 @@ pub(super) struct Subscription {
     pub gets_entries: bool,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
     pub credit_bytes: i64,
-    /// Key of the open read of the log.
+    /// The key of the request that the reader has not answered yet. A subscription has at most one such request.
     pub cold: Option<u64>,
     /// Entries from the reader.
     fetched: VecDeque<Entry>,
@@ -68,8 +70,8 @@ pub(super) struct Subscription {
     archived: ArchivedEvents,
     /// The reader has found no other matching events up to here.
     searched_to: Option<SearchEnd>,
-    /// Its start, until `subscribed` is sent. That waits while the reader searches deleted events, so that the client gets either
-    /// a subscription or the error.
+    /// The start offset, until `subscribed` is sent. That reply waits while the reader searches deleted events, so that the client gets
+    /// either a subscription or the error.
     unconfirmed: Option<Offset>,
     /// The last entry that was filtered, and its last event.
     filtered_to: EntryEnd,
@@ -77,7 +79,7 @@ pub(super) struct Subscription {
     reported_offset: Offset,
     /// When the last frame was queued. A new subscription starts with a value that lets `progress` follow at once.
     reported_at_ns: u64,
-    /// The time from then until `progress`, at the end of the log.
+    /// At the end of the log, `progress` follows this long after `reported_at_ns`.
     progress_pause_ns: u64,
 }
 
@@ -132,7 +134,8 @@ impl Subscription {
 
     /// Takes the reader's answer.
     pub(super) fn set_fetched(&mut self, found: Found) {
-        // The archive can end within an entry that the log's files still have. Only the first entry may begin before the cursor.
+        // The archive can end within an entry that the log's files still have. Only a subscription's first entry may begin before the
+        // cursor. So in that case the client gets single events from now on.
         let has_moved = self.filtered_to.last_offset > Offset::ZERO;
         let is_partly_sent = |entry: &Entry| has_moved && entry.header().base_offset < self.next_offset();
         self.gets_entries &= !found.entries.first().is_some_and(is_partly_sent);
@@ -188,12 +191,14 @@ impl Subscription {
     }
 }
 
+/// The contents of the next frame.
 #[derive(Default)]
 struct Gathered {
     entries: Vec<Entry>,
     /// The matching events, for clients that don't get entries.
     events: Vec<u8>,
     bytes: usize,
+    /// The subscription's cursor has moved, even if no event has matched.
     has_advanced: bool,
 }
 
@@ -228,7 +233,7 @@ fn put_matching_events(cursor: &Cursor, entry: &EntryView<'_>, out: &mut Vec<u8>
     let batch = entry.events()?;
     let mut left = batch.encoded();
     while let Some((first_offset, first)) = matches.next() {
-        // All events are parts of `left`.
+        // Each event is a slice of `left`, so the difference of their addresses is the event's position in `left`.
         left = &left[first.encoded.as_ptr().addr() - left.as_ptr().addr()..];
         let mut bytes = first.encoded.len();
         let mut next_offset = first_offset.next();
@@ -263,6 +268,7 @@ pub(super) fn queue_frames(
 ) -> Queued {
     let mut delivered = 0;
     let mut is_cold = false;
+    // An unconfirmed subscription continues without credit, because its client still waits for `subscribed`.
     while *turn_bytes > 0
         && (subscription.credit_bytes > 0 || subscription.unconfirmed.is_some())
         && outbox.len_bytes() < outbox_limit
@@ -289,6 +295,7 @@ pub(super) fn queue_frames(
         }
 
         let has_matches = !(gathered.entries.is_empty() && gathered.events.is_empty());
+        // The subscription is confirmed once it has found an event, or has passed the deleted part of the log.
         if (has_matches || subscription.next_offset() >= target.log_start)
             && let Some(reply) = subscription.confirm(target)
         {
@@ -371,7 +378,7 @@ fn queue_frame(
 
 /// Queues `progress` if it is due. Returns when the next one is due.
 fn queue_progress(subscription: &mut Subscription, outbox: &mut OutQueue<Entry>, target: &Target) -> u64 {
-    // Full seconds, so that one wake-up serves all subscribers.
+    // Even an idle subscription gets `progress` each second. Full seconds let one wake-up serve all subscribers.
     let next_second_ns = |reported_at_ns: u64| (reported_at_ns / NS_PER_S + 1) * NS_PER_S;
     let is_at_end = subscription.next_offset() > target.last_offset;
     if is_at_end {

@@ -11,8 +11,8 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 
 /// The limit is what the cluster commits in this time at its highest rate.
 const SHARED_NS: u64 = 3 * NS_PER_MS;
-/// A part is at least this fraction of the smallest limit, about a full frame. An import always gets a frame, so with smaller
-/// parts it would get more than a client that sends single events.
+/// A client's part is at least `limit_min` divided by this number, about a full frame. An import always gets a frame, so with smaller parts
+/// it would get more than a client that sends single events.
 const PARTS_MAX: u64 = 8;
 /// The highest rate and the shortest commit are forgotten after one to two of these periods.
 const PERIOD_NS: u64 = 10 * NS_PER_S;
@@ -29,6 +29,7 @@ const STALL_NS: u64 = 250 * NS_PER_MS;
 pub(super) struct Uncommitted {
     pub events: u64,
     bytes: u64,
+    /// When the client last sent events.
     published_ns: Option<u64>,
 }
 
@@ -53,9 +54,11 @@ impl PeriodBest {
 #[derive(Debug)]
 pub(super) struct FairShare {
     limit_min: u64,
+    /// The limit of `bytes`. It follows the commit rate, but never falls below `limit_min`.
     limit: u64,
     /// Uncommitted bytes of all clients.
     bytes: u64,
+    /// The number of clients that have sent events within `ACTIVE_NS`.
     publishers: u64,
     /// When something was last committed, or began to wait.
     progress_ns: u64,
@@ -64,6 +67,7 @@ pub(super) struct FairShare {
     committed_bytes: u64,
     current: PeriodBest,
     previous: PeriodBest,
+    /// The number of the period that `current` describes.
     period: u64,
 }
 
@@ -143,7 +147,7 @@ impl FairShare {
         self.updated_ns = now_ns;
         self.committed_bytes = 0;
 
-        // A slow disk would lower its own limit again and again if its commits had to finish in a fixed time.
+        // The limit covers at least twice the shortest commit. With a fixed time, a slow disk would lower its own limit again and again.
         let shortest_ns = self.current.shortest_commit_ns.min(self.previous.shortest_commit_ns);
         let shared_ns = if shortest_ns == u64::MAX { SHARED_NS } else { SHARED_NS.max(2 * shortest_ns) };
         let rate = self.current.highest_rate.max(self.previous.highest_rate);

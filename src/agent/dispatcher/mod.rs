@@ -105,9 +105,9 @@ struct ClientState {
     runs: Vec<AckRun>,
     /// Events received and not yet answered. Credits limit them.
     uncommitted: Uncommitted,
-    /// The same for requests with outputs of a consumer. Each has one answer, so it counts as one event.
+    /// Unanswered requests with outputs of a consumer. Each request has one answer, so it counts as one event.
     outputs: Uncommitted,
-    /// The latest consumers or partitions for which the client has sent positions.
+    /// The latest consumers or partitions whose positions the client has sent. The batcher gets `ConsumerClosed` for each.
     consumers: VecDeque<ProducerId>,
     /// The client has sent `work`, so it may open only those partitions of its consumer that the leader has assigned to it.
     is_worker: bool,
@@ -134,10 +134,12 @@ pub struct Dispatcher<N: Net> {
     workers: Workers,
     /// While this member has an older release, `work` is refused.
     old_node: Option<NodeId>,
+    /// The bytes of publish frames that the batcher has not reported as `Taken` yet.
     publish_bytes: usize,
-    /// Requests that did not fit in the batcher's ring: at most one, and the ends of connections.
+    /// Requests that wait for space in the batcher's ring: at most one request of a client, and notices of closed connections.
     held: VecDeque<BatcherRequest>,
     counters: DispatcherCounters,
+    /// The counters of all agents, for latency queries.
     registry: Counters,
     stages: StageRecorder,
     now_ns: u64,
@@ -160,6 +162,7 @@ impl<N: Net> Agent for Dispatcher<N> {
             let answers = self.clients.iter().map(|client| &client.state);
             self.shares.update(answers.flat_map(|state| [&state.uncommitted, &state.outputs]), now_ns);
         }
+        // Without commits the fair-share limit ends, so that the pings of waiting clients are read.
         if now_ns >= self.shares.stall_ns() {
             self.wake_full_clients();
         }
@@ -286,7 +289,7 @@ impl<N: Net> Dispatcher<N> {
         }
     }
 
-    /// The workers report again, here or at another leader.
+    /// Forgets the division of all partitions, and redirects the workers, so that they report again to the leader.
     fn restart_workers(&mut self) {
         for connection in self.workers.restart(self.now_ns) {
             self.redirect(connection);
@@ -343,7 +346,7 @@ impl<N: Net> Dispatcher<N> {
         }
     }
 
-    /// Clients at their limit may continue.
+    /// Gives the clients at their fair-share limit another turn, in which the limit is checked again.
     fn wake_full_clients(&mut self) {
         self.active.append(&mut self.full);
     }
@@ -369,6 +372,7 @@ impl<N: Net> Dispatcher<N> {
         }))
     }
 
+    /// Finds a client and marks it as active, so that the answers that the caller queues are written.
     fn client(&mut self, id: ConnectionId) -> Option<&mut Client<N::Stream>> {
         let client = self.clients.find(id)?;
         self.active.push(id.slot);
@@ -416,7 +420,7 @@ impl<N: Net> Dispatcher<N> {
         let Some(mut client) = self.clients.take(slot) else { return 0 };
         let mut work = 0;
         let mut must_close = false;
-        // A read would have to copy the frames that wait, if the batcher still uses the others.
+        // Complete frames are handled first. While the batcher shares the inbox's memory, a read would have to copy those frames.
         if !client.is_closing && self.may_read(&client) && !has_complete_frame(&mut client) {
             match client.connection.read(self.limits.read_budget) {
                 Ok(result) => {
@@ -557,6 +561,7 @@ impl<N: Net> Dispatcher<N> {
         Ok(frames)
     }
 
+    /// Decides who answers a message, and charges its events to the budgets. An error closes the connection.
     fn handle(
         &mut self,
         id: ConnectionId,
@@ -574,6 +579,7 @@ impl<N: Net> Dispatcher<N> {
             self.workers.note_reset(name);
         }
         *is_worker |= matches!(message, ClientMessage::Work(_));
+        // The network can delay a worker's request to open a partition until another worker has that partition.
         let may_open = |name| !*is_worker || self.old_node.is_some() || self.workers.may_open(id, name);
         Ok(match message {
             ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO }
@@ -624,7 +630,8 @@ impl<N: Net> Dispatcher<N> {
         })
     }
 
-    /// Call this before `parse_publish`, which counts the bytes until the batcher returns them.
+    /// Adds the events to the client's uncommitted events, and checks its credit. Call this before `parse_publish`: the batcher would never
+    /// return the bytes of a refused frame.
     fn use_credit(&mut self, uncommitted: &mut Uncommitted, publish: &Publish<'_>) -> Result<(), String> {
         self.shares.add(uncommitted, publish.event_count.into(), publish.bytes.len() as u64, self.now_ns);
         let limit = self.limits.credits.events;
@@ -634,7 +641,7 @@ impl<N: Net> Dispatcher<N> {
         Ok(())
     }
 
-    /// `received` contains the events, unless they are few enough to copy.
+    /// Checks the events, and adds their size to `publish_bytes`. The frame shares the memory of `received`, or else gets a copy.
     fn parse_publish(
         &mut self,
         connection: ConnectionId,
@@ -733,6 +740,7 @@ fn run_kind_for(run: &AckRun, features: u64) -> AckKind {
 fn push_run(runs: &mut Vec<AckRun>, run: AckRun) {
     if let Some(last) = runs.last_mut() {
         let count = u64::from(last.count);
+        // Offset zero means that the run has no known offsets. Such a run joins only another run without offsets.
         let offsets_continue = if last.first_offset == Offset::ZERO {
             run.first_offset == Offset::ZERO
         } else {

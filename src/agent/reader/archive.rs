@@ -45,12 +45,14 @@ pub(super) struct ArchiveWork<D: Disk> {
     pub is_ready: bool,
     /// At the last tick, this node had applied all that its leader had committed, and had no other entry.
     is_caught_up: bool,
+    /// The log time of the last tick, which decides which events are too old.
     log_time_ns: u64,
     /// When the next step may run. `None`: after the next tick.
     due_ns: Option<u64>,
     pace: Pace,
+    /// The request for a piece that no peer has answered yet.
     asked: Option<SentRequest>,
-    /// Each failure moves on to the next peer.
+    /// The number of requests without a usable answer. The batcher chooses the peer by this number, so a retry goes to the next peer.
     failed_requests: usize,
     /// Why the last step has failed.
     failure: Option<DiskErrorKind>,
@@ -142,7 +144,7 @@ impl<D: Disk> ArchiveWork<D> {
             Step::Worked => self.due_ns = Some(0),
             Step::Failed(error) => self.note_failure(&error),
             _ => {
-                // The next tick tries this gap again.
+                // The piece has no usable events. The archive continues with later gaps, and the next tick retries this gap.
                 self.failed_requests += 1;
                 self.archive.want_from(if piece.boundary > request.span.first {
                     piece.boundary
@@ -167,7 +169,8 @@ impl<D: Disk> ArchiveWork<D> {
 }
 
 impl<D: Disk, C: Clock> Reader<D, C> {
-    /// Takes the committed rules. Call this after you have read the log's start, so that they are at least as new.
+    /// Gives the archive the committed rules, loads its files, and sets `is_ready`. Call this after you have read the log's start, so that
+    /// the rules are at least as new as that start.
     pub(super) fn follow_rules(&mut self) {
         let committed = LogIndex(self.rings.commit_tail.commit_index());
         let index = self.rings.archive_rules.index();
@@ -177,13 +180,16 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             self.old_times = OldTimes::new(NEVER);
         }
         let ArchiveWork { archive, is_ready, is_caught_up, .. } = &mut self.archiving;
+        // Index zero means that the cluster has never had rules.
         if index == LogIndex::ZERO || (*is_ready && index == archive.rules().index) {
             return;
         }
         archive.set_rules(self.rings.archive_rules.get());
+        // Loading waits until the reader has the segments of the current log.
         let Some(first) = self.log.first_index().filter(|first| *first >= log_start) else { return };
         match archive.load(first, self.log.first_offset()) {
             Ok(()) => {
+                // After a start, files can be newer than the known rules. Readers would then miss the removed events without an error.
                 *is_ready |= *is_caught_up || archive.newest_rules() <= committed.max(archive.rules().index);
                 self.archiving.hurry();
             }
@@ -282,6 +288,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         assert!(is_sent, "the ring had a free slot");
     }
 
+    /// Does one step of the archive, and schedules the next step. `start` is the first offset that retention keeps.
     fn step_archive(&mut self, committed: LogIndex, start: Offset, now_ns: u64) {
         let Self { log, archiving, .. } = self;
         let first_stored = log.first_offset();
@@ -330,7 +337,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.archiving.due_ns = Some(self.clock.now_ns().max(now_ns) + wait_ns);
     }
 
-    /// Returns the time until the next step.
+    /// Asks the batcher to get a piece from a peer, unless the same request is still open. Returns the time until the next step.
     fn fetch(&mut self, request: PieceRequest, now_ns: u64) -> u64 {
         let archiving = &mut self.archiving;
         match archiving.asked {
@@ -370,7 +377,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         self.send_archive_event(ArchiveEvent::Report { report, aged, failure, has_just_failed });
     }
 
-    /// The error says why the client should try again.
+    /// Answers a query of a client or a peer. The error says why the query should be retried.
     fn answer(&mut self, query: &ArchiveQuery) -> Result<ArchiveAnswer, String> {
         let needs_only_log = matches!(query, ArchiveQuery::ClockStep { .. })
             && self.rings.archive_rules.index() == LogIndex::ZERO;

@@ -63,8 +63,11 @@ pub struct Reader<D: Disk, C> {
     log: LogReader<D::File>,
     lists: TopicLists<D>,
     archiving: ArchiveWork<D>,
+    /// The search for clock steps among events from before cluster version 9.
     old_times: OldTimes,
+    /// A cache of where recent filters match in the topic lists.
     matches: Matches,
+    /// How far the search for each consumer's oldest waiting event has come.
     searched: Searched,
     /// When the next step for the lists may run.
     lists_due_ns: u64,
@@ -72,13 +75,16 @@ pub struct Reader<D: Disk, C> {
     is_failing: bool,
     /// The list that the batcher requests from the peers.
     wanted_list: Option<Place>,
-    /// Runs the syncs that the log writer does not wait for.
+    /// Passes a sync of the log or of the archive to another thread, so that neither agent waits for it (`runtime/syncs.rs`).
     run_sync: Box<dyn FnMut(Arc<SyncTask>) + Send>,
     clock: C,
     rings: ReaderRings<D::File>,
+    /// The rings of the program's service and of the tables, in this order.
     services: [Option<ReaderServiceRings>; 2],
     control: Control,
+    /// A reply that waits for space in the batcher's ring.
     caught_up: Option<CatchUpReply>,
+    /// A reply that waits for space in delivery's ring.
     cold: Option<ColdReadReply>,
     scrub: Scrub,
     counters: ReaderCounters,
@@ -221,6 +227,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         Offset(self.rings.commit_tail.log_start_offset().max(1))
     }
 
+    /// If a read has found damage in the log, reports that damage, which stops the node for a repair. Ignores other errors.
     fn check<T>(&self, result: &Result<T, ReadError>) {
         if let Err(ReadError::Corrupt(damage)) = result {
             self.report(damage);
@@ -266,6 +273,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         1
     }
 
+    /// Notifies the batcher when the topic list that it should request from the peers has changed.
     fn report_wanted_list(&mut self) -> usize {
         let wanted = self.lists.wanted();
         if wanted == self.wanted_list
@@ -354,7 +362,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         work
     }
 
-    /// Only one request, so that a peer waits for at most one search.
+    /// Serves only one request of delivery, so that a peer waits for at most one search.
     fn serve_delivery(&mut self) -> usize {
         let waiting = self.cold.take();
         let is_new = waiting.is_none();
@@ -395,7 +403,7 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let request =
             ColdReadRequest { key: 0, wanted, filter, offset: Offset::ZERO, upto, bytes_max: PIECE_BYTES };
         let mut searched = std::mem::take(&mut self.searched);
-        // After an error, the result is unknown. Damage is reported.
+        // After an error, the affected consumers have the result `Unknown`. `run_search` reports any damage itself.
         let _ = self.run_search(&request, |search, is_over| {
             search.find_waiting(&mut waiting, &mut searched, is_over)
         });
@@ -410,7 +418,8 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         ColdReadReply { key: request.key, offset: request.offset, found }
     }
 
-    /// `run` also gets a function that says when its time is over.
+    /// Updates the segments and the archive's rules, calls `run`, and reports the damage that it has found. `run` also gets a function that
+    /// says when its time is over.
     fn run_search<T>(
         &mut self,
         request: &ColdReadRequest,

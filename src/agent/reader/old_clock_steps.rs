@@ -18,10 +18,11 @@ use crate::stream::{ClockStep, ClockSteps, StepQuestion};
 const PIECES_MAX: usize = 64;
 
 pub(super) struct OldTimes {
+    /// The offsets that the search has covered.
     read: Span,
-    /// The last event in that span.
+    /// The last stored event in `read`.
     last_read: Offset,
-    /// The search ends with the first stored event of this span.
+    /// The events whose steps the cluster has recorded. The search ends with the first stored event of this span.
     recorded: Span,
     steps: ClockSteps,
     /// When the search continues. `None`: after the next question.

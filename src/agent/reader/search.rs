@@ -62,6 +62,7 @@ impl<D: Disk> Search<'_, D> {
     pub fn run(&mut self, is_over: impl Fn() -> bool) -> Result<Found, ColdReadError> {
         let offset = self.request.offset;
         let mut steps = 0..STEPS_MAX;
+        // The first step always runs, so that each request makes progress.
         let mut has_time = || steps.next().is_some_and(|step| step == 0 || !is_over());
         let offset = if offset == Offset::ZERO { self.log_start } else { offset };
         let mut found = Found { first_offset: offset, next_offset: offset, ..Found::default() };
@@ -75,7 +76,7 @@ impl<D: Disk> Search<'_, D> {
                         || !found.runs.is_empty();
                     match self.find_events(&mut found, *passing, *passes_timers) {
                         Ok(true) => {}
-                        // The events before a gap come first.
+                        // The subscriber first gets the archived events before the failure. Its next request then gets the error.
                         Err(error) if !has_read_archive => return Err(error),
                         Ok(false) | Err(_) => break,
                     }
@@ -88,13 +89,14 @@ impl<D: Disk> Search<'_, D> {
         let is_wanted = |topic: &str| {
             filter.matches(topic) && limited.as_ref().is_none_or(|client| client.may_read(topic))
         };
-        // An answer is about deleted events, or about kept ones.
+        // An answer counts either events before the log's start or events in the log, never both.
         let end = if offset < self.log_start { self.log_start } else { Offset(COUNTER_MAX) };
         let mut counts = TopicCounts::default();
         while found.next_offset < end && has_time() {
             match self.count_topics(&mut found, &mut counts, end, &is_wanted) {
                 Ok(true) => {}
                 Ok(false) => break,
+                // No list covers these deleted events. The empty answer says where counting can begin.
                 Err(ColdReadError::Trimmed) => {
                     let first_offset = self.log_start.max(self.log.first_offset());
                     return Ok(Found { first_offset, next_offset: first_offset, ..Found::default() });
@@ -105,7 +107,7 @@ impl<D: Disk> Search<'_, D> {
         Ok(Found { topic_rows: counts.encode(), ..found })
     }
 
-    /// One step. False: the answer is complete.
+    /// Adds one piece of the archive or of the log to `found`. Returns false when the answer is complete.
     fn find_events(
         &mut self,
         found: &mut Found,
@@ -122,6 +124,7 @@ impl<D: Disk> Search<'_, D> {
                 Ok(Some(next)) => {
                     found.next_offset = next;
                     found.runs.extend(runs.take());
+                    // An answer that is half full is complete, which leaves a margin for the size of its last piece.
                     return Ok(found.runs.len() < request.bytes_max / 2);
                 }
                 Ok(None) if passes_timers => {
@@ -145,8 +148,8 @@ impl<D: Disk> Search<'_, D> {
             .map_err(|error| missing.filter(|_| matches!(error, ColdReadError::Trimmed)).unwrap_or(error))
     }
 
-    /// Passes the next matching events before the log's start to `take`, and returns the offset after the part that it has read.
-    /// `None`: the rules don't keep all of them, and the reader doesn't pass the missing ones.
+    /// Passes the next matching events before the log's start to `take`, and returns the offset after the part that it has read. `None`:
+    /// the rules don't keep all matching events, and `passing` doesn't allow skipping the missing events.
     pub fn read_archive(
         &mut self,
         first: Offset,
@@ -157,6 +160,8 @@ impl<D: Disk> Search<'_, D> {
         let rules = self.archive.rules();
         let deleted = entry::Span::new(first, self.log_start);
         let passable = rules.passable_span(&filter.to_string(), first, passing).clip(deleted);
+        // Where the client may skip missing events, an intact span is read, and a lost span is skipped. Elsewhere, the rules must keep each
+        // matching event.
         let next = match passable.without(rules.lost.iter().copied()).first() {
             Some(intact) if intact.first == first => intact.next,
             Some(intact) => return Ok(Some(intact.first)),
@@ -205,7 +210,7 @@ impl<D: Disk> Search<'_, D> {
         if rules.keeps_filter_from(&filter.to_string()) <= first {
             return Ok(Some(next));
         }
-        // The other topics of the filter may have had no event here.
+        // The rules keep only some topics of the filter. That is enough if the list shows that the other topics had no event here.
         let list = self.lists.find(first, self.request.upto);
         let Some(list) = list.filter(|list| list.first_offset <= first && *filter != TopicFilter::All) else {
             return Ok(None);
@@ -221,7 +226,7 @@ impl<D: Disk> Search<'_, D> {
         Ok((is_read && has_match && are_kept).then_some(next.min(list.next_offset)))
     }
 
-    /// One step in the log. False: the answer is complete.
+    /// Adds one piece of the log to `found`, or skips a list without matches. Returns false when the answer is complete.
     fn find_entries(&mut self, found: &mut Found) -> Result<bool, ColdReadError> {
         let ColdReadRequest { filter, upto, bytes_max, .. } = self.request;
         let mut first = found.next_offset;
@@ -280,7 +285,7 @@ impl<D: Disk> Search<'_, D> {
         Ok(is_read.then_some(span))
     }
 
-    /// One step, for the events before `end`. False: the answer is complete.
+    /// Adds one list or one piece of the log before `end` to `counts`. Returns false when the answer is complete.
     fn count_topics(
         &mut self,
         found: &mut Found,
@@ -292,6 +297,7 @@ impl<D: Disk> Search<'_, D> {
         let mut end = end;
         if let Some(list) = self.lists.find(first, self.request.upto) {
             let is_deleted = (list.first_offset..self.log.first_offset()).contains(&first);
+            // A list gives exact counts only for its whole span. For a part of that span, it is used only if the entries are deleted.
             if is_deleted || (list.first_offset == first && list.next_offset <= end) {
                 let bytes = counts.encoded_bytes();
                 if bytes > 0 && bytes + list.rows_bytes as usize > TOPIC_ROWS_BYTES {
@@ -319,7 +325,7 @@ impl<D: Disk> Search<'_, D> {
         Ok(has_more && counts.encoded_bytes() < TOPIC_ROWS_BYTES)
     }
 
-    /// False: the log must be read instead.
+    /// Passes each topic of a list to `take`. Returns false if the list can't be used, so that the caller must read the log.
     fn read_list(
         &mut self,
         list: &ListHeader,
@@ -339,7 +345,8 @@ impl<D: Disk> Search<'_, D> {
         }
     }
 
-    /// Passes entries to `take`, from the one that contains `offset`, or only comes closer to it. False: the log ends before.
+    /// Passes entries to `take`, from the entry that contains `offset` on. If finding that entry needs a long scan, this does only a part
+    /// of the scan, and the caller must call again. Returns false if the readable log ends before `offset`.
     pub fn read_piece(
         &mut self,
         offset: Offset,

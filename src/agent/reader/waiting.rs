@@ -16,7 +16,7 @@ use crate::log::{Disk, ListHeader};
 use crate::protocol::client::Waiting;
 use crate::stream::TopicFilter;
 
-/// With more consumers, all searches start again.
+/// If more consumers are remembered, all are forgotten, and their searches restart from their positions.
 const REMEMBERED_MAX: usize = 4096;
 
 /// For each consumer: its filter and positions at the last search, and the first event that may wait.
@@ -89,6 +89,7 @@ impl<D: Disk> Search<'_, D> {
                 unfinished(&mut scans)
                     .filter(|scan| scan.next == first)
                     .for_each(|scan| scan.consumer.result = Waiting::Unknown);
+                // Deleted events end only the searches at `first`. Any other error ends this request.
                 outcome = if matches!(error, ColdReadError::Trimmed) { Ok(true) } else { outcome };
             }
         }
@@ -101,7 +102,7 @@ impl<D: Disk> Search<'_, D> {
         outcome.map(drop)
     }
 
-    /// One step. False: the files end before `first`.
+    /// Advances the scans from `first` on by one step, in the archive, a topic list or the log. False: the files end before `first`.
     fn scan_from(
         &mut self,
         first: Offset,
@@ -195,6 +196,7 @@ fn is_waiting<'a>(
 
 fn scan_entry(entry: &EntryView<'_>, scans: &mut [Scan<'_>], log_start: Offset, log_time_ns: u64) {
     let Ok(events) = entry.events() else { return };
+    // The age is at least 1, because the age zero stands for a consumer without waiting events.
     let age_ns = log_time_ns.saturating_sub(entry.header().log_time_ns).max(1);
     for (offset, event) in &events {
         for Scan { consumer, next, .. } in unfinished(scans).filter(|scan| scan.next <= offset) {

@@ -105,6 +105,7 @@ struct Failure {
 struct Port {
     rings: BatcherPeerRings,
     connected: bool,
+    /// The earliest time of the next question to this peer.
     retry_ns: u64,
 }
 
@@ -126,13 +127,13 @@ pub struct RepairAgent<D: Disk> {
     log: LogRepair<D>,
     /// The hard state's term at the start. The disk contains no entry of a later term.
     held_term: Term,
-    /// Copies for the first lost runs. All of them belong to one file.
+    /// The copies for the first damaged runs, which are all in one file. The length is the index of the run in question.
     copies_found: Vec<Vec<Entry>>,
     /// The questions about the next run.
     inquiry: Option<Inquiry>,
     /// Number of the current inquiry. Answers to earlier ones are ignored.
     question: u64,
-    /// The previous inquiry ended with a cut, which this one must confirm.
+    /// The previous inquiry ended with the verdict `Cut`. The log is truncated only if the current inquiry ends with `Cut` too.
     confirms_cut: bool,
     ports: Vec<Port>,
     rings: BatcherRings,
@@ -141,10 +142,12 @@ pub struct RepairAgent<D: Disk> {
     /// The counters of all agents.
     registry: Counters,
     now_ns: u64,
+    /// The time of the first turn, or zero before that turn.
     started_ns: u64,
     logged_ns: u64,
     /// Answers that did not fit in the ring.
     replies: VecDeque<BatcherReply>,
+    /// Set when the agent has given up. It then only answers, until `end_after_answers` stops the node.
     failure: Option<Failure>,
     /// Number of answers sent to each node, and the time of the last one.
     answered: BTreeMap<NodeId, u32>,
@@ -223,7 +226,7 @@ impl<D: Disk> RepairAgent<D> {
         if self.started_ns == 0 {
             self.started_ns = now_ns;
             self.logged_ns = now_ns;
-            // A number that no earlier start has used.
+            // Numbering the inquiries from the time on keeps late answers to an earlier process from matching.
             self.question = now_ns;
             for run in self.log.runs() {
                 tracing::error!("log damaged: {run}; requesting the entries from the other nodes");
@@ -252,6 +255,7 @@ impl<D: Disk> RepairAgent<D> {
                     Some(_) => ContactVerdict::Known,
                     None => ContactVerdict::Refused,
                 };
+                // If the ring is full, the handshake times out, and a later dial asks again.
                 let _ = self.rings.to_conductor.push(ConductorNotice::Decided(contact, verdict));
             }
         }
@@ -314,6 +318,7 @@ impl<D: Disk> RepairAgent<D> {
     /// The answer is binding. This node first stores the new term, so it will never again help a leader of the tail's
     /// term. Without an answer, the two nodes would wait for each other: one for this answer, the other for a leader.
     fn answer_tail_query(&mut self, place: usize, term: Term, tail: EntryId) {
+        // An answer helps only if this node can't have the tail, and if the query's term is later than the tail's term.
         if self.held_term >= tail.term || term <= tail.term {
             return;
         }
@@ -367,6 +372,7 @@ impl<D: Disk> RepairAgent<D> {
         work
     }
 
+    /// Starts the inquiry about the next run, or carries out its verdict. After a verdict, the next turn starts a new inquiry.
     fn advance_inquiry(&mut self) -> usize {
         let at = self.copies_found.len();
         let Some(run) = self.log.runs().get(at) else {
@@ -390,6 +396,7 @@ impl<D: Disk> RepairAgent<D> {
         let mut confirms_cut = false;
         match inquiry.verdict(self.log.can_widen(at)) {
             Verdict::Wait if !inquiry.is_exhausted() => return 0,
+            // All peers have answered, but no copies match. A wider run ends at another chain value, which copies may match.
             Verdict::Wait => {
                 self.log.widen(at);
             }
@@ -500,7 +507,7 @@ impl<D: Disk> RepairAgent<D> {
         let Some(Failure { fatal, until_ns }) = &self.failure else { return };
         let has_answers = |peer: &NodeId| self.answered.get(peer).is_some_and(|answers| *answers >= 2);
         let all_answered = self.ports.iter().all(|port| has_answers(&port.rings.peer));
-        // A queued answer still has to be sent.
+        // The peer senders get half a second to write the last queued answer.
         let begun_ns = until_ns.saturating_sub(LINGER_NS);
         let settled_ns = begun_ns.max(self.answered_ns) + NS_PER_S / 2;
         if self.now_ns >= *until_ns || (all_answered && self.now_ns >= settled_ns) {

@@ -64,9 +64,11 @@ struct Peer {
     id: NodeId,
     /// Everything before this index is answered.
     next: LogIndex,
+    /// The ranges in which the peer's own copies are damaged.
     damaged: Vec<IndexRange>,
-    /// It held committed entries of the run until retention removed them.
+    /// The peer held committed entries of the run until retention removed them.
     has_trimmed: bool,
+    /// The number of consecutive `Unsure` answers.
     unsure_count: u32,
 }
 
@@ -80,6 +82,7 @@ pub struct Inquiry {
     missing: Missing,
     quorum: usize,
     peers: Vec<Peer>,
+    /// The received copies of each index. Nodes can have different entries at an index that was not committed.
     copies: BTreeMap<LogIndex, Vec<Entry>>,
 }
 
@@ -117,6 +120,7 @@ impl Inquiry {
         known.unsure_count = if state == CopyState::Unsure { known.unsure_count + 1 } else { 0 };
         match state {
             CopyState::Unsure => return false,
+            // The peer's log ends here, so this answer covers the rest of the run.
             CopyState::Absent => known.next = self.missing.last.next(),
             CopyState::Trimmed => {
                 known.has_trimmed = true;
@@ -172,6 +176,7 @@ impl Inquiry {
     fn may_be_committed(&self, index: LogIndex) -> bool {
         let lost_too =
             |peer: &&Peer| peer.damaged.iter().any(|range| (range.first..=range.last).contains(&index));
+        // The 1 counts this node.
         1 + self.peers.iter().filter(lost_too).count() >= self.quorum
     }
 

@@ -430,6 +430,7 @@ pub enum SenderCommand {
 /// Sender to batcher: the outbound stream to that peer closed, or there is a new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LinkState {
+    /// The peer at the other end of the new stream. `None`: the stream has closed.
     pub connected: Option<PeerIdentity>,
 }
 
@@ -613,7 +614,7 @@ pub struct SearchedConsumer {
     /// One for each partition.
     pub positions: Vec<Offset>,
     pub passing: Passing,
-    /// The reader works on those that are `Searching`.
+    /// The reader searches only for consumers whose result is `Searching`, and replaces that result when it has finished.
     pub result: Waiting,
 }
 
@@ -655,7 +656,7 @@ pub enum ArchiveQuery {
         span: Span,
         unix_ns: u64,
     },
-    /// The same for all stored events of a filter.
+    /// The first stored event of a filter that was written at this time or later, and which events since then are missing.
     StoredSince {
         filter: String,
         log_start: Offset,
@@ -726,7 +727,8 @@ pub struct ColdReadRequest {
 /// What a search is for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wanted {
-    /// The entries with matching events, for a subscriber that is behind. It passes these missing events.
+    /// The entries with matching events, for a subscriber that is behind. The search skips the missing events of `passing`. With
+    /// `passes_timers`, it also skips deleted parts of the log that had only rows of timers.
     Entries { passing: Passing, passes_timers: bool },
     /// A row for each matching topic that this client may read.
     Topics(Option<Arc<LimitedClient>>),
@@ -748,7 +750,7 @@ pub struct Found {
     pub first_offset: Offset,
     /// The event after it.
     pub next_offset: Offset,
-    /// The entry before that event. Only for [`Wanted::Entries`].
+    /// The last entry that was searched, or zero if the search has advanced only in the archive. Only for [`Wanted::Entries`].
     pub last_index: LogIndex,
     pub entries: Vec<Entry>,
     /// Matching events from the archive, as in the message `events`. The part has either these or entries.

@@ -15,7 +15,7 @@ use crate::log::Borrower;
 pub enum Fatal {
     /// The disk failed in a way that must not be retried (PITFALLS 55).
     Disk(String),
-    /// The same, because the disk is full. The node starts again when there is space.
+    /// An operation that can't be retried has failed because the disk is full. The node can start again when there is space.
     DiskFull(String),
     /// This node's log differs from the others' where it must not. The node must not take part.
     Divergence(String),
@@ -46,6 +46,7 @@ struct State {
     drained: AtomicBool,
     stopped: AtomicBool,
     ready: AtomicBool,
+    /// The code of a `ClientRefusal`, or zero.
     client_refusal: AtomicU64,
     borrower: Mutex<Option<Borrower>>,
     fatal: Mutex<Option<Fatal>>,
@@ -164,6 +165,7 @@ struct CommitTailState {
     readable_index: CachePadded<AtomicU64>,
     readable_offset: AtomicU64,
     log_start_offset: AtomicU64,
+    /// The opposite of `is_disk_awaited`, so that by default each report wakes the batcher.
     reports_can_wait: AtomicBool,
 }
 
@@ -212,6 +214,7 @@ impl CommitTail {
 
     /// Sets whether the batcher waits for what this node's disk stores next. If not, the log writer's reports don't wake it.
     pub fn await_disk(&self, is_awaited: bool) {
+        // The flag is the opposite of `is_awaited`, so equal values mean a change. Only a change needs the fence.
         if self.0.reports_can_wait.load(Ordering::Relaxed) == is_awaited {
             self.0.reports_can_wait.store(!is_awaited, Ordering::Relaxed);
             // The batcher looks for reports after this, and the log writer asks after it has sent one. So one of them notices.
@@ -219,7 +222,7 @@ impl CommitTail {
         }
     }
 
-    /// Asked by the log writer after it has sent a report.
+    /// Whether the batcher waits for this node's disk. After a report, the log writer wakes the batcher only if this is true.
     pub fn is_disk_awaited(&self) -> bool {
         fence(Ordering::SeqCst);
         !self.0.reports_can_wait.load(Ordering::Relaxed)

@@ -18,10 +18,12 @@ use crate::log::ReadError;
 /// A place in the log.
 pub(super) struct Cursor {
     wanted: Wanted,
+    /// The entries from the reader that the service has not taken yet.
     fetched: VecDeque<Entry>,
     fetched_bytes: u64,
     /// The first entry after those that were fetched or left out.
     end: LogIndex,
+    /// The reader has an open request for the entries from `end` on.
     is_requested: bool,
 }
 
@@ -98,10 +100,12 @@ impl Feed {
         Ok(work)
     }
 
-    /// The next entry, if it is there. It may be one that the cursor doesn't want.
+    /// Takes the cursor's next entry if it has arrived, and requests further entries from the reader. The batcher's ring is not filtered by
+    /// `wanted`, so the caller must check the entry's kind.
     pub(super) fn next_entry(&mut self, cursor: &mut Cursor) -> Option<Entry> {
         let mut upto = LogIndex(self.rings.commit_tail.readable_index());
         if cursor.wanted == Wanted::Events {
+            // The cursor has already passed or fetched these entries.
             while self.rings.entries.peek().is_some_and(|entry| entry.index() < cursor.end) {
                 self.take_new_entry();
             }
@@ -111,6 +115,7 @@ impl Feed {
                 cursor.is_requested = false;
                 return self.take_new_entry();
             }
+            // The reader fills only the gap before the first entry in the ring.
             upto = next.map_or(upto, |next| upto.min(next.prev()));
         }
         // The reader works on the next piece while the service applies this one.

@@ -75,12 +75,13 @@ impl ServicePlan {
 /// Sizes and times of a service. The simulator makes them small.
 #[derive(Clone, Copy, Debug)]
 pub struct ServiceLimits {
-    /// Committed entries on their way from the batcher. It reads further ones from the files.
+    /// The bytes of committed entries in the batcher's ring. The service reads further entries from the files.
     pub entries_bytes: u64,
     /// Approximate size of one read of the files.
     pub read_bytes: u64,
-    /// With this many outputs that it has not found in the log, it pauses.
+    /// The service pauses when the outputs that it has not found in the log need this many bytes.
     pub kept_bytes: usize,
+    /// The bytes of a snapshot in one log entry.
     pub part_bytes: usize,
     /// Parts that a save may write before the batcher takes them.
     pub parts_ahead: usize,
@@ -120,12 +121,14 @@ enum End {
 /// A state machine that runs, and its place in the log.
 struct Running {
     machine: Machine,
+    /// The producer id that the service's outputs have in the log.
     id: ProducerId,
     entries: Cursor,
     /// The entry at which the service has paused.
     unfinished: Option<Entry>,
-    /// Finds outputs in the log during a pause, because they come after the events that wait.
+    /// Reads ahead for the service's outputs during a pause. Finding them ends the pause, but they lie after the unapplied events.
     outputs: Cursor,
+    /// The first event that is not applied.
     next_offset: Offset,
 }
 
@@ -172,14 +175,18 @@ pub struct ServiceRunner {
     limits: ServiceLimits,
     rings: ServiceRings,
     feed: Feed,
+    /// Messages that wait for space in the batcher's ring.
     events: Backlog<ServiceEvent>,
     /// `None` while the cluster doesn't have this service.
     assignment: Option<ServiceAssignment>,
     /// The first entry of the log, as far as failed reads have shown.
     log_start: LogIndex,
+    /// `None` before the state machine is loaded, and after it was dropped.
     running: Option<Running>,
+    /// The service has a defect, or the node stops. This runner creates no further state machine.
     is_stopped: bool,
     kept: KeptOutputs,
+    /// Queries that wait for their offset or their deadline.
     queries: VecDeque<Query>,
     saver: Saver,
     marker: Marker,
@@ -238,6 +245,7 @@ impl ServiceRunner {
             Some(mut running) => self.advance(&mut running).inspect(|_| self.running = Some(running)),
             None => self.begin(wait),
         };
+        // The program has returned, so a later crash must not count against its last event.
         self.marker.clear();
         work += applied.unwrap_or_else(|end| self.end(end));
         if self.running.is_none() {
@@ -281,6 +289,7 @@ impl ServiceRunner {
             self.assignment = assignment;
             self.kept.set_leading(assignment.and_then(|assignment| assignment.leading));
         }
+        // With full tables, the leader needs the rows to accept the puts that don't enlarge them. The clone shares their memory.
         if work > 0
             && self.assignment.is_some_and(|assignment| assignment.full_at.is_some())
             && let Some(Running { machine: Machine::Tables(tables), .. }) = &self.running
@@ -376,6 +385,7 @@ impl ServiceRunner {
         // Events next to each other often have the same producer.
         let mut last = None;
         for (offset, event) in &events {
+            // After a pause within this entry, its first events are already applied.
             if offset < running.next_offset {
                 continue;
             }
@@ -386,7 +396,8 @@ impl ServiceRunner {
                 last = events.producers().get(event.producer_slot).map(|found| (event.producer_slot, found));
             }
             let (_, producer) = last.expect("an entry contains the producers of its events");
-            // The leader deletes due rows with the id of the tables, but those are no outputs.
+            // A program's own outputs are compared with the kept outputs, and not applied. The leader deletes due rows with the id of the
+            // tables, but those deletes are no outputs.
             if producer.id == running.id && self.plan.kind == ServiceKind::Program {
                 self.kept.compare(offset, &event)?;
             } else {
@@ -415,6 +426,7 @@ impl ServiceRunner {
         let Ok(events) = entry.events() else { return Ok(1) };
         for (offset, event) in &events {
             if events.producers().get(event.producer_slot).is_some_and(|producer| producer.id == running.id) {
+                // The leader is ahead: this node has not computed that output yet, and can compare it only later.
                 if event.sequence >= self.kept.next_output() {
                     running.outputs.put_back(entry.clone());
                     break;
@@ -446,7 +458,8 @@ impl ServiceRunner {
         self.saver.start(&running.machine, sender);
     }
 
-    /// The state machine can't continue. Its outputs up to here stay valid, so a leader still writes them.
+    /// Drops the state machine, and stops the service unless a snapshot can replace the machine. The outputs up to here stay valid, so a
+    /// leader still writes them.
     fn end(&mut self, end: End) -> usize {
         self.drop_machine();
         match end {
@@ -468,6 +481,7 @@ impl ServiceRunner {
     }
 
     fn drop_machine(&mut self) {
+        // The program's `Drop` may panic, which must not end this thread.
         let _ = guard(|| drop(self.running.take()));
     }
 
@@ -485,6 +499,7 @@ impl ServiceRunner {
                 progress.set_next_output(self.kept.next_output());
                 progress.set(phase, running.next_index(), running.next_offset.prev());
             }
+            // The last published progress shows where the service has stopped.
             None if self.is_stopped => {}
             None => progress.set(Phase::Idle, LogIndex::ZERO, Offset::ZERO),
         }
@@ -502,6 +517,7 @@ impl ServiceRunner {
             else {
                 break;
             };
+            // A query gets no answer if its offset was not reached in time, or if the batcher has sent its client to another node.
             let running = self.running.as_ref().filter(|_| query.offset < next_offset && query.claim.take());
             let answer = running.map(|running| running.answer(&query.question));
             self.events.push(ServiceEvent::Answered { number: query.number, answer });

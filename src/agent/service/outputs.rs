@@ -20,10 +20,12 @@ const OVERHEAD_BYTES: usize = 64;
 
 #[derive(Default)]
 pub(super) struct KeptOutputs {
+    /// One item for each event with outputs, the oldest first.
     kept: VecDeque<ServiceOutputs>,
     bytes: usize,
     /// Bytes of the oldest item that were found in the log.
     compared_bytes: usize,
+    /// The sequence of the next output that the service computes.
     next_output: Sequence,
     /// While this node leads: its term, and the next output for the batcher.
     unsent: Option<(Term, Sequence)>,
@@ -80,13 +82,13 @@ impl KeptOutputs {
         sent
     }
 
-    /// Compares an output in the log with the oldest kept one, and forgets that. Earlier outputs are ignored.
+    /// Compares an output in the log with the oldest kept output, and removes that kept output. Earlier sequences are ignored.
     pub(super) fn compare(&mut self, offset: Offset, stored: &EventView<'_>) -> Result<(), End> {
         let own = self.kept.front().and_then(|oldest| next_checked(&oldest.bytes[self.compared_bytes..]));
         if stored.sequence < own.map_or(self.next_output, |(own, _)| own.sequence) {
             return Ok(());
         }
-        // The place of the producer in a batch is a part of the encoded event.
+        // The comparison omits `producer_slot` and the encoded bytes that contain it, because the batch decides that slot.
         let is_same = |own: &EventView<'_>| {
             *stored == EventView { producer_slot: stored.producer_slot, encoded: stored.encoded, ..*own }
         };
@@ -112,7 +114,7 @@ impl KeptOutputs {
         Err(self.report_difference(left.sequence, next_offset.prev()))
     }
 
-    /// No leader may write the outputs of such a service.
+    /// Drops all kept outputs, because no leader may write the outputs of a service that differs from the log.
     fn report_difference(&mut self, output: Sequence, offset: Offset) -> End {
         *self = Self::default();
         End::Defect(format!(

@@ -146,7 +146,7 @@ pub struct Progress {
     table_rows: AtomicU64,
     table_bytes: AtomicU64,
     due_rows: AtomicU64,
-    /// For each clock: one more than the earliest due time, or zero.
+    /// For the log time and for Unix time (`DueClock`): one more than the earliest due time. Zero: no row has such a time.
     first_due: [AtomicU64; 2],
 }
 
@@ -165,7 +165,7 @@ impl Progress {
         self.next_output.store(next_output.0, Ordering::Relaxed);
     }
 
-    /// The first output that it has not computed.
+    /// The first output that the service has not computed.
     pub fn next_output(&self) -> Sequence {
         Sequence(self.next_output.load(Ordering::Relaxed))
     }
@@ -182,7 +182,7 @@ impl Progress {
         TotalSize { rows, bytes }
     }
 
-    /// Returns whether a row is due earlier than before.
+    /// Publishes the number of due times, and the earliest times. Returns whether a row is due earlier than before.
     pub(super) fn set_due_times(&self, tables: &Tables) -> bool {
         if tables.due_rows() == 0 && self.due_rows() == 0 {
             return false;
@@ -219,7 +219,7 @@ impl Progress {
         ProgressView { phase, next_index, offset: Offset(self.offset.load(Ordering::Relaxed)) }
     }
 
-    /// Bytes of all entries that it has taken from the batcher's ring.
+    /// The bytes of all entries that the service has taken from the batcher's ring.
     pub fn taken_bytes(&self) -> u64 {
         self.taken_bytes.load(Ordering::Relaxed)
     }

@@ -36,6 +36,7 @@ pub(super) struct StateReader<'a> {
     /// The log up to here has all parts.
     valid_at: LogIndex,
     state_bytes: u64,
+    /// The header of the first part. Later parts of the same snapshot differ from it only in `position`.
     first: Option<StatePart>,
     current: Option<CurrentPart>,
     /// Where the next part begins.
@@ -128,7 +129,7 @@ pub(super) struct Saver {
     wake_batcher: WakeHandle,
     limits: ServiceLimits,
     last_request: u64,
-    /// Set during a save. A closure that runs has a clone.
+    /// The crash marker, which is set during a save. A running save has a clone of the `Arc`, which `is_writing` detects.
     marker: Arc<Mutex<Marker>>,
     /// Saves have ended the process too often, so there is none until the next start.
     has_crashed_often: bool,
@@ -152,7 +153,7 @@ impl Saver {
         }
     }
 
-    /// Whether the request is new.
+    /// Stores the request's number, and returns whether the request is new. Later assignments can repeat a request.
     pub(super) const fn accept(&mut self, request: u64) -> bool {
         let is_new = request != self.last_request;
         self.last_request = request;
@@ -164,7 +165,7 @@ impl Saver {
         Arc::strong_count(&self.marker) > 1
     }
 
-    /// A save can't change the state, so the service continues if it fails.
+    /// Copies the state and starts writing it, or sends the error. A save can't change the state, so the service continues either way.
     pub(super) fn start(&self, machine: &Machine, sender: SyncSender<SavePiece>) {
         // Closures that hang must not fill the memory with copies.
         let started = match self.is_writing() {
@@ -216,7 +217,7 @@ impl StateWriter {
         self.send(SavePiece::Bytes(part))
     }
 
-    /// Even an empty state gets a first part. After an error here, nobody waits for the state.
+    /// Sends the last part, even for an empty state, and the result. Sending fails only if the batcher has given up this save.
     fn finish(mut self, written: Result<(), String>) {
         if written.is_ok() {
             let _ = self.send_part();

@@ -22,9 +22,13 @@ const OVERDUE_NS: u64 = NS_PER_S + 50 * NS_PER_MS;
 /// What a worker says about itself. The sets are those of [`Work`](crate::protocol::client::Work).
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Report {
+    /// The partitions of the last reply that the worker has used.
     pub assigned: u64,
+    /// The assigned partitions, and those whose event or position the worker still has to finish.
     pub held: u64,
+    /// The partitions whose events the program is handling now.
     pub running: u64,
+    /// The worker has nothing to do.
     pub is_free: bool,
     /// The offset of its event, if that is over a second old.
     pub late_at: Option<u64>,
@@ -35,15 +39,17 @@ struct Worker {
     id: u64,
     report: Report,
     reported_ns: u64,
+    /// The partitions that the leader plans for this worker.
     share: u64,
     /// The partitions that the worker has reported, and those that it was offered since.
     held: u64,
-    /// The held partitions that it may keep. A worker that was cut off can report more.
+    /// The held partitions that the leader has confirmed. A worker that was cut off can also hold partitions of other workers.
     granted: u64,
-    /// It came without partitions, and hasn't got its equal part yet.
+    /// The worker came without partitions, and hasn't got its equal part yet.
     is_joining: bool,
-    /// Its last two reports had the same late event.
+    /// The worker's last two reports had the same `late_at`. This matters only while the worker is late.
     is_stuck: bool,
+    /// The earliest time at which this worker may take partitions from a late worker again.
     next_help_ns: u64,
 }
 
@@ -115,6 +121,7 @@ impl Division {
         self.workers.iter().position(|worker| worker.id == id)
     }
 
+    /// Stores a worker's report, adds the worker if it is new, and updates the shares.
     pub fn report(&mut self, id: u64, report: Report, now_ns: u64) {
         let place = self.place_of(id).unwrap_or_else(|| {
             // A new worker keeps its partitions, unless they belong to another worker by now.
@@ -136,7 +143,7 @@ impl Division {
         let worker = &mut self.workers[place];
         worker.reported_ns = now_ns;
         worker.is_stuck = worker.report.late_at == report.late_at;
-        // Another worker has opened these partitions, and may still have to report them.
+        // The worker has dropped these partitions of its share, because another worker has opened them. That worker may still report.
         let lost = worker.share & worker.report.held & !report.held;
         worker.share &= !lost;
         worker.report = report;
@@ -175,6 +182,7 @@ impl Division {
             *partitions &= !shares;
             *partitions != 0 && now_ns < *until_ns
         });
+        // A worker without partitions may be the restarted program, so it gets the whole share of a closed connection.
         for worker in self.workers.iter_mut().filter(|it| it.share == 0 && !it.is_overdue(now_ns)) {
             if self.left.is_empty() {
                 break;
@@ -212,6 +220,7 @@ impl Division {
     fn give_equal_part(&mut self, to: usize) {
         let part = self.all.count_ones() / self.workers.len() as u32;
         while self.workers[to].count() < part.max(1) {
+            // A giver needs two partitions more than the receiver. Otherwise the move would only swap their counts.
             let least = self.workers[to].count() + 2;
             let givers =
                 self.workers.iter().enumerate().filter(|(_, it)| it.count() >= least && it.movable() != 0);
@@ -220,9 +229,9 @@ impl Division {
         }
     }
 
-    /// A free worker gets half of the partitions that wait behind the oldest event.
+    /// Moves up to half of a late worker's partitions to the free worker `to`. The worker with the oldest event gets this help.
     fn help(&mut self, to: usize, now_ns: u64) {
-        // Another worker would be no faster with the last partition of one that makes progress.
+        // A worker keeps its last partition while it makes progress, because another worker would be no faster.
         let is_late =
             |it: &Worker| it.report.late_at.is_some() && it.movable() != 0 && (it.count() > 1 || it.is_stuck);
         let late = self.workers.iter().enumerate().filter(|(place, worker)| *place != to && is_late(worker));

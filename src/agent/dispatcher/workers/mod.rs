@@ -47,21 +47,25 @@ struct OffsetSample {
     offset: u64,
 }
 
+/// The connection and the last request of one worker.
 struct Program {
     connection: ConnectionId,
     address: String,
     /// Its last request, without the name.
     work: Work<'static>,
     received_ns: u64,
+    /// The request `work` has got its reply.
     is_answered: bool,
-    /// When it reported its current event first.
+    /// When the worker first reported its current event.
     running_since_ns: u64,
 }
 
 /// The programs of one consumer.
 struct Group {
     division: Division,
+    /// The key is the worker's random id, which stays the same when the worker reconnects.
     programs: BTreeMap<u64, Program>,
+    /// How often the consumer was reset or deleted. Workers notice a reset by a change of this number.
     resets: u32,
 }
 
@@ -69,11 +73,12 @@ pub struct Workers {
     groups: BTreeMap<Key, Group>,
     /// The worker on each connection.
     connections: BTreeMap<ConnectionId, GroupMember>,
-    /// Until then, programs may use what an earlier leader has given them.
+    /// Until this time, workers may still use partitions that an earlier leader has given them.
     unknown_until_ns: u64,
     commit_tail: CommitTail,
     /// The last committed offset at each tick of the last second.
     offsets: VecDeque<OffsetSample>,
+    /// The time of the next tick.
     tick_ns: u64,
     /// Replies that the dispatcher must send.
     replies: Vec<(ConnectionId, Assignment<'static>)>,
@@ -118,6 +123,7 @@ impl Workers {
             self.connections.insert(connection, GroupMember { key: key.clone(), id: work.worker });
         }
 
+        // Offset zero means that the worker must not count as late.
         let is_late = !work.is_free && (1..=self.last_offset_before(now_ns)).contains(&work.offset.0);
         // Each bit is a partition: a shared consumer has 64, and any other consumer has one.
         let all = if work.is_shared { u64::MAX } else { 1 };
@@ -135,7 +141,7 @@ impl Workers {
         group.division.report(work.worker, report, now_ns);
 
         let known = group.programs.remove(&work.worker).filter(|known| known.connection == connection);
-        // The first event after a takeover has no offset at first.
+        // After a worker takes over a partition, it first reports its event with offset zero. The real offset is then no new event.
         let is_same = |it: &&Program| {
             it.work.running == work.running && [work.offset, Offset::ZERO].contains(&it.work.offset)
         };
@@ -162,6 +168,7 @@ impl Workers {
             group.programs.get(id).is_some_and(|program| program.connection == connection)
                 && group.division.granted(*id) & 1 << partition != 0
         };
+        // The division restricts only the worker's own consumer.
         key.name != consumer || self.groups.get(key).is_some_and(is_granted)
     }
 
@@ -196,7 +203,8 @@ impl Workers {
         (!self.groups.is_empty()).then_some(self.tick_ns)
     }
 
-    /// Does what is due. `is_unread` says whether back pressure holds up the requests of a connection: then it isn't silent.
+    /// Removes silent workers, updates the divisions, and queues the replies that are due. `is_unread` says whether backpressure delays the
+    /// requests of a connection. Such a worker doesn't count as silent.
     pub fn tick(&mut self, now_ns: u64, mut is_unread: impl FnMut(ConnectionId) -> bool) {
         if self.next_deadline_ns().is_none_or(|due_ns| now_ns < due_ns) {
             return;
@@ -245,7 +253,7 @@ impl Workers {
 }
 
 impl Group {
-    /// Answers the requests that are due.
+    /// Queues the reply for each worker that can't wait, whose partitions have changed, or that has waited for `REPLY_AFTER_NS`.
     fn answer(
         &mut self,
         now_ns: u64,
