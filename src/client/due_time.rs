@@ -17,7 +17,7 @@ use crate::entry::{
 
 /// A later time is a mistake, such as milliseconds in the place of seconds.
 const AHEAD_MAX: Duration = Duration::from_secs(36_525 * 86_400);
-/// The names that the client gives to timers without one begin with this.
+/// If the user gives a timer no name, the client generates a name with this prefix.
 pub(crate) const UNNAMED_PREFIX: &str = "~";
 
 /// When a row expires, or when a delayed event is due. A `Duration` and a `SystemTime` convert to it.
@@ -225,6 +225,7 @@ pub(super) fn disarm_copy<'a>(
     let attribute = row.time_of(producer)?.clock.attribute();
     let mut attributes = event.attributes.to_vec();
     let (_, value) = attributes.iter_mut().find(|(name, _)| *name == attribute)?;
+    // This removes the producer's name after the space. Without that name, the time doesn't count.
     *value = value.split(|byte| *byte == b' ').next()?;
     Some(attributes)
 }

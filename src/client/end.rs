@@ -23,10 +23,11 @@ pub struct End {
     before: u64,
     /// No later event is read, and the cluster has committed this one. So a node that doesn't reach it is behind.
     committed_last: Option<u64>,
+    /// The end time. `None`: the read has no end time, or an event has reached it.
     time: Option<SystemTime>,
     /// The user was warned that the events around that time may be out of order.
     is_warned: bool,
-    /// That time was in the future, so a clock can go back over it during the read.
+    /// The end time, if it was in the future. A clock can go back over it during the read, so `check_clocks` checks it again.
     unchecked: Option<SystemTime>,
     /// When to ask the leader for the offset of that time. `None`: it has answered.
     ask_at: Option<Instant>,
@@ -80,7 +81,8 @@ impl End {
         let Some(end_ns) = self.time.map(unix_ns).filter(|end_ns| written_unix_ns >= *end_ns) else { return };
         let now_ns = unix_ns(SystemTime::now());
         let is_from_future = end_ns <= now_ns && written_unix_ns > now_ns + CLOCK_ERROR_NS_MAX;
-        // This machine's clock may be the wrong one. So it counts only if the cluster has seen a wrong clock too.
+        // An event from the future has a wrong time, and must not end the read. But this machine's clock may be wrong instead, so this
+        // applies only after a warning about the cluster's clocks.
         if !(is_from_future && self.is_warned) {
             self.limit_to_offset(offset);
             self.time = None;

@@ -152,14 +152,17 @@ struct NodeProgress {
 /// One query, until it is settled.
 struct Round<'a> {
     name: &'a str,
+    /// The answer must include this event.
     offset: Offset,
     request: &'a [u8],
+    /// The index of the server to ask next. It belongs to the client, so the next query starts there too.
     server: &'a mut usize,
     /// The connection and id of the request that waits for its answer.
     sent: Option<SentRequest>,
     /// The node has got that request, so its service may have begun it.
     has_arrived: bool,
     sent_at: Instant,
+    /// The end of the pause before the next node is asked.
     not_before_ns: u64,
     /// The servers whose services answer no queries.
     refusals: Vec<Refusal>,
@@ -181,6 +184,7 @@ impl Question for Round<'_> {
         if is_waiting || links.now_ns() < self.not_before_ns || self.result.is_some() {
             return;
         }
+        // The connection ended after the pong. The query may have ended the node, so no other node gets it.
         if let Some(SentRequest { link, .. }) = self.sent.filter(|_| self.has_arrived) {
             *self.server = link.server() + 1;
             let text = format!(
@@ -197,6 +201,7 @@ impl Question for Round<'_> {
             |link: &LinkRef| self.refusals.iter().any(|refusal| refusal.server == link.server());
         let usable =
             links.ready().filter(|link| (may_use_all || links.is_listed(*link)) && !has_refused(link));
+        // This takes the first usable server from `self.server` on, and wraps around at the end of the list.
         let Some(link) = usable.min_by_key(|link| (link.server() < *self.server, link.server())) else {
             if !links.is_connecting() && self.behind.is_none() {
                 self.result = self.refusals.first().map(|refusal| Err(refusal.error.clone()));
@@ -248,7 +253,7 @@ impl Round<'_> {
     fn explain_timeout(&mut self, links: &Links, waited: Duration) -> Error {
         let sent = self.sent.filter(|sent| links.is_live(sent.link));
         *self.server += 1;
-        // Earlier answers don't explain a query that runs.
+        // A query that was not returned within twice `QUICK` is running, so earlier answers don't explain the timeout.
         let behind = self.behind.filter(|_| sent.is_none() || self.sent_at.elapsed() < 2 * QUICK);
         match (behind, self.refusals.pop(), sent) {
             (Some(NodeProgress { applied, node }), ..) if applied < self.offset => Error::NotReady {
@@ -281,7 +286,7 @@ impl Handler for Round<'_> {
             (Some(sent), ServerMessage::Pong { request_id }) => {
                 self.has_arrived |= sent == SentRequest { link, request_id: *request_id };
             }
-            // An operator has stopped the node, and the query has not held it up.
+            // A quick goodbye shows a normal stop that the query has not held up. So another node may get the query.
             (Some(sent), _) if sent.link == link && self.sent_at.elapsed() < QUICK => {
                 self.has_arrived = false
             }

@@ -166,7 +166,7 @@ fn wait_with(
 /// A gateway takes these from its cluster, so that the simulator can run it.
 #[cfg(feature = "cli")]
 impl super::cluster::Cluster {
-    /// The same as [`wait`].
+    /// Like [`wait`], but through the cluster's `System`.
     pub(crate) fn wait(&self, clients: &mut [&mut dyn Client], timeout: Duration) -> Result<(), Error> {
         wait_with(clients, timeout, |descriptors, spin, limit| {
             self.system.wait_for_any(descriptors, spin, limit)

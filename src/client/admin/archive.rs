@@ -25,6 +25,7 @@ use crate::protocol::client::{
 pub struct ArchiveState {
     pub rules: ArchiveRules,
     pub log_start: Offset,
+    /// The log's limits of size and age. `None`: the log has no such limit.
     pub retention_bytes: Option<u64>,
     pub retention_age_ns: Option<u64>,
     pub members: Vec<MemberArchive>,
@@ -38,6 +39,7 @@ impl ArchiveState {
     /// How long the events of a kept topic stay at least. A rule never deletes them earlier than the log does.
     pub fn effective_age_ns(&self, topic: &str) -> Option<u64> {
         let of_log_ns = match self.retention_bytes {
+            // With a size limit, the log can delete an event at any age.
             Some(_) => 0,
             None => self.retention_age_ns.unwrap_or(FOREVER_NS),
         };
@@ -80,7 +82,7 @@ pub(in super::super) fn none_if_too_old<T>(answer: Result<T, Error>) -> Result<O
 }
 
 impl Admin {
-    /// `None`: the leader is too old to say.
+    /// This client's permissions for the topic, at the leader. `None`: the leader is too old to say.
     #[cfg(feature = "cli")]
     pub(in super::super) fn fetch_permissions(
         &mut self,
@@ -118,6 +120,7 @@ impl Admin {
             else {
                 return None;
             };
+            // On the wire, `u64::MAX` means that there is no limit.
             let limit = |value: &u64| Some(*value).filter(|value| *value != u64::MAX);
             Some(Verdict::Done(ArchiveState {
                 rules: ArchiveRules::parse(&mut ByteReader::new(rules)).ok()?,
@@ -174,7 +177,7 @@ impl Admin {
         Ok(none_if_too_old(found)?.unwrap_or(Passing::NONE))
     }
 
-    /// The same without waiting. `None`: call it again.
+    /// Like `fetch_passing`, but never waits. `None`: the answer has not arrived, so call this again.
     pub(in super::super) fn poll_passing(
         &mut self,
         pending: &mut Pending,
@@ -232,6 +235,7 @@ impl Admin {
                 _ => None,
             });
             let Some((next_offset, rows)) = none_if_too_old(part)? else { break };
+            // This can't fail, because the first `visit` has parsed the same rows.
             let _ = ArchivedTopics::visit(&rows, |topic, row, bytes| topics.add(topic, row, bytes));
             span.first = next_offset;
         }

@@ -24,7 +24,7 @@ impl Cluster {
 }
 
 impl LogSource {
-    /// The cluster, after the first answer.
+    /// The cluster's id. `None` until a node has answered.
     pub const fn cluster_id(&self) -> Option<ClusterId> {
         self.admin.cluster_id()
     }
@@ -39,6 +39,7 @@ impl LogSource {
         self.admin.ask(
             |request_id, _| ClientMessage::Copy { request_id, what: CopyKind::Log, from: first.0 },
             |answer| match answer {
+                // This node has sent no entry, for example because it is behind. The retry goes to the leader.
                 ServerMessage::Copied { bytes: [], .. } => Some(Verdict::Retry(None)),
                 ServerMessage::Copied { bytes, .. } => Some(match Entry::decode_all(bytes) {
                     Ok(entries) => Verdict::Done(entries),

@@ -63,7 +63,7 @@ pub struct ConsumerStatus {
 }
 
 impl ConsumerStatus {
-    /// Adds another partition.
+    /// Merges the status of another partition of the same consumer into this status.
     fn merge(&mut self, other: &Self) {
         if other.position.is_some() && self.position.is_none_or(|own| Some(own) > other.position) {
             self.position = other.position;
@@ -205,7 +205,7 @@ impl Cluster {
         if found == Err(Error::OldClusterVersion) { Ok(Vec::new()) } else { found }
     }
 
-    /// The row with this name, or those of its partitions.
+    /// The status that is stored under this name. For a shared consumer, the status of each partition.
     fn fetch_consumer_rows(&self, admin: &mut Admin, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
         check_name(consumer_of(name))?;
         match admin.describe_consumers(name, true) {
@@ -256,7 +256,7 @@ impl Cluster {
         }
     }
 
-    /// The consumers and partitions that may read a topic, with their positions. With a leader of release 0.4, these are all.
+    /// The consumers and partitions that may read a topic, with their positions. A leader of release 0.4 returns all consumers.
     #[cfg(feature = "cli")]
     pub(crate) fn list_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
         let mut admin = Admin::new(self)?;
@@ -306,6 +306,7 @@ impl Cluster {
             Err(Error::Trimmed { first_offset, .. }) => {
                 consumer.deleted_unread = first_offset.saturating_sub(position);
             }
+            // The event can't be read, so `time_behind` stays unknown. The rest of the status is still valid.
             Err(_) => {}
         }
     }
@@ -321,7 +322,7 @@ impl Cluster {
 }
 
 impl Admin {
-    /// One consumer, or some of those with names after `name`.
+    /// With `is_single`, the consumer with exactly this name. Otherwise one page of the consumers whose names sort after `name`.
     pub(in super::super) fn describe_consumers(
         &mut self,
         name: &str,
@@ -354,6 +355,7 @@ impl Admin {
                 );
                 match found {
                     Err(Error::OldClusterVersion) => return Ok(()),
+                    // The leader's search is not finished. The next request continues it.
                     Ok(results)
                         if results.contains(&Waiting::Searching)
                             && self.links().now_ns() < started_ns + SEARCH_NS => {}
@@ -398,7 +400,7 @@ impl Admin {
         Ok(self.partitions_of(name)?.iter().filter_map(|partition| partition.position).collect())
     }
 
-    /// The names of a shared consumer's partitions. For others, only this name.
+    /// The names of a shared consumer's partitions. For any other consumer, the list has only `name`.
     pub(in super::super) fn stored_names(&mut self, name: &str) -> Result<Vec<String>, Error> {
         let names: Vec<_> = self.partitions_of(name)?.into_iter().map(|row| row.name).collect();
         Ok(if names.is_empty() { vec![name.to_owned()] } else { names })

@@ -247,11 +247,11 @@ impl Cluster {
         self.remove_with(node, ChangeKind::Remove)
     }
 
-    /// The same, even if the archive needs its copy.
+    /// Like `remove_member`, even if the other voters lack archived events that this node has.
     #[cfg(feature = "cli")]
     pub(crate) fn remove_member_anyway(&self, node: u16) -> Result<Members, Error> {
         match self.remove_with(node, ChangeKind::RemoveAnyway) {
-            // Such a cluster has no archive.
+            // A cluster that is too old for this request has no archive, so a plain removal is enough.
             Err(Error::NeedsUpgrade { .. }) => self.remove_member(node),
             removed => removed,
         }
@@ -363,6 +363,7 @@ impl Cluster {
     /// Tries a request that only an administrator may send.
     #[cfg(feature = "cli")]
     pub(crate) fn is_administrator(&self) -> Result<bool, Error> {
+        // Only a client with a certificate has limited permissions.
         if self.credentials.is_none() {
             return Ok(true);
         }
@@ -441,6 +442,7 @@ impl Admin {
         )
     }
 
+    /// Waits until the learner has caught up, and promotes it unless it is a standby node.
     fn finish_joining(
         &mut self,
         node: NodeId,
@@ -463,6 +465,7 @@ impl Admin {
     ) -> Result<Option<Members>, Error> {
         let mut progressed = Instant::now();
         let mut connected = Instant::now();
+        // This is the highest term and stable index so far. So a new leader also counts as progress.
         let mut furthest = None;
         loop {
             let members = self.members()?;
@@ -497,6 +500,7 @@ impl Admin {
                 on_step(MemberStep::CatchingUp { missing_entries, is_connected });
             }
 
+            // A voter gets here only while the configuration is uncommitted. Repeating its promotion is safe.
             if (member.is_caught_up && !member.is_standby) || member.is_voter {
                 let incarnation = Incarnation(0);
                 match self.change(MemberChange { kind: ChangeKind::Promote, node, incarnation }) {
@@ -529,6 +533,7 @@ impl Admin {
             // While the learner is connected, the other incarnation is the old directory.
             let connected = learner.filter(|_| member.is_connected);
             let is_first = std::mem::take(&mut is_first);
+            // The check opens a connection, so it runs only in the first round, and when a new incarnation appears.
             if learner.is_none() && !member.is_connected && (is_first || member.new_incarnation.is_some()) {
                 self.check_directory(member)?;
             }
@@ -576,6 +581,7 @@ impl Admin {
 
     /// Refuses a node that belongs to another cluster. Returns its status if it answers.
     fn check_cluster(&mut self, node: u16, address: &str) -> Result<Option<NodeStatus>, Error> {
+        // Without a usable address, the node can't be asked, so it counts as not answering.
         let Ok(mut cluster) = Cluster::new(address) else { return Ok(None) };
         cluster.credentials.clone_from(&self.cluster.credentials);
         let answers = cluster.with_timeout(STATUS_TIMEOUT).status()?.into_iter();

@@ -47,7 +47,7 @@ use crate::protocol::frame::{
 };
 
 const INBOX_BYTES: usize = 32 << 10;
-/// Pause before a request is repeated.
+/// The pause before a request is repeated.
 const RETRY_NS: u64 = 20 * NS_PER_MS;
 
 /// What an answer means.
@@ -80,6 +80,7 @@ impl Admin {
 
     /// The purpose decides which messages the nodes accept on its connections, for example those of a publisher.
     pub(super) fn with_purpose(cluster: &Cluster, purpose: Purpose) -> Result<Self, Error> {
+        // `true`: connect to all members, because the leader may not be in the user's list.
         let links = Links::new(&cluster.for_control(), purpose, INBOX_BYTES, true)?;
         Ok(Self { links, cluster: cluster.clone(), timeout: cluster.timeout })
     }
@@ -175,13 +176,17 @@ impl Cluster {
 /// One request, until it is settled.
 struct Round<'c, R, J, T> {
     cluster: &'c Cluster,
+    /// Logs once why the call waits.
     notice: Notice,
     request: R,
     judge: J,
     /// The connection and id of the request that waits for its answer.
     sent: Option<SentRequest>,
+    /// An answer has caused a retry, so `choose_link` may choose another node.
     is_repeated: bool,
+    /// The end of the pause before the retry.
     not_before_ns: u64,
+    /// The latest reason for a retry. The call returns this error at its timeout.
     last_error: Option<Error>,
     result: Option<Result<T, Error>>,
 }
@@ -212,10 +217,12 @@ where
             return;
         }
 
+        // Node zero means that no leader is known. Then `choose_link` allows only table reads that any node can answer.
         let leader = links.leader().unwrap_or(NodeId(0));
         let request_id = links.next_request_id();
         let mut message = (self.request)(request_id, leader);
         let Some(link) = self.choose_link(links, &message) else { return };
+        // An older node doesn't know the reads that include due times, so it gets the plain read.
         if let ClientMessage::ReadTable { read, .. } = &mut message
             && links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 == 0
         {
@@ -242,7 +249,7 @@ where
                 first.or_else(|| links.ready().nth(turn))
             }
             _ if leader.is_none() => None,
-            // A follower can be behind, or no member any more.
+            // A backup first asks a follower, to spare the leader. A follower can be behind or removed, so a retry asks the leader.
             ClientMessage::Copy { .. } if !self.is_repeated => {
                 links.ready().find(|ready| links.node_of(*ready) != leader).or(to_leader)
             }
@@ -251,7 +258,7 @@ where
             {
                 links.ready().find(|ready| links.node_of(*ready) != leader).or(to_leader)
             }
-            // A node can have a gap in its archive.
+            // A node can have a gap in its archive, so the retries go to each node in turn.
             ClientMessage::AskArchive {
                 question: ArchiveQuestion::Events { .. } | ArchiveQuestion::Topics { .. },
                 request_id,
@@ -309,7 +316,7 @@ where
     }
 }
 
-/// `None`: it isn't an error of consumers.
+/// Decides whether an error of a consumer's request is final or retried. `None`: the caller must handle this message.
 pub(super) fn judge_consumer_error<T>(name: &str, answer: &ServerMessage<'_>) -> Option<Verdict<T>> {
     let ServerMessage::RequestError { code, text, .. } = answer else { return None };
     let name = name.to_owned();
@@ -533,7 +540,7 @@ fn other_leader<'m, 'a>(answer: &'m ServerMessage<'a>) -> Option<&'m Leader<'a>>
         ServerMessage::Redirect(leader)
         | ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NotLeader(leader), .. }
         | ServerMessage::TransferReply { outcome: TransferOutcome::NotLeader(leader), .. } => Some(leader),
-        // A leader answers so too, if it is overloaded.
+        // An overloaded leader also answers `NotLeader`, so the answer counts only if it names a leader.
         ServerMessage::CommitReply { answer: CommitAnswer::NotLeader(leader), .. } => {
             Some(leader).filter(|leader| leader.leader_id.is_some())
         }

@@ -126,6 +126,7 @@ impl NodeStatus {
     }
 
     pub(super) fn of(formatted_id: ClusterId, reply: &StatusReply<'_>) -> Self {
+        // Clients know the cluster by the directory's id with a random low half. A counter reports that half; zero means not known yet.
         let random = reply.counters.iter().find(|counter| counter.name == "cluster_id_low");
         let random = random.map(|counter| counter.value).filter(|random| *random != 0);
         let peers = reply.peers.iter().map(|peer| PeerStatus {
@@ -170,6 +171,7 @@ struct ServerStatus {
 
 /// Collects one status from each server.
 struct StatusRound {
+    /// The status of each server, in the order of the user's list. A *slot* is an index into that list.
     answers: Vec<Option<NodeStatus>>,
     /// The id in the data directory of each server that accepted the connection.
     clusters: Vec<Option<ClusterId>>,
@@ -291,6 +293,7 @@ impl Cluster {
 
     fn status_of_all(&self) -> Result<Vec<ServerStatus>, Error> {
         let timeout = self.timeout.min(self.connect_timeout);
+        // `false`: connect only to the listed servers. The next two calls keep a refusing or foreign server from failing the whole call.
         let mut links = Links::new(&self.for_control(), Purpose::Control, INBOX_BYTES, false)?;
         links.tolerate_refusals();
         links.connect_to_all();

@@ -93,7 +93,8 @@ impl Cluster {
         rows.find(|(_, row)| row.last_offset == last).map(|(_, row)| row.last_written_unix_ns)
     }
 
-    /// Counts from `offset` until at least `end`. If deleted events can't be counted, the count begins after them. Also returns where.
+    /// Counts from `offset` until at least `end`. If deleted events can't be counted, the count begins after them. Also returns the offset
+    /// at which the count begins.
     fn count_topics(
         &self,
         filter: &str,
@@ -106,6 +107,7 @@ impl Cluster {
         let mut offset = offset;
         while offset < end {
             let TopicPart { first_offset, next_offset, rows } = admin.read_topics(filter, offset)?;
+            // The node has skipped deleted events. The count restarts behind them, so that it has no gap.
             if first_offset != offset {
                 counts = TopicCounts::default();
                 first = first_offset;
@@ -162,6 +164,7 @@ impl Cluster {
         let mut unknown = Offset::ZERO;
         let mut offset = end;
         while unknown.next() < offset {
+            // The first probe is offset 1, which ends the search at once if the node knows all topics.
             let middle =
                 if unknown == Offset::ZERO { Offset(1) } else { Offset(unknown.0.midpoint(offset.0)) };
             if admin.read_topics("", middle)?.first_offset == middle {
@@ -174,6 +177,7 @@ impl Cluster {
         let mut parts = Vec::new();
         while offset < end {
             let TopicPart { first_offset, next_offset, rows } = admin.read_topics("", offset)?;
+            // The node no longer knows this part. The parts must have no gap, so none is returned.
             if first_offset != offset {
                 return Ok(Vec::new());
             }

@@ -14,6 +14,7 @@ impl Cluster {
     /// # Errors
     /// The node is no voter or doesn't catch up, another transfer is running, or there is no leader in time.
     pub fn transfer_leadership(&self, to: u16) -> Result<u64, Error> {
+        // No node has the id zero.
         if to == 0 {
             return Err(Error::NotAVoter { node: to });
         }
@@ -44,6 +45,7 @@ impl Admin {
                     },
                     ServerMessage::Status(status) => match status.leader_id {
                         Some(leader) if leader != to => Verdict::LeaderIs(leader),
+                        // The status names `to` as the leader. If `to` itself has answered, its role must agree.
                         Some(_) if status.node_id != to || status.role == NodeRole::Leader => {
                             Verdict::Done(status.term.0)
                         }

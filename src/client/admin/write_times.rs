@@ -54,7 +54,8 @@ impl Cluster {
         Ok(offset)
     }
 
-    /// The same, but a reader that starts there misses no event. It logs a warning if it has not waited for a time in the future.
+    /// Like [`offset_at`](Self::offset_at), but a reader that starts there misses no event. It logs a warning if it has not waited for a
+    /// time in the future.
     ///
     /// ```no_run
     /// # use std::time::{Duration, SystemTime};
@@ -74,7 +75,7 @@ impl Cluster {
         self.check_kept(time, offset).map(|()| offset)
     }
 
-    /// The same for a reader of these filters. It also finds the events of kept topics in the archive.
+    /// Like [`offset_since`](Self::offset_since), for a reader of these filters. It also finds the events of kept topics in the archive.
     ///
     /// # Errors
     /// [`TimeTrimmed`](Error::TimeTrimmed) has the oldest offset from which on no event of these filters is missing.
@@ -82,7 +83,7 @@ impl Cluster {
         self.offset_since_of(Reader::Filter(Filter::parse(filters)?.text()), time)
     }
 
-    /// The same, but the caller shows the warnings.
+    /// Like `offset_since_in`, but the caller shows the warnings.
     #[cfg(feature = "cli")]
     pub(crate) fn find_offset_since_in(
         &self,
@@ -135,6 +136,7 @@ impl Cluster {
         offset: u64,
         warnings: &mut Vec<String>,
     ) -> Result<Option<u64>, Error> {
+        // Offsets begin at 1. If the log still starts there, retention has deleted nothing.
         let log_start = if offset > 1 { self.first_offset()? } else { 1 };
         if log_start == 1 {
             return Ok(None);
@@ -162,6 +164,7 @@ impl Cluster {
         let found = Admin::new(&cluster).and_then(|mut admin| {
             admin.ask_archive(question, |answer| match *answer {
                 ArchiveAnswer::ClockStep { offset, from_unix_ns, to_unix_ns } => {
+                    // Offset zero means that the leader knows no clock step over this time.
                     let step = || describe_clock_step(offset.0, from_unix_ns, to_unix_ns);
                     Some(Verdict::Done((offset.0 > 0).then(step)))
                 }
@@ -184,6 +187,7 @@ impl Cluster {
     #[doc(hidden)]
     pub fn offset_since_for(&self, consumer: &str, time: SystemTime) -> Result<u64, Error> {
         let names = Admin::new(self)?.stored_names(consumer)?;
+        // `names` is never empty. All partitions must use one filter, so the first partition stands for all.
         self.offset_since_of(Reader::Consumer(&names[0]), time)
     }
 
@@ -211,7 +215,7 @@ impl Cluster {
         })
     }
 
-    /// An error if the events from `time` on began before `offset`, which is the first one of them that the log has.
+    /// Fails if retention may have deleted events from `time` on. `offset` is the log's first event from that time on.
     fn check_kept(&self, time: SystemTime, offset: u64) -> Result<(), Error> {
         let first_offset = if offset > 1 { self.first_offset()? } else { 1 };
         let is_earlier = |written_ns| written_ns < unix_ns(time);
@@ -236,7 +240,7 @@ impl Cluster {
         Ok(archived.map_or(log_start, |start| start.offset))
     }
 
-    /// The oldest event that the leader keeps, or the next one.
+    /// The oldest event in the leader's log. If that log has no event, the offset of the next event.
     pub(in super::super) fn first_offset(&self) -> Result<u64, Error> {
         self.wait_for_time(UNIX_EPOCH)
     }
@@ -245,7 +249,7 @@ impl Cluster {
         self.wait_within_timeout(time)?.map_or_else(|| self.offset_now(time), Ok)
     }
 
-    /// The same, with the warnings for a reader that starts there.
+    /// Like `wait_for_time`, and adds the warnings for a reader that starts there.
     fn wait_for_start(&self, time: SystemTime, warnings: &mut Vec<String>) -> Result<u64, Error> {
         if let Some(offset) = self.wait_within_timeout(time)? {
             warnings.extend(self.explain_clock_step(time));
@@ -313,7 +317,7 @@ impl Cluster {
         Ok(WindowEnd::At(offset))
     }
 
-    /// The same offset, but an event that is written later can belong before it.
+    /// The first event from this time on, without waiting for the leader's clock. So events with an earlier time can still follow.
     fn offset_now(&self, time: SystemTime) -> Result<u64, Error> {
         let unix_ns = unix_ns(time);
         Admin::new(self)?.ask(

@@ -33,12 +33,13 @@ struct Known {
     stream_id: Option<ClusterId>,
     /// The node that answered last at an address of the client's list.
     listed: Vec<NodeAddress>,
+    /// The processes that each listed server has reported last. The latest report is at the end.
     starts: Vec<ListedStarts>,
     /// The processes that belong to the cluster of the listed servers. The latest one is the last.
     seen_processes: Vec<Option<MemberStart>>,
     /// A listed server reports another address for itself: it is behind a NAT or a balancer, or it is a copy.
     has_foreign_address: bool,
-    /// The latest report is the last one.
+    /// The addresses that nodes have reported for the members. The latest report is at the end.
     reported: Vec<NodeAddress>,
 }
 
@@ -76,7 +77,7 @@ impl Starts {
     }
 }
 
-/// The last such message from an address of the client's list.
+/// The last `starts` message from an address of the client's list.
 #[derive(Clone, Debug)]
 pub(in super::super) struct ListedStarts {
     pub address: Address,
@@ -84,6 +85,7 @@ pub(in super::super) struct ListedStarts {
 }
 
 impl KnownAddresses {
+    /// Returns the default value if the lock stays taken, as it can in a forked child.
     fn read<T: Default>(&self, read: impl FnOnce(&Known) -> T) -> T {
         lock_unless_forked(&self.0).map_or_else(T::default, |known| read(&known))
     }
@@ -128,7 +130,7 @@ impl KnownAddresses {
     ) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         if known.cluster_id(purpose).is_some_and(|before| before != cluster) {
-            // A new cluster has replaced the old one.
+            // A new cluster has replaced the old cluster. Only the latest `starts` stays, because this handshake has just stored it.
             let starts = Vec::from_iter(known.starts.pop());
             let seen_processes = starts.iter().flat_map(|last| last.starts.processes()).collect();
             *known = Known { starts, seen_processes, ..Known::default() };

@@ -98,6 +98,7 @@ pub struct Cluster {
     pub(crate) leader_silence_limit: Duration,
     /// The expected cluster. `None`: the one that answers first.
     pub(crate) cluster_id: Option<ClusterId>,
+    /// The program's function that can interrupt a waiting call.
     pub(crate) check: Option<Check>,
     /// Where the nodes are now. All clients of this cluster use it.
     pub(super) addresses: KnownAddresses,
@@ -121,7 +122,7 @@ impl Cluster {
         let mut cluster = Self { look_up, ..Self::of(Vec::new()) };
         for text in servers.split(',').map(str::trim).filter(|text| !text.is_empty()) {
             let address: Address = text.parse().map_err(|error: AddressError| {
-                // Lists for other programs can look like that.
+                // Other programs separate servers with semicolons or spaces, so that mistake gets its own advice.
                 let is_list = text.contains([';', ' '])
                     && !matches!(error, AddressError::Scheme | AddressError::NoPort);
                 let problem =
@@ -336,7 +337,7 @@ impl Cluster {
             Credentials::read(&files).map_err(|error| Error::BadCertificate { text: error.to_string() })?;
         let validity = credentials.validity();
         let now = SystemTime::now();
-        // If it has expired, the nodes refuse it.
+        // An expired certificate needs no warning, because the nodes refuse it.
         if validity.is_now() && validity.renewal() <= now {
             warn(format_args!(
                 "the certificate in {} expires in {}; renew it",

@@ -23,6 +23,7 @@ const DISK_FULL: u64 = 1;
 /// Logs once what a call waits for.
 pub(in super::super) struct Notice {
     clock: Stopwatch,
+    /// When to log, by `clock`. `None`: the notice was logged, or the timeout is too short for a notice.
     due: Option<Duration>,
     timeout: Duration,
 }

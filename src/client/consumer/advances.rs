@@ -22,6 +22,7 @@ use crate::protocol::client::{Advance, ClientMessage, ConsumerOpened};
 
 struct Request {
     position: Offset,
+    /// How often the event at `position` was started and not finished.
     attempts: u32,
     /// Number of events that it marks as done.
     done: usize,
@@ -74,10 +75,12 @@ impl Load {
 pub(super) struct Advances {
     producer_id: ProducerId,
     epoch: Epoch,
+    /// The sequence that the next output gets.
     next_sequence: Sequence,
     /// The lease's number of renewals when the partition was opened.
     renewals: u32,
     list: VecDeque<Request>,
+    /// The number of the first request in `list`.
     first_number: u64,
     /// How many requests of `list` were sent on the current connection.
     sent: usize,
@@ -137,7 +140,7 @@ impl Advances {
         self.sent > 0
     }
 
-    /// The connection is lost.
+    /// After a lost connection, all requests count as unsent again.
     pub const fn rewind(&mut self) {
         self.sent = 0;
         self.refused = None;
@@ -151,7 +154,7 @@ impl Advances {
         self.refused.is_none() && self.list.len() > self.sent
     }
 
-    /// Whether a request waits that can take no more outputs.
+    /// Whether two unsent requests have outputs. Then the first of them is full, and waiting would not help it.
     pub fn is_full(&self) -> bool {
         self.refused.is_none()
             && self.list.range(self.sent..).filter(|request| request.output_count > 0).nth(1).is_some()
@@ -226,6 +229,7 @@ impl Advances {
         }
     }
 
+    /// Removes the answered request and all earlier requests. The caller has checked that `number` is not settled.
     pub fn on_done(&mut self, number: u64, load: &mut Load) -> Answer<'static> {
         if number >= self.first_new_number {
             return Answer::Unexpected;
@@ -259,6 +263,7 @@ impl Advances {
         let refused = self.list.get((number - self.first_number) as usize);
         let Some(refused) = refused.filter(|request| request.output_count > 0) else { return false };
         let before = refused.before;
+        // All requests are replaced by one that stores the position before the refused outputs.
         self.next_sequence = refused.next_sequence;
         self.clear(load);
         self.add(before, 0, None, load);

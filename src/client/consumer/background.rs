@@ -26,6 +26,7 @@ const REFILL_INTERVAL: Duration = Duration::from_millis(2);
 
 struct Shared {
     engine: Mutex<Engine>,
+    /// False tells the thread to end.
     is_thread_wanted: AtomicBool,
     /// The thread only refills rings. It reports nothing else, so a program whose event loop hangs is still replaced.
     only_refills: AtomicBool,
@@ -91,6 +92,7 @@ impl Shared {
 pub(super) struct Handle {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
+    /// The process that has opened the consumer. A forked child must not use the lock or the thread.
     process: Process,
 }
 
@@ -126,7 +128,7 @@ impl Handle {
             return;
         }
         self.shared.is_thread_wanted.store(true, Ordering::Relaxed);
-        // So a forked child, where the thread doesn't exist, still closes its descriptors.
+        // The thread gets a weak reference. So a forked child, where the thread doesn't exist, still closes its descriptors.
         let shared = Arc::downgrade(&self.shared);
         let spawned = spawn_without_signals("consumer", move || run(&shared));
         let explain = |error: &_| {
@@ -151,18 +153,21 @@ impl Handle {
     pub fn lock(&self) -> Result<LockedEngine<'_>, Error> {
         self.process.check()?;
         let mut engine = self.shared.lock();
+        // The program no longer waits for the descriptor, so the thread may receive again.
         engine.disarm();
         Ok(engine)
     }
 
-    /// The caller must not have the lock.
+    /// Stops the thread and waits for it. The caller must not hold the lock, which the thread may need.
     pub fn end_thread(&mut self) {
         let Some(thread) = self.thread.take() else { return };
         if !self.process.is_current() {
+            // The thread doesn't exist in a forked child, so it can't be joined.
             return std::mem::forget(thread);
         }
         self.shared.is_thread_wanted.store(false, Ordering::Relaxed);
         thread.thread().unpark();
+        // An error is a panic of the thread, which the panic hook has already reported.
         let _ = thread.join();
     }
 }

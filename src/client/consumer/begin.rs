@@ -49,6 +49,7 @@ impl Consumer {
     pub fn begin(&mut self, timeout: Duration) -> Result<Option<(StoredEvent<'_>, Outputs)>, Error> {
         self.watch_event_time();
         let mut engine = self.engine.lock()?;
+        // Without `wait`, the engine makes no copy, and the program borrows the event from its reader.
         let size = Size { events_max: 1, wait: None };
         let found =
             engine.call(timeout, |engine, deadline| engine.begin(&mut self.readers, size, deadline))?;
@@ -85,6 +86,7 @@ impl Consumer {
         match all.as_ref().iter().try_for_each(Outputs::check) {
             Ok(()) => engine.commit(&mut self.readers, all),
             Err(error) => {
+                // `fail` takes the lock itself.
                 drop(engine);
                 self.fail(error)
             }
@@ -109,6 +111,7 @@ impl Consumer {
              because its state may be old. Read the state when `is_takeover` is true",
             self.name
         ));
+        // `fence` stores the last position, releases the consumer to other programs, and makes all later calls fail.
         Err(self.engine.lock()?.fence(&mut self.readers))
     }
 

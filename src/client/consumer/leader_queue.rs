@@ -40,13 +40,15 @@ impl Deadline {
 
 pub(super) struct LeaderQueue {
     queue: Queue<ConsumerRequests>,
+    /// The last result of `take_woken`.
     was_woken: bool,
     /// When the lease was last valid, in the time of `Links::active_ns`.
     allowed_ns: u64,
 }
 
 impl LeaderQueue {
-    /// `expected` has the id of the readers' cluster. Requests for the status need `cluster`, because they get another id.
+    /// `expected` is `cluster` with the id that the readers have seen, so positions go to the same cluster. Status requests use `cluster`,
+    /// because control connections get another id.
     pub(super) fn new(cluster: &Cluster, expected: &Cluster, worker: Worker) -> Result<Self, Error> {
         let links = Admin::with_purpose(expected, Purpose::Publisher)?.into_links();
         Ok(Self {
@@ -109,7 +111,7 @@ impl LeaderQueue {
         &self.queue.links
     }
 
-    /// During a call, this is at most a millisecond ago.
+    /// The time of the last turn. It saves reading the clock, because a busy caller makes a turn each millisecond.
     pub(super) const fn last_turn_ns(&self) -> u64 {
         self.queue.turned_ns()
     }
@@ -177,6 +179,7 @@ impl LeaderQueue {
             .min(self.queue.requests.until_retry(now_ns))
     }
 
+    /// Disconnects a silent leader once the lease has ended. Ends the consumer if the cluster has refused outputs.
     fn end_turn(&mut self) -> Result<(), Error> {
         let worker = self.queue.requests.worker();
         let now_ns = self.queue.turned_ns();
@@ -187,10 +190,12 @@ impl LeaderQueue {
             self.queue.step();
         }
         let Some(refusal) = self.queue.requests.take_refusal() else { return Ok(()) };
+        // A last request stores the position before the refused outputs. This waits up to a second for its answer.
         self.queue.finish();
         Err(self.end(refusal))
     }
 
+    /// Ends the consumer: `check` returns this error from now on.
     pub(super) fn end(&mut self, error: Error) -> Error {
         self.queue.end(error)
     }
@@ -228,6 +233,7 @@ impl LeaderQueue {
         if !self.until_not_allowed().is_zero() {
             return Ok(());
         }
+        // The next call gets a whole timeout again.
         self.allowed_ns = self.queue.links.active_ns();
         let timeout = self.cluster().timeout;
         let obstacle = self.queue.requests.take_obstacle();
@@ -273,6 +279,7 @@ impl LeaderQueue {
     pub(super) fn wait_for_answers(&mut self, limit: Duration) -> Result<(), Error> {
         self.check()?;
         let result = self.queue.wait(limit.min(self.until_worker_is_due()));
+        // The leader's own reason explains a timeout better than the general error.
         let result = result.map_err(|error| match error.is_temporary() {
             true => self.queue.requests.take_obstacle().unwrap_or(error),
             false => error,
@@ -283,7 +290,7 @@ impl LeaderQueue {
     /// Waits a little for the last answers.
     pub(super) fn finish(&mut self) {
         self.queue.finish();
-        // `check` returns the error.
+        // The queue keeps the error, and `check` returns it later.
         let _ = self.end_turn();
     }
 

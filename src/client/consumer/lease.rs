@@ -19,6 +19,7 @@ const AFTER_REQUEST_NS: u64 = WORKER_SILENCE_NS - 100 * NS_PER_MS;
 struct Sent {
     id: u64,
     at_ns: u64,
+    /// The partitions that the request has reported. If they change, a new request replaces this one.
     held: u64,
 }
 
@@ -33,6 +34,7 @@ pub(super) struct WorkRequest {
 /// Decides when to send `work`, and whether events may start.
 #[derive(Default, Debug)]
 pub(super) struct Lease {
+    /// The partitions of the last reply. They stay here after the lease has ended.
     assigned: u64,
     sent: Option<Sent>,
     last_id: u64,
@@ -51,7 +53,7 @@ impl Lease {
         now_ns < self.valid_until_ns
     }
 
-    /// How often it became valid. In between, another program may have had the partitions.
+    /// How often the lease has changed from invalid to valid. In between, another program may have had the partitions.
     pub const fn renewals(&self) -> u32 {
         self.renewals
     }
@@ -73,7 +75,8 @@ impl Lease {
         Some(WorkRequest { id: self.last_id, can_wait })
     }
 
-    /// False: it answers an earlier request. The leader may have given these partitions to others since.
+    /// Takes the assignment and extends the lease. False: the reply is for an earlier request, and is ignored, because the leader may have
+    /// given these partitions to others since.
     pub fn on_reply(&mut self, id: u64, partitions: u64, now_ns: u64) -> bool {
         let Some(sent) = self.sent.take_if(|sent| sent.id == id) else { return false };
         self.renewals += u32::from(!self.is_valid(now_ns));
@@ -83,7 +86,7 @@ impl Lease {
         true
     }
 
-    /// The connection is lost.
+    /// Ends the lease at once, because the leader takes a lost connection as the end of the worker.
     pub const fn interrupt(&mut self) {
         self.sent = None;
         self.valid_until_ns = 0;

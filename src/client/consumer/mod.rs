@@ -130,14 +130,14 @@ pub struct Consumer {
     engine: Handle,
     readers: Readers,
     waker: Waker,
-    /// It began by standing by, and has written nothing yet.
+    /// Set if the program began as a standby, until its first outputs are checked for an old state (`standby.rs`).
     standby: Option<Arc<Standby>>,
     /// `wait` and `arm` don't end the thread, because events can be slow.
     keeps_thread: bool,
 }
 
 impl Consumer {
-    /// Without a thread, each program would lose a slow event to the next one, for ever. So the first such event starts it again.
+    /// Without a thread, each program would lose a slow event to the next one, for ever. So the first slow event restarts the thread.
     fn watch_event_time(&mut self) {
         if self.engine.has_thread() || self.keeps_thread {
             return;
@@ -151,7 +151,7 @@ impl Consumer {
             self.keeps_thread = true;
             self.engine.start_thread();
         } else {
-            // A new connection can have another transport.
+            // A reconnect can switch between TCP and shared memory. This starts or ends the thread that only shared memory needs.
             self.engine.leave_to_event_loop();
         }
     }
@@ -177,6 +177,7 @@ impl Consumer {
         self.watch_event_time();
         let mut engine = self.engine.lock()?;
         if is_last_done {
+            // Each offset is below `u64::MAX`, so all returned events are done.
             engine.finish_returned(u64::MAX);
         }
         let found = engine.call(timeout, |engine, deadline| engine.next(&mut self.readers, deadline))?;

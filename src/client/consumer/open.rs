@@ -62,7 +62,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// The same. Also if a consumer that isn't shared has this name, or a node has a release without shared consumers.
+    /// As for `consumer`. Also if a consumer that isn't shared has this name, or a node has a release without shared consumers.
     pub fn shared_consumer(&self, name: &str, start: StartAt, filter: &str) -> Result<Consumer, Error> {
         self.shared_consumer_of(name, start, &[filter])
     }
@@ -70,7 +70,7 @@ impl Cluster {
     /// Like [`consumer`](Self::consumer), with [several filters](Self::subscribe_to).
     ///
     /// # Errors
-    /// The same.
+    /// As for `consumer`.
     pub fn consumer_of(&self, name: &str, start: StartAt, filters: &[&str]) -> Result<Consumer, Error> {
         self.open_consumer(name, false, &Read::new(filters, ReadFrom::At(start)))
     }
@@ -78,7 +78,7 @@ impl Cluster {
     /// Like [`shared_consumer`](Self::shared_consumer), with [several filters](Self::subscribe_to).
     ///
     /// # Errors
-    /// The same.
+    /// As for `shared_consumer`.
     pub fn shared_consumer_of(
         &self,
         name: &str,
@@ -120,8 +120,8 @@ impl Table {
         self.open_consumer(name, false, &Read::new(filters, ReadFrom::At(start)))
     }
 
-    /// The same for [`Cluster::shared_consumer_of`]. Each key that an event uses must be the event's own key, or that and `|` and
-    /// anything. So each row belongs to one partition.
+    /// Like [`Cluster::shared_consumer_of`], with this table as the state. Each key that an event uses must be the event's own key, or that
+    /// and `|` and anything. So each row belongs to one partition.
     ///
     /// # Errors
     /// As for `shared_consumer_of`.
@@ -129,7 +129,7 @@ impl Table {
         self.open_consumer(name, true, &Read::new(filters, ReadFrom::At(start)))
     }
 
-    /// The same for [`Cluster::open_consumer`].
+    /// Like [`Cluster::open_consumer`], with this table as the state.
     ///
     /// # Errors
     /// As for `shared_consumer_of`.
@@ -192,7 +192,7 @@ fn begin_new(
     filter: &Filter,
     from: ReadFrom,
 ) -> Result<Subscriber, Error> {
-    // Before the name is opened. So if the start or the filter is refused, the name stays as it is.
+    // This runs before the name is opened. So if the start or the filter is refused, the name stays as it is.
     if let ReadFrom::At(StartAt::Offset(offset)) = from {
         cluster.check_offset(offset, Reader::Filter(filter.text()))?;
     }
@@ -202,12 +202,14 @@ fn begin_new(
     if passing.is_none() {
         return Ok(subscriber);
     }
+    // `true`: create the name at this position, unless it already has a position.
     let mut place = |name: &str| admin.place_consumer(name, position, passing, true).map(drop);
     let placed = match wanted.is_shared {
         true => (0..PARTITIONS).try_for_each(|partition| place(&partition_name(wanted.name, partition))),
         false => place(wanted.name),
     };
     match placed {
+        // An older cluster can't store which events a consumer passes, so the consumer starts after all missing events.
         Err(Error::NeedsUpgrade { text }) => {
             log_warnings(&[explain_skip(position.0, passing, &text)]);
             Subscriber::open(cluster, StartAt::Offset(passing.before.0), filter.clone(), None)
@@ -233,6 +235,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
         Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
         None => Subscriber::open(cluster, StartAt::Latest, filter.clone(), None)?,
     }];
+    // For a known consumer, this subscription only checks the filter and finds the cluster's id. No position depends on where it began.
     if start.is_none() {
         list[FRONT].forget_passed();
     }
@@ -247,6 +250,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
 
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
     if is_shared {
+        // The second reader serves partitions that are far behind. With `watch_other`, a wait for the first reader covers it too.
         list.push(Subscriber::paused(&expected, filter.clone())?);
         list[FRONT].links().watch_other(list[BEHIND].links())?;
         list.iter_mut().for_each(|reader| reader.exclude_outputs(name, None));

@@ -34,28 +34,34 @@ const ERROR_BYTES_MAX: usize = 1024;
 pub struct Outputs {
     /// The name of the consumer or the service.
     writer: Arc<str>,
+    /// The offset of the event that the handler processes.
     event: Offset,
     /// How often the event was tried before.
     attempts: u32,
     /// The number of the attempt within its program.
     number: u64,
     first_sequence: Sequence,
-    /// `None` in a service.
+    /// The value for the attribute `tercet.position`. `None` in a service.
     position: Option<String>,
     /// The time of outputs that have none of their own. In a service, a clock would give each node other bytes.
     written_unix_ns: Option<u64>,
     /// Has the clock of a consumer.
     system: Option<Arc<dyn System>>,
+    /// The encoded outputs.
     bytes: Vec<u8>,
     count: u16,
     /// Where the last output starts in `bytes`.
     last_at: usize,
+    /// The first error of a call. It makes the attempt fail at its commit.
     error: Option<Error>,
     is_takeover: bool,
     /// The program has called `is_takeover`.
     was_asked: AtomicBool,
+    /// An output puts or deletes a row.
     has_rows: bool,
+    /// An output has a due time.
     has_times: bool,
+    /// The cache of the consumer's table, if it has a table as its state.
     state: Option<StateOfEvent>,
 }
 
@@ -262,6 +268,7 @@ impl Outputs {
         warn_of_direct_write(event.topic, row.as_ref());
         if let Some(row) = row {
             check_key(row.key)?;
+            // The program has copied a row with a due time. The copy must not fire, so it is added with a time that doesn't count.
             if let Some(attributes) = disarm_copy(&event, &row, &self.writer).filter(|_| !has_time) {
                 return self.add(event.with_attributes(&attributes), false);
             }
@@ -272,6 +279,7 @@ impl Outputs {
                     row.table
                 )));
             }
+            // `put` checks the key, and shows the row to the later events of this batch.
             state.map_or(Ok(()), |own| own.put(row))?;
             self.has_rows = true;
             self.has_times = self.has_times || has_time;
@@ -310,7 +318,8 @@ impl Outputs {
         encode_event(&mut self.bytes, &parts).expect("it was valid before");
     }
 
-    /// The outputs will be written, so later events must see their rows. In a batch, the sequences depend on the events before.
+    /// Renumbers the outputs from `first`, because earlier events of a batch may have used sequences. Puts their rows into the state's
+    /// cache, so that later events see them.
     pub(super) fn prepare_sending(&mut self, first: Sequence) {
         if self.first_sequence != first {
             self.first_sequence = first;

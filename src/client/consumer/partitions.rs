@@ -74,12 +74,12 @@ struct Partition {
     attempts: u32,
     /// The position and attempts of the last request.
     requested: Progress,
-    /// Events that were returned since then.
+    /// The number of events that were returned since the last request.
     returned: usize,
-    /// This program knows why the next event has these attempts.
+    /// False until `resume` has reported the current count of attempts, or an event is done.
     is_resumed: bool,
     failure: Option<Failure>,
-    /// The attempts when it was opened. They decide how its events are counted.
+    /// The stored count of attempts at the opening. It decides how crashes are counted.
     inherited: u32,
     /// The inherited attempts count until this time, and up to this event.
     crash_window: CrashWindow,
@@ -200,7 +200,7 @@ impl Partitions {
         self.marked & 1 << partition != 0
     }
 
-    /// Returns whether one of them had no mark since it was opened.
+    /// Records that these partitions have a mark. True: for at least one partition, it is the first mark since its opening.
     pub const fn note_marked(&mut self, set: u64) -> bool {
         let is_new = set & !self.marked != 0;
         self.marked |= set;
@@ -231,7 +231,7 @@ impl Partitions {
         self.states[to as usize] |= set;
     }
 
-    /// The leader has opened it, and it continues at `position`.
+    /// Takes the leader's answer to an opening. The partition continues at `position`.
     pub fn open(
         &mut self,
         partition: usize,
@@ -271,6 +271,7 @@ impl Partitions {
 
     /// The program gets an event.
     pub fn start_event(&mut self, partition: usize, offset: Offset) {
+        // If the program holds several events of a partition, the position stays at the first of them.
         if self.running & 1 << partition == 0 {
             self.list[partition].position = offset;
         }
@@ -388,7 +389,7 @@ impl Partitions {
             .fold(0, |set, partition| set | 1 << partition)
     }
 
-    /// Takes the partitions from their readers.
+    /// Takes the partitions from their readers, and keeps the positions that they have reached. The next plan reads them from there.
     pub fn detach(&mut self, set: u64) {
         partitions_in(set).for_each(|partition| self.list[partition].position = self.position(partition));
         self.read_by = self.read_by.map(|read| read & !set);
@@ -396,6 +397,7 @@ impl Partitions {
     }
 
     pub fn set_failure(&mut self, partition: usize, failure: Option<Failure>) {
+        // A partition leaves its reader when its event fails, and needs a new plan when the failure ends.
         if failure.is_some() || self.failed & 1 << partition != 0 {
             self.detach(1 << partition);
         }
@@ -411,7 +413,7 @@ impl Partitions {
         partitions_in(self.failed & !self.running).filter_map(retry).min()
     }
 
-    /// Whether [`plan`](Self::plan) would change something.
+    /// Whether the readers must be arranged again. That waits until the program holds no event.
     pub fn is_plan_due(&self) -> bool {
         let at = self.read_at[BEHIND];
         let has_caught_up =

@@ -22,7 +22,7 @@ use crate::entry::{Passing, partition_of};
 pub(super) struct Found {
     pub partition: usize,
     pub offset: Offset,
-    /// `None`: it is a copy.
+    /// `FRONT` or `BEHIND`. `None`: the event is the kept copy of a failed event.
     pub reader: Option<usize>,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Readers {
     list: Vec<Subscriber>,
     /// The failed event of each partition. So its reader can go on with the others.
     kept: BTreeMap<usize, KeptEvent>,
-    /// The readers take turns.
+    /// The reader that is searched first. It alternates, so that neither reader starves the other.
     first: usize,
     /// Unread events are deleted. The leader has not confirmed the positions since then.
     gap: Option<Error>,
@@ -70,6 +70,7 @@ impl Readers {
 
     /// Lets the readers subscribe where their partitions are.
     pub fn arrange(&mut self, partitions: &mut Partitions) {
+        // Without partitions, no position depends on the entries read so far, so a loss of those entries is no error.
         if partitions.all_in(State::Open) == 0 {
             self.list.iter_mut().for_each(Subscriber::forget_passed);
         }
@@ -77,6 +78,7 @@ impl Readers {
         for (number, (reader, lowest)) in self.list.iter_mut().zip(partitions.plan()).enumerate() {
             let at = reader.position().offset;
             match lowest {
+                // A reader subscribes again to go back or far ahead. It reaches a near position by skipping events.
                 Some(lowest) if reader.is_paused() || !(at..=at + NEAR).contains(&lowest.0) => {
                     reader.seek(lowest)
                 }
@@ -145,7 +147,7 @@ impl Readers {
         }
     }
 
-    /// Returns the same event, and moves behind it.
+    /// Returns the found event, and moves its reader behind it.
     pub fn take_event(&mut self, found: Found) -> Option<StoredEvent<'_>> {
         let Some(reader) = found.reader else { return self.event(found) };
         self.first = 1 - reader;
@@ -200,7 +202,7 @@ impl Readers {
         self.pause(partitions);
     }
 
-    /// From their next subscriptions on, the readers pass these missing events. False: they have done that before.
+    /// From their next subscriptions on, the readers pass these missing events. False: the value is unchanged.
     pub fn set_passing(&mut self, passing: Passing) -> bool {
         self.list.iter_mut().for_each(|reader| reader.set_passing(passing));
         let has_changed = self.passing != passing;

@@ -13,7 +13,9 @@ const INTERVAL_NS: u64 = 60 * NS_PER_S;
 
 #[derive(Default)]
 pub(super) struct Reports {
+    /// The earliest time for the next warning about a failed event.
     next_ns: u64,
+    /// The earliest time for the next warning about a failed batch.
     next_batch_ns: u64,
     /// One bit for each partition whose failure was logged, and whose recovery was not.
     failing: u64,

@@ -38,7 +38,7 @@ const OPEN_ID: u64 = 1 << 62;
 const PAUSE_MIN_NS: u64 = 10 * NS_PER_MS;
 const PAUSE_MAX_NS: u64 = 500 * NS_PER_MS;
 
-/// The leader refuses requests for now. The connection stays open, because its end would be that of the worker.
+/// The leader refuses requests for now. The connection stays open, because the leader takes a closed connection as the end of the worker.
 struct Hold {
     since_ns: u64,
     retry_ns: u64,
@@ -59,7 +59,7 @@ pub(super) struct ConsumerRequests {
     opening_sent: u64,
     /// Answers that the engine hasn't seen yet.
     opened: Vec<(usize, ConsumerOpened)>,
-    /// Other programs have opened these, and the engine hasn't seen it yet.
+    /// The partitions that other programs have opened, until the engine takes this set.
     lost: u64,
     /// Why the leader has not opened a partition yet, or not taken outputs.
     obstacle: Option<Error>,
@@ -76,6 +76,7 @@ pub(super) struct ConsumerRequests {
     has_rows: bool,
     /// An output had a due time.
     has_times: bool,
+    /// Warns if an output writes a table that is the state of another consumer.
     owners: OwnerCheck,
 }
 
@@ -108,7 +109,7 @@ impl Requests for ConsumerRequests {
         self.worker.send(self.hold.is_some(), links, link);
         self.owners.send(links, link);
 
-        // Opening a name takes it from the program that has it.
+        // Opening a partition fences the program that has it, so this needs a valid assignment.
         let unsent = self.opening & !self.opening_sent & self.worker.lease().assigned();
         if unsent != 0 && may_retry && self.worker.is_allowed(links.now_ns()) {
             for partition in partitions_in(unsent) {
@@ -120,6 +121,7 @@ impl Requests for ConsumerRequests {
                     _ if !table.is_empty() => {
                         ClientMessage::OpenWithState { request_id, name, filter, table }
                     }
+                    // An older leader stores no filter. Offset zero keeps the stored position.
                     0 => ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO },
                     _ => ClientMessage::OpenWithFilter { request_id, name, filter },
                 };
@@ -184,6 +186,7 @@ impl Requests for ConsumerRequests {
                 };
                 let is_for_now = obstacle.is_some() && request_id & WORK_ID == 0;
                 self.obstacle = obstacle.or(self.obstacle.take());
+                // `NotReady` makes the queue reconnect. Only an opening or an advance is retried on the same connection.
                 if !is_for_now {
                     return Ok(Answer::NotReady(text));
                 }
@@ -279,7 +282,7 @@ impl ConsumerRequests {
         }
     }
 
-    /// Whether refused requests may be sent now.
+    /// Whether refused requests may be sent now. If so, this starts the next pause, or ends the hold if nothing is refused any more.
     fn take_retry(&mut self, links: &Links) -> bool {
         let Some(hold) = &mut self.hold else { return true };
         let now_ns = links.now_ns();
@@ -289,6 +292,7 @@ impl ConsumerRequests {
             }
             self.hold = None;
         } else if now_ns >= hold.retry_ns {
+            // The pause is a quarter of the time waited so far, so a long refusal causes few retries.
             hold.retry_ns = now_ns + ((now_ns - hold.since_ns) / 4).clamp(PAUSE_MIN_NS, PAUSE_MAX_NS);
         } else {
             return false;
@@ -394,17 +398,19 @@ impl ConsumerRequests {
         let answer = match outcome {
             _ if advances.is_settled(number) => Answer::Nothing,
             AdvanceOutcome::Done { .. } => advances.on_done(number, &mut self.load),
+            // The refused request before this one has caused the gap. Both are sent again.
             AdvanceOutcome::SequenceGap { .. } if advances.is_refused() => Answer::Nothing,
             AdvanceOutcome::SequenceGap { expected } => advances.on_gap(expected),
             AdvanceOutcome::Fenced { is_reset: true, .. } => {
                 return Err(Error::ConsumerReset { name: name() });
             }
-            // The other program doesn't ask the leader, so the two would take the name from each other for ever.
+            // The other program has opened the name without an assignment. This program ends, or the two would fence each other for ever.
             AdvanceOutcome::Fenced { epoch, .. }
                 if !worker.is_shared() && (was_always_allowed || worker.refusal().is_some()) =>
             {
                 return Err(Error::ConsumerFenced { name: name(), epoch: epoch.0 });
             }
+            // Another program has taken over the partition. It repeats the events whose requests are dropped here.
             AdvanceOutcome::Fenced { .. } => {
                 advances.clear(&mut self.load);
                 worker.note_lost(partition);
@@ -428,6 +434,8 @@ impl ConsumerRequests {
         Ok(answer)
     }
 
+    /// Handles a request that the leader doesn't allow. After refused outputs, the consumer first stores the position before them. Any
+    /// other refusal ends it at once.
     fn on_refusal(&mut self, request_id: u64, error: Error) -> Result<(), Error> {
         let IdParts { partition, number } = split_id(request_id);
         let advances = self.advances.get_mut(partition).filter(|_| request_id & (WORK_ID | OPEN_ID) == 0);

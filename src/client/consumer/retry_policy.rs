@@ -21,7 +21,7 @@ const PAUSES: [Duration; 4] =
 const USUAL_MAX: u32 = 5;
 /// In an outage, this number follows the fourth attempt.
 const OUTAGE_MIN: u32 = USUAL_MAX + 2;
-/// The pauses between this many attempts take 10 minutes. Two numbers were left out.
+/// The pauses between 64 attempts take 10 minutes. The count is higher by two, because it skips 5 and 6.
 const OUTAGE_MAX: u32 = 64 + 2;
 
 /// The number of programs that can die at the same events before the next one goes one by one.
@@ -42,6 +42,7 @@ pub(super) enum CrashCounting {
 pub(super) struct Search {
     /// The bad event is among this number of next events. Zero: there is no search.
     suspects: usize,
+    /// The size of the next batch during a search.
     events_max: usize,
 }
 
@@ -50,7 +51,7 @@ impl Search {
         if self.suspects == 0 { events_max } else { events_max.min(self.events_max) }
     }
 
-    /// The first failure may have another reason, so the same batch comes once more.
+    /// Halves the next batch. But a first failure without a rejection may have another reason, so that batch comes once more.
     pub const fn note_failure(&mut self, events: usize, is_rejected: bool) {
         self.events_max = if self.suspects == 0 && !is_rejected { events } else { events / 2 };
         self.suspects = if events > 1 { events } else { 0 };
@@ -91,10 +92,11 @@ impl Attempts {
         self.is_outage = is_outage;
     }
 
-    /// For a program that has found this count. A mark isn't the fault of one event, so it stays below the limit. A batch needs at
-    /// least one mark.
+    /// How a program counts crashes if it has found this count at its start. A mark isn't the fault of one event, so it stays below the
+    /// limit. A batch needs at least one mark.
     pub fn crash_counting(&self, has_batches: bool) -> CrashCounting {
         match self.max.unwrap_or(USUAL_MAX) {
+            // Without a limit, no event is given up, so crashes need no count.
             0 => CrashCounting::None,
             max if self.count < (max - 1).clamp(has_batches.into(), MARKS_MAX) => {
                 CrashCounting::Mark(self.count + 1)

@@ -15,7 +15,7 @@ use crate::client::system::process::lock_unless_forked;
 
 /// The consumers of this process that began by standing by.
 static ALL: Mutex<Vec<Weak<Standby>>> = Mutex::new(Vec::new());
-/// How many were added. So subscribers need no lock for an event.
+/// Counts the additions to `ALL`. A subscriber locks that list only when this number has changed.
 static ADDED: AtomicU64 = AtomicU64::new(0);
 
 pub(in super::super) struct Standby {
@@ -28,6 +28,7 @@ pub(in super::super) struct Standby {
 #[derive(Default)]
 struct Reading {
     has_taken_over: bool,
+    /// The number of those subscribers that still read.
     open: usize,
     /// The position and filter of the closed one that has come furthest.
     closed: Option<ClosedRead>,
@@ -62,7 +63,7 @@ impl Standby {
         lock_unless_forked(&self.reading).filter(|reading| reading.open == 0)?.closed.clone()
     }
 
-    /// False: the state that this subscriber reads is new enough.
+    /// Counts one more open subscriber. False: the first read begins after the takeover, so it is current and isn't counted.
     fn begin_reading(&self) -> bool {
         let Some(mut reading) = lock_unless_forked(&self.reading) else { return false };
         let counts = !reading.has_taken_over || reading.open > 0 || reading.closed.is_some();
@@ -74,8 +75,9 @@ impl Standby {
 /// Tells these consumers what a subscriber returns.
 #[derive(Default)]
 pub(in super::super) struct OutputWatch {
+    /// The value of `ADDED` when `unread` was built.
     added: u64,
-    /// The name of each one whose outputs it has not returned yet.
+    /// The standby consumers whose outputs the subscriber has not returned yet, with their names.
     unread: Vec<(String, Weak<Standby>)>,
     /// The consumers whose outputs the subscriber has returned.
     read: Vec<Weak<Standby>>,

@@ -15,11 +15,14 @@ const EVENT_NS: u64 = NS_PER_S;
 
 #[derive(Default, Debug)]
 pub(super) struct Takeover {
+    /// The next event is the first after a takeover.
     is_next: bool,
     /// When the first event began, until it ends.
     started_ns: Option<u64>,
+    /// How long the first event took at the last takeover.
     duration_ns: u64,
     catch_up_until_ns: u64,
+    /// Until this time, the current event doesn't count as slow.
     excused_until_ns: u64,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The division of the partitions is only in the leader's memory. So each request repeats what this program holds, and a new leader
 //! learns the division from these reports. A request also says whether the program is free, and which event it handles. So the leader
-//! can let a free worker help a slow worker. [`Worker`] keeps these facts and the last reply; the engine opens the partitions.
+//! can let a free worker help a slow worker. [`Worker`] keeps these facts and the last reply; `engine/mod.rs` opens the assigned
+//! partitions.
 //!
 //! A set of partitions is a `u64` with one bit for each partition. The *lease* is the time for which the last reply is valid.
 
@@ -43,15 +44,18 @@ pub(super) struct OtherProgram {
 /// Counts the occasions on which others may have changed the stored positions.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct ChangeCounts {
+    /// How often the lease has changed from invalid to valid. While it was invalid, another program may have had the partitions.
     lease_renewals: u32,
+    /// The leader's count of resets and deletions of this consumer.
     resets: u32,
 }
 
 pub(super) struct Worker {
     name: Arc<str>,
     is_shared: bool,
-    /// The consumer may lack positions.
+    /// The consumer is being created. This tells the leader that no worker has partitions from an earlier leader.
     is_new: bool,
+    /// A random number by which the leader recognizes this program on each connection.
     id: u64,
     filter: String,
     table: String,
@@ -59,17 +63,21 @@ pub(super) struct Worker {
     has_warned: bool,
     started_unix_ns: u64,
     lease: Lease,
-    /// The partitions that are open, or whose event the program has.
+    /// The partitions that this program is opening, has open, or still has to finish.
     held: u64,
+    /// The partition of the event that the program handles now, as a set. For a batch, only its first event counts.
     running: u64,
+    /// The event that the program handles, or has handled last. The leader measures how long the same offset is reported.
     offset: Offset,
-    /// Until then, it counts as a worker with nothing to do.
+    /// Until this time, requests report that the worker has nothing to do.
     free_until_ns: u64,
+    /// Decides for how long the worker doesn't count as slow after it has got new partitions.
     takeover: Takeover,
+    /// Set while a node is too old for `work` requests.
     refusal: Option<Refusal>,
     /// From the last reply: the end of the log.
     last_offset: Offset,
-    /// A number from the last reply that changes with each reset.
+    /// From the last reply: a number that changes when somebody resets or deletes the consumer.
     resets: u32,
     /// The address and start of a program that has partitions, if this one has none.
     other: Option<OtherProgram>,
@@ -99,7 +107,8 @@ impl Worker {
         }
     }
 
-    /// The same program, as one that the leader doesn't know.
+    /// A worker with the same settings, a new id and no partitions. The program continues as that worker after it has released the
+    /// consumer.
     pub fn successor(&self, system: &dyn System) -> Self {
         Self::new(&self.name, &self.filter, self.is_shared, self.is_new, system).with_table(&self.table)
     }
@@ -108,7 +117,7 @@ impl Worker {
         Self { table: table.to_owned(), ..self }
     }
 
-    /// The table with its state, or empty.
+    /// The name of the table in which the consumer keeps its state. Empty: the consumer has no such table.
     pub fn table(&self) -> &str {
         &self.table
     }
@@ -165,13 +174,14 @@ impl Worker {
         self.is_new = false;
     }
 
-    /// If the program makes no call, it looks as if it hangs at the first position.
+    /// Notes a newly opened partition. Before the first event, its position is reported as the current event. So a program that never asks
+    /// for an event can count as slow.
     pub fn note_opened(&mut self, position: Offset) {
         self.offset = if self.offset == Offset::ZERO { position } else { self.offset };
         self.expect_takeover();
     }
 
-    /// The program may load its state at the next event.
+    /// Allows the next event more time, because the program may first reload the data that it keeps in memory.
     pub const fn expect_takeover(&mut self) {
         self.takeover.expect();
     }
@@ -191,16 +201,18 @@ impl Worker {
     /// Another program has opened this partition.
     pub const fn note_lost(&mut self, partition: usize) {
         self.lease.forget(1 << partition);
+        // The partition stays held while the program still handles its event.
         self.held &= self.running | !(1 << partition);
     }
 
-    /// The connection is lost.
+    /// Ends the lease, because the connection is lost.
     pub const fn interrupt(&mut self) {
         self.lease.interrupt();
     }
 
     /// Whether the assigned partitions belong to this program now.
     pub const fn is_allowed(&self, now_ns: u64) -> bool {
+        // An older cluster gives no lease. There a shared consumer can't work, and any other consumer works without a lease.
         if self.refusal.is_some() { !self.is_shared } else { self.lease.is_valid(now_ns) }
     }
 
@@ -209,7 +221,8 @@ impl Worker {
         ChangeCounts { lease_renewals: self.lease.renewals(), resets: self.resets }
     }
 
-    /// Sends a request if one is due. `is_held`: the leader refuses requests for now, so the worker doesn't count as slow.
+    /// Sends a `work` request if one is due. `is_held`: the leader refuses this program's openings or outputs for now. That delay is not
+    /// the worker's fault, so it must not count as slow.
     pub fn send(&mut self, is_held: bool, links: &mut Links, link: LinkRef) {
         let now_ns = links.now_ns();
         if self.refusal.as_ref().is_some_and(|refusal| now_ns < refusal.retry_ns) {
@@ -254,6 +267,7 @@ impl Worker {
     }
 
     pub fn on_reply(&mut self, reply: &Assignment<'_>, now_ns: u64) {
+        // A shared consumer has all 64 partitions, and any other consumer only partition 0.
         let all = if self.is_shared { u64::MAX } else { 1 };
         if self.lease.on_reply(reply.request_id & !WORK_ID, reply.partitions & all, now_ns) {
             if reply.filters_differ && !self.has_warned {
@@ -274,7 +288,8 @@ impl Worker {
         }
     }
 
-    /// A node has an older release. Then each program takes the consumer from the one before.
+    /// Notes that a node is too old to assign partitions. A consumer that isn't shared then takes partition 0 without an assignment, and
+    /// opening it fences the previous program. A shared consumer gets no partition.
     pub fn on_refusal(&mut self, text: &str, now_ns: u64) {
         self.lease.take_unasked(u64::from(!self.is_shared));
         self.refusal = Some(Refusal { text: text.to_owned(), retry_ns: now_ns + RETRY_NS });
@@ -286,7 +301,8 @@ impl Worker {
         deadline_ns.map_or(Duration::MAX, |at_ns| Duration::from_nanos(at_ns.saturating_sub(now_ns)))
     }
 
-    /// The time until a refused request is repeated. If that is over, it waits for a connection.
+    /// The time until a refused request is repeated. `Duration::MAX` if no pause is running: an overdue request waits for a connection, not
+    /// for a timer.
     pub fn until_retry(&self, now_ns: u64) -> Duration {
         let retry_ns = self.refusal.as_ref().map(|refusal| refusal.retry_ns).filter(|at_ns| *at_ns > now_ns);
         retry_ns.map_or(Duration::MAX, |at_ns| Duration::from_nanos(at_ns - now_ns))

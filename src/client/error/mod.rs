@@ -616,6 +616,8 @@ impl Error {
     /// | calls of [`Cluster`](crate::Cluster) that change something | It asks for the same state again, for example that a name is deleted. If that is done, because only the answer was lost, it can return an error such as [`UnknownProducer`](Self::UnknownProducer). |
     #[must_use]
     pub const fn is_temporary(&self) -> bool {
+        // Exit code 3 means no node, leader or progress in time. But a closed publisher can't continue, and repeating a write with an
+        // unknown result could store it twice.
         self.exit_code() == 3 && !matches!(self, Self::NotFlushed { .. } | Self::UnknownResult { .. })
     }
 

@@ -25,7 +25,9 @@ pub(crate) struct CountedPart {
 }
 
 pub(crate) struct TopicCounter {
+    /// Asks the leader for the end of the log, times, permissions and the archive.
     control: Admin,
+    /// Counts the log's topics, which needs a subscriber's connection.
     reader: Admin,
     /// The connection that `control` has used last.
     control_link: Option<LinkRef>,
@@ -110,11 +112,13 @@ impl TopicCounter {
         if permissions.is_none() || counting != leader {
             let mut at_node = cluster.clone();
             at_node.servers = Cluster::at(&[counting])?.servers;
+            // The subscription only tests the permission at the counting node, and is dropped at once.
             at_node.subscribe(StartAt::Latest, topic)?;
         }
         Ok(())
     }
 
+    /// Remembers the current connections, and sets `has_reconnected` if one of them has changed.
     fn note_links(&mut self) {
         let to_leader = |links: &Links| links.leader().and_then(|leader| links.of_node(leader));
         let control = self.control.links();

@@ -1,6 +1,6 @@
-//! The open publishers or subscribers of a gateway. Their number has a limit, because that of a node's connections has one.
+//! The open publishers or subscribers of a gateway. Their number has a limit, because a node accepts only a limited number of connections.
 //!
-//! A thread takes one out while it uses it. So any thread can close those that are in the pool.
+//! A thread takes a client out while it uses it. So any thread can close the clients that are in the pool.
 //!
 //! A [`Permit`] counts towards the limit while its client is in use. A [`Lease`] instead reserves a key, so that only one thread at a time
 //! uses its client. The callers open the clients; the pool only keeps and drops them.
@@ -16,6 +16,7 @@ use crate::client::system::Stopwatch;
 pub(crate) struct Pool<K, T> {
     pub open_max: usize,
     state: Mutex<State<K, T>>,
+    /// Wakes the threads that wait for a leased key.
     has_returned: Condvar,
     started: Stopwatch,
 }

@@ -101,6 +101,7 @@ impl PositionStore {
         let mut results = Vec::with_capacity(changes.len());
         for window in changes.chunks(WINDOW) {
             let requests = self.queue.for_adding();
+            // Each window has new request ids, so a late answer can't be taken for a current one.
             requests.first_id += WINDOW as u64;
             requests.open = window.iter().cloned().map(Some).collect();
             requests.results = vec![None; window.len()];
@@ -116,10 +117,12 @@ impl PositionStore {
 
 #[derive(Default)]
 struct Changes {
+    /// The request id of the first change in `open`.
     first_id: u64,
-    /// `None`: it has its result.
+    /// The changes of the current window. `None`: the change is answered, and its result is at the same index of `results`.
     open: Vec<Option<PositionChange>>,
     results: Vec<Option<OpenedConsumer>>,
+    /// The unanswered changes were sent on the current connection.
     is_sent: bool,
 }
 
@@ -138,6 +141,7 @@ impl Requests for Changes {
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
         let features = links.credit_of(link).features;
+        // A leader without consumers would close the connection, so the changes wait for a newer leader or the timeout.
         if self.is_sent || features & FEATURE_CLUSTER_VERSION_3 == 0 {
             return;
         }

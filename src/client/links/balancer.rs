@@ -77,6 +77,7 @@ impl Links {
         let is_unused = |link: &Link| *link.listed() == address && !link.is_ready();
         if let Some(alias) = self.links.iter_mut().find(|link| is_unused(link) && link.is_alias) {
             assert!(alias.stream.is_none(), "an alias is closed");
+            // The closed link is used again: it dials the listed address at once.
             alias.place = 0;
             alias.stage = Stage::Waiting { due_ns: 0 };
         } else if self.links.iter().filter(|link| is_unused(link)).count() < ATTEMPTS_MAX {

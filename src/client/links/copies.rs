@@ -47,6 +47,7 @@ fn find_twin(known: &ListedStarts, new: &ListedStarts) -> Option<NodeId> {
 /// The hello of a control connection compares only the id in the data directory, which two clusters can share.
 fn are_two_clusters(one: &Starts, other: &Starts) -> bool {
     let ids = [one.cluster_id, other.cluster_id];
+    // The id zero is unknown, so it shows no difference.
     !ids.contains(&ClusterId(0)) && one.cluster_id != other.cluster_id
 }
 
@@ -65,6 +66,7 @@ impl Links {
         has_left_list || self.ready().any(|open| differs(&self.links[open.slot].starts))
     }
 
+    /// Whether both the user and the cluster name this address, and no member has a new address. Unknown processes then mean a restart.
     fn is_at_trusted_address(&self, new: LinkRef, accept: &ClientHelloAccept<'_>) -> bool {
         let link = &self.links[new.slot];
         let is_known = |member: &MemberAddress<'_>| {
@@ -134,7 +136,8 @@ impl Links {
         let earlier = self.compare_with_earlier(new.slot, is_chosen);
         let (address, node) = match self.find_contradiction(new.slot) {
             Some((open, node)) => {
-                // If that process is gone, this ends its connection.
+                // The open connection may lead to a process that has died. Then the ping fails, which ends the connection and the
+                // contradiction.
                 self.send(open, &ClientMessage::Ping { request_id: 0 });
                 (self.address_of(open).to_string(), node)
             }

@@ -41,7 +41,7 @@ impl Links {
 
     /// The error of a call that had no connection for its whole timeout.
     pub(in super::super) fn explain_no_connection(&self, waited: Duration) -> Error {
-        // Waiting longer would not help.
+        // If all listed servers belong to another cluster, waiting longer would not help, so the error is not temporary.
         let is_foreign = |link: &&Link| matches!(link.refusal, Some(Error::WrongCluster { .. }));
         let foreign: Vec<&Link> = self.links.iter().take(self.policy.given).filter(is_foreign).collect();
         if foreign.len() == self.policy.given

@@ -99,6 +99,7 @@ impl Links {
             let text = format!("it chose protocol {}, which this client does not speak", accept.protocol);
             return self.refuse(link.slot, Error::Refused { server, text });
         }
+        // Only `status` sets `all_addresses`. It wants the answers of foreign nodes too, and compares the clusters itself.
         if !self.policy.all_addresses {
             if !self.is_expected(link.slot, accept.cluster_id) {
                 let text = format!("cluster {}", accept.cluster_id);
@@ -136,6 +137,7 @@ impl Links {
         found.is_wrong_port = false;
         found.has_tls_failed = false;
         found.refusal = None;
+        // This stores the members' addresses for all clients of the `Cluster`, and adds links for new members.
         self.note_members(link, accept);
 
         // A member that is no server of this client was only asked for addresses. And one connection to each node is enough.
@@ -188,7 +190,8 @@ impl Links {
         Ok(Some(text))
     }
 
-    /// An address that the user has not given can belong to someone else.
+    /// Handles a permanent refusal. `Err` fails the call; `Ok` only closes the connection. An address that the user has not listed can
+    /// belong to someone else, so it never fails the call.
     fn refuse(&mut self, slot: usize, error: Error) -> Result<Option<String>, Error> {
         let is_listed = self.uses_list(slot);
         let is_final = self.policy.strict && is_listed;
@@ -214,6 +217,7 @@ impl Links {
         }
     }
 
+    /// Whether all servers have refused. With `accepts_majority_refusal`, half of them are enough if the others seem to be down.
     fn have_enough_refused(&self) -> bool {
         /// This many retries take 75 to 150 ms. A node that has not answered by then counts as frozen.
         const RETRIES_MIN: u32 = 4;

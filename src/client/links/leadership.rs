@@ -32,6 +32,7 @@ impl Leadership {
         }
         let before = self.leader;
         if leader.is_none() {
+            // The leader itself reports a later term without a leader, so it has stepped down.
             if term > self.term && before.is_some() && from == before {
                 self.leader = None;
                 self.refusing = before;
@@ -39,6 +40,7 @@ impl Leadership {
         } else if term > self.term {
             *self = Self { term, leader, refusing: None };
         } else if self.leader.is_none() && (self.refusing != leader || from == leader) {
+            // Within one term, a refusing leader counts again only if it says itself that it leads.
             self.leader = leader;
         }
         self.leader.is_some() && self.leader != before

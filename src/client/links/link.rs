@@ -54,7 +54,7 @@ pub(super) struct Link {
     pub(super) address: SocketAddr,
     /// The address of the client's list, then those that the nodes report now.
     pub(super) resolvers: Vec<Resolver>,
-    /// The place of the resolver that is in use.
+    /// The index in `resolvers` of the address that is in use.
     pub(super) place: usize,
     pub(super) generation: u32,
     pub(super) stage: Stage,
@@ -69,6 +69,7 @@ pub(super) struct Link {
     pub(super) is_closing: bool,
     /// The handler has left a complete frame in the inbox.
     pub(super) kept: bool,
+    /// The node that has answered here last, or that others have reported at this address.
     pub(super) node: Option<NodeId>,
     /// The processes of that node and of its peers, as of the hello. Empty before release 0.5.
     pub(super) starts: Starts,
@@ -94,7 +95,9 @@ pub(super) struct Link {
     pub(super) refusal: Option<Error>,
     /// A warning about this address was logged.
     pub(super) has_warned: bool,
+    /// When the node last showed that it runs. Its silence counts from here.
     pub(super) received_ns: u64,
+    /// When the unanswered ping was sent.
     pub(super) pinged_ns: Option<u64>,
     /// The node's time is over. The socket is read once more, because this process may have been late.
     pub(super) is_last_read: bool,
@@ -104,6 +107,7 @@ pub(super) struct Link {
     pub(super) leaderless_since_ns: Option<u64>,
 }
 
+/// A limit for the node's silence, which replaces `IDLE_LIMIT_NS` while answers are expected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Watch {
     pub(super) since_ns: u64,
@@ -195,6 +199,7 @@ impl Link {
         self.stream.as_ref().is_some_and(|stream| stream.uses_shared_memory())
     }
 
+    /// Stopping at a short read saves a system call, but can miss the end of the stream. So only an accepted, open connection does that.
     pub(super) const fn read_until(&self) -> ReadUntil {
         if self.is_ready() && !self.is_closing { ReadUntil::ShortRead } else { ReadUntil::WouldBlock }
     }

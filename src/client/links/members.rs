@@ -43,6 +43,7 @@ impl Links {
         slot < self.policy.given && self.links[slot].uses_first_address()
     }
 
+    /// Whether this link may connect now. A subscriber uses one server, and unlisted members only while all its servers are away.
     pub(super) fn is_wanted(&self, slot: usize) -> bool {
         let Some(only) = self.policy.only else { return true };
         only == slot || (!self.is_server(slot) && self.has_lost_all_servers())
@@ -137,6 +138,7 @@ impl Links {
         let learned = (self.policy.given..self.links.len()).filter(|slot| !self.links[*slot].is_ready());
         if let Some(slot) = learned.max_by_key(|slot| self.links[*slot].failures) {
             self.close(slot, 0);
+            // The generation continues, so that a `LinkRef` of the replaced link stays invalid.
             link.generation = self.links[slot].generation;
             self.links[slot] = link;
         }
@@ -214,6 +216,7 @@ impl Link {
     /// One address that doesn't answer must leave time for the others.
     pub(super) fn connect_timeout_ns(&self, limit_ns: u64) -> u64 {
         let addresses = self.resolver().known().len().max(1) as u64;
+        // A reported address may not be reachable from here, so it gets only a quarter of the time.
         let share = if self.uses_first_address() { 1 } else { 4 };
         limit_ns / addresses / share
     }

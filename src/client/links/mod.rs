@@ -75,7 +75,9 @@ const LOOKUP_CHECK_NS: u64 = 2 * NS_PER_MS;
 /// One connection to one address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LinkRef {
+    /// The index in `Links::links`.
     slot: usize,
+    /// How many connections of that slot were closed before this connection.
     generation: u32,
 }
 
@@ -130,16 +132,18 @@ struct Policy {
     name: String,
     connect_timeout_ns: u64,
     inbox_bytes: usize,
+    /// Connect to all members, not only to the listed servers.
     follow_members: bool,
     wants_shared_memory: bool,
     /// Connect to each address, even if several belong to one node, or to different clusters.
     all_addresses: bool,
     /// A permanent refusal is an error of the call. Otherwise the node counts as unreachable.
     strict: bool,
+    /// A refusal by half of the servers is final if the others seem to be down.
     accepts_majority_refusal: bool,
     /// Number of servers that the user has given. The others were learned from the cluster.
     given: usize,
-    /// Connect to no other address.
+    /// The slot of the only server to connect to. Subscribers set this.
     only: Option<usize>,
 }
 
@@ -148,6 +152,7 @@ struct Policy {
 pub(super) struct Idle {
     /// End of the last call. `None`: a call is running.
     since_ns: Option<u64>,
+    /// The sum of the pauses that don't count towards timeouts.
     total_ns: u64,
 }
 
@@ -156,6 +161,7 @@ pub(super) struct Links {
     poll: Box<dyn Poll>,
     wakeups: Vec<Wakeup>,
     waker: Waker,
+    /// A `Waker` has interrupted a wait.
     woken: bool,
     /// A signal has interrupted a wait.
     signalled: bool,
@@ -165,6 +171,7 @@ pub(super) struct Links {
     is_busy: bool,
     /// The end of [direct reads](direct). `None`: the next call needs a whole turn.
     direct_until_ns: Option<u64>,
+    /// The listed servers in the user's order, then the addresses that the client has added.
     links: Vec<Link>,
     addresses: KnownAddresses,
     prng: Prng,
@@ -177,6 +184,7 @@ pub(super) struct Links {
     /// The expected cluster, or the first one that answered.
     cluster_id: Option<ClusterId>,
     leadership: Leadership,
+    /// Set while the client looks for the leader behind a load balancer.
     search: Option<Search>,
     last_failure: Option<String>,
     next_request: u64,
@@ -263,6 +271,7 @@ impl Links {
 
     /// Closes all connections, and opens none before [`connect_only_to`](Self::connect_only_to).
     pub(super) fn close_all(&mut self) {
+        // No link has this slot.
         self.policy.only = Some(usize::MAX);
         for slot in 0..self.links.len() {
             if self.links[slot].stream.is_some() {
@@ -432,7 +441,7 @@ impl Links {
         self.prepare_wait_unless(|link| link.readable || link.kept)
     }
 
-    /// The same for a caller that can't take the messages yet that its handler has kept.
+    /// Like `prepare_wait`, but messages that the handler has left in an inbox don't end the wait.
     pub(super) fn prepare_wait_for_more(&mut self) -> Duration {
         self.prepare_wait_unless(|link| link.readable && !link.kept)
     }
@@ -456,7 +465,7 @@ impl Links {
         if self.policy.wants_shared_memory {
             self.poll.prepare_wait(&mut self.wakeups);
             self.note_wakeups();
-            // The descriptor doesn't show this new space.
+            // Shared memory has new space for unsent bytes. The descriptor doesn't show that, so the caller must not sleep.
             if self.links.iter().any(|link| link.writable && !link.out.is_empty()) {
                 return Duration::ZERO;
             }
@@ -478,6 +487,7 @@ impl Links {
             Ok(())
         });
         self.finish_wait();
+        // For a short time, further calls without a timeout may read their socket directly (`direct.rs`).
         if is_polling && result.is_ok() {
             self.direct_until_ns = self.idle.since_ns.map(|now_ns| now_ns + DIRECT_READS_NS);
         }
@@ -495,6 +505,7 @@ impl Links {
         Ok(Duration::from_nanos(self.check_due_ns - now_ns))
     }
 
+    /// Begins a pause between calls. Most of a long pause doesn't count towards timeouts.
     pub(super) fn finish_wait(&mut self) {
         let now_ns = self.now_ns();
         // If the call had no need to wait, the last pause is not counted yet.
@@ -612,6 +623,7 @@ impl Links {
         if was_ready {
             link.lost_ns = now_ns;
         }
+        // The limit of 16 keeps the shift from overflowing.
         let limit_ns = (PAUSE_FIRST_NS << link.failures.min(16)).min(PAUSE_MAX_NS);
         let address = link.resolver().address();
         tracing::debug!("connection to {address} closed: {why}");
@@ -628,6 +640,7 @@ impl Links {
         self.close(slot, now_ns.saturating_add(pause_ns));
     }
 
+    /// Closes the connection, drops its buffered bytes, and invalidates its `LinkRef`. The next attempt is at `due_ns`; zero means at once.
     fn close(&mut self, slot: usize, due_ns: u64) {
         let link = &mut self.links[slot];
         if let Some(stream) = link.stream.take() {

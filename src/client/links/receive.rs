@@ -29,7 +29,7 @@ impl Links {
             return Ok(());
         }
         if self.links[slot].kept {
-            // This client doesn't read, so the node isn't silent.
+            // The client doesn't read while a message is kept, so this time must not count as silence of the node.
             let now_ns = self.now_ns();
             self.links[slot].note_received(now_ns);
         }
@@ -84,6 +84,7 @@ impl Links {
         if link.inbox.is_empty() {
             return Ok(());
         }
+        // The one-byte buffer is only a placeholder.
         let mut inbox = std::mem::replace(&mut link.inbox, InBuffer::new(1, 1));
         let outcome = self.process_inbox(slot, &mut inbox, handler);
         let link = &mut self.links[slot];
@@ -111,7 +112,8 @@ impl Links {
             let (message, consumed) = match Self::decode_message(inbox.unread(), limit) {
                 Ok(Some(decoded)) => decoded,
                 Ok(None) => {
-                    // `decode_within` has checked the length.
+                    // The inbox grows for the incomplete frame. `decode_within` has checked the length, so the result of `reserve` is not
+                    // needed.
                     if let Ok(Some(header)) = FrameHeader::decode_within(inbox.unread(), limit) {
                         let _ = inbox.reserve(header.length_bytes as usize);
                     }

@@ -105,6 +105,7 @@ impl Links {
 
     /// Whether a waker or a signal has interrupted a wait since the last call.
     pub(in super::super) fn take_woken(&mut self) -> bool {
+        // Unlike `||`, `|` clears both flags.
         self.take_signalled() | self.take_woken_by_waker()
     }
 

@@ -19,6 +19,7 @@ impl Core {
         opened: &ProducerOpened,
     ) -> Result<Answer<'static>, Error> {
         let answered = SentRequest { link, request_id: opened.request_id };
+        // Only the answer to the current request counts.
         if self.identity.is_some() || self.open_request != Some(answered) {
             return Ok(Answer::Nothing);
         }
@@ -118,6 +119,7 @@ impl Core {
             }
             PublishErrorCode::SequenceGap { expected } => {
                 let error = Error::SequenceGap { expected: expected.0, sent: refusal.sequence.0 };
+                // This publisher has sent the missing event, so the queue retries. A gap before its first event is final.
                 if expected >= self.first_sequence {
                     return Ok(Answer::Gap { was_acknowledged: expected < self.outbox.first(), error });
                 }

@@ -44,6 +44,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 pub(super) type Guard<'a> = MutexGuard<'a, ManuallyDrop<Engine>>;
 
 struct Shared {
+    /// `Handle` drops the engine by hand. In a forked child, the thread's reference is never released, but the descriptors must close.
     engine: Mutex<ManuallyDrop<Engine>>,
     last_work: LastWork,
     /// Readable when the network has something.
@@ -139,13 +140,17 @@ impl Handle {
     /// Makes sure that the thread cares for the events that a call leaves.
     pub(super) fn leave_to_thread(&self, engine: &mut Engine) {
         match engine.worker.state {
+            // The thread looks again after its short pause, and no caller waits for it.
             State::Pausing if engine.waiters.is_empty() => {}
+            // The program's event loop sends the events, or the timer is already set.
             State::Unwanted | State::Polling(Left::More) => {}
             State::Polling(_) if engine.outbox().unsent_events() == 0 => {}
+            // This is the first event since the thread began to wait, so the program is quiet, and the event leaves at once.
             State::Polling(Left::Nothing) if engine.waiters.is_empty() => {
                 engine.queue.step();
                 engine.worker.state = State::Polling(Left::One);
             }
+            // The timer ends the thread's wait soon, so that several events share a packet. If it fails, the next call tries again.
             State::Polling(_) => {
                 if engine.queue.links.set_timer(LINGER).is_ok() {
                     engine.worker.state = State::Polling(Left::More);
@@ -186,7 +191,7 @@ impl Handle {
                         "cannot start a thread, so events are sent only during calls: {error}"
                     ));
                 }
-                // Waiting threads depend on it, so the next call tries again.
+                // The callers of a shared publisher depend on the thread, so the next call tries again.
                 engine.worker.state =
                     if engine.waiters.are_possible() { State::None } else { State::Unwanted };
             }
@@ -203,6 +208,7 @@ impl Handle {
             thread.thread().unpark();
             // If this fails, the thread ends at its next timeout.
             let _ = self.waker.wake();
+            // An error is a panic of the thread, which the panic hook has already reported.
             let _ = thread.join();
             engine = self.shared.lock();
         }
@@ -266,7 +272,7 @@ fn run(shared: &Shared) {
         {
             engine.worker.turns += 1;
         }
-        // A call may have had the lock for long.
+        // A call may have done the work while this thread waited for the lock, so the check is repeated.
         let is_busy = shared.last_work.is_recent();
         if is_busy && engine.queue.since_turn_ns() < ns(RECEIVE_AFTER) {
             continue;

@@ -50,10 +50,11 @@ pub(super) struct Core {
     pub(super) name: String,
     /// The producer is deleted at the end.
     pub(super) is_anonymous: bool,
-    /// It is not deleted, although it is anonymous.
+    /// The producer is not deleted at the end, although it is anonymous.
     pub(super) outlives_publisher: bool,
     /// The user has a `Table`, and knows of no publisher.
     pub(super) is_of_table: bool,
+    /// `None` until the leader has opened the producer.
     pub(super) identity: Option<Identity>,
     /// No event of this publisher can be in the log. So if the cluster has forgotten the producer, it can be opened again.
     pub(super) may_reopen: bool,
@@ -62,6 +63,7 @@ pub(super) struct Core {
     pub(super) outbox: Outbox,
     /// The frames of the current write.
     frames: Vec<Frame>,
+    /// The count of unacknowledged events, for the warning at the end of the process.
     pending: Pending,
     /// The request that opens the producer, until it is answered.
     pub(super) open_request: Option<SentRequest>,
@@ -71,7 +73,7 @@ pub(super) struct Core {
     pub(super) first_sequence: Sequence,
     /// The largest encoded event that all nodes accept.
     pub(super) event_bytes_max: usize,
-    /// The last event with an id.
+    /// The last event with an id. Until it is acknowledged, the leader must support ids. The next two fields work alike.
     last_with_id: Sequence,
     /// The last event that is a row.
     last_row: Sequence,
@@ -80,10 +82,11 @@ pub(super) struct Core {
     /// The id of the producer when this publisher has opened it first.
     pub(super) first_id: ProducerId,
     system: Arc<dyn System>,
+    /// The node to which requests were last sent, for error texts.
     leader: NodeId,
     /// One bit for each feature that the leader lacks. Such a leader would store duplicates, or rows that don't count.
     missing_features: u64,
-    /// The only event is stored only if its key has this version.
+    /// For compare-and-set: the outbox has one event, which is stored only if its key has this version.
     pub(super) condition: Option<Offset>,
     /// Why the leader has refused an event for now, until one is acknowledged.
     pub(super) refusal: Option<Error>,
@@ -93,6 +96,7 @@ pub(super) struct Core {
     pub(super) was_interrupted: bool,
     /// Says once that events wait.
     pub(super) notice: Notice,
+    /// Warns if a row goes to a table that is the state of a consumer.
     pub(super) owners: OwnerCheck,
 }
 
@@ -142,7 +146,7 @@ impl Core {
     fn push_timed(&mut self, event: &Event<'_>, timing: Timing<'_>) -> Result<Sequence, Error> {
         let name = self.name.clone();
         let sequence = self.outbox.next_sequence();
-        // A name can be deleted, and begin its sequences again. An id can't.
+        // An unnamed timer is named by producer id and sequence. The producer's name would not be unique: a deleted name restarts at 1.
         let id = self.first_id;
         timing.apply(
             *event,
@@ -160,6 +164,7 @@ impl Core {
         }
         let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
         row.map_or(Ok(()), |row| check_key(row.key)).map_err(Error::BadName)?;
+        // The program has copied a row with a due time. The copy must not fire, so it is added with a time that doesn't count.
         if let Some(attributes) =
             row.filter(|_| !has_time).and_then(|row| disarm_copy(event, &row, &self.name))
         {
@@ -323,6 +328,7 @@ impl Requests for Core {
         self.leader = links.node_of(link).unwrap_or(NodeId(0));
         self.missing_features = !links.credit_of(link).features;
         match self.identity {
+            // The events wait for a newer leader. At a timeout, `refusal` gives the reason.
             Some(_) if self.check_leader_for_outbox().is_err() => {}
             Some(identity) => self.send_events(links, link, identity),
             None => self.open_producer(links, link),
@@ -330,6 +336,7 @@ impl Requests for Core {
     }
 
     fn rewind(&mut self) {
+        // An event without an answer may be in the log, so a reopened producer could write it twice.
         self.may_reopen &= self.outbox.awaiting_ack() == 0;
         self.was_interrupted = self.may_have_written();
         self.open_request = None;
@@ -344,7 +351,7 @@ impl Requests for Core {
     fn on_connected(&mut self, links: &mut Links, link: LinkRef) {
         // Before the flush: if that ends the connection, its limits are gone.
         self.event_bytes_max = self.event_bytes_max.min(links.credit_of(link).event_bytes_max);
-        // Any node can become the leader while this publisher is idle.
+        // Each node learns that the anonymous producer is in use, because any node can become the leader while this publisher is idle.
         if self.is_anonymous && links.credit_of(link).features & FEATURE_USE_PRODUCER != 0 {
             links.send(link, &ClientMessage::UseProducer { name: &self.name });
             links.flush(link);

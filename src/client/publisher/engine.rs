@@ -36,9 +36,11 @@ const IDLE_WAIT_MAX: Duration = Duration::from_millis(50);
 
 pub(super) struct Engine {
     pub(super) queue: Queue<Core>,
+    /// The maximum number of unacknowledged events.
     pub(super) window: usize,
     /// No event waits for others.
     pub(super) has_no_delay: bool,
+    /// The state of the publisher's thread.
     pub(super) worker: Worker,
     pub(super) last_work: LastWork,
     /// Events that the thread has seen acknowledged since the last call. A program that polls until nothing is in flight must
@@ -83,6 +85,7 @@ impl Engine {
             notice.give_when_due(explain);
             self.turn(left.min(TURN_MAX))?;
         }
+        // The producer is open, so from now on a node that refuses it only counts as unreachable.
         self.queue.links.tolerate_refusals();
         Ok(())
     }
@@ -124,6 +127,7 @@ impl Engine {
         };
         self.queue.requests.note_pending();
         let has_sent_full_frame = self.send_if_worthwhile();
+        // The calls are sending by themselves, so the thread can pause, unless another caller waits for it.
         if has_sent_full_frame && self.waiters.is_empty() {
             self.last_work.note();
         }
@@ -242,7 +246,8 @@ impl Engine {
         result.map(|()| limit)
     }
 
-    /// The caller learns how many events are left, and nobody waits for them.
+    /// Turns off the wait and the warnings at the publisher's end. Returns the number of unacknowledged events, which the caller must
+    /// report.
     pub(super) fn close(&mut self) -> usize {
         self.is_closed = true;
         self.queue.requests.forget_pending();
@@ -259,6 +264,7 @@ impl Engine {
             warn(text);
         }
         if let Some(link) = self.queue.open_link() {
+            // This deletes an anonymous producer in the cluster.
             self.queue.requests.release(&mut self.queue.links, link);
         }
     }

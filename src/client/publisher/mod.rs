@@ -125,7 +125,7 @@ pub struct Publisher {
     handle: Handle,
     /// Acknowledgements that the caller hasn't taken from the last [`poll`](Self::poll).
     acks: VecDeque<AckRange>,
-    /// The first one that the last `poll` has returned.
+    /// The first acknowledgement that the last `poll` has offered. If it is still first, the caller has taken none.
     offered: Option<Sequence>,
 }
 
@@ -235,7 +235,7 @@ impl Publisher {
             Duration::from_nanos(started_ns.map_or(0, |started_ns| engine.queue.links.now_ns() - started_ns))
         };
         engine.is_polled = true;
-        // Otherwise a program that only waits for the end, and takes nothing, would never wait.
+        // Acknowledgements that the caller has ignored don't end the wait. Otherwise a loop that takes none would spin.
         let first = self.acks.front().map(|run| run.first_sequence);
         let offered = self.offered.take();
         let are_ignored = offered == first && !engine.outbox().is_empty();
@@ -385,6 +385,7 @@ impl Publisher {
         assert!(core.outbox.is_empty(), "events are in flight: call `flush` before `set_next_sequence`");
         let sequence = Sequence(sequence.max(1));
         let next = core.outbox.next_sequence();
+        // This publisher has written the sequences before `next`, so a repetition of them must be reported as a duplicate.
         if next > core.first_sequence {
             core.first_new_sequence = core.first_new_sequence.max(next);
         }
@@ -416,6 +417,7 @@ impl Publisher {
         };
         let error = match waited {
             Ok(()) if offset.is_some() || is_conflict => return Ok(offset),
+            // The acknowledgement has no offset, so it doesn't show whether the row was stored.
             Ok(()) => forgotten(),
             Err(Error::IdentityExpired { .. }) if core.may_have_written() => forgotten(),
             Err(reason) if core.may_have_written() => Error::UnknownResult { reason: Box::new(reason) },

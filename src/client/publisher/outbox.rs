@@ -32,6 +32,7 @@ const CHUNK_BYTES: usize = 1020 << 10;
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     bytes: u32,
+    /// The event was sent on any connection. A rewind doesn't clear this.
     was_sent: bool,
     acked: Option<Acked>,
 }
@@ -73,12 +74,13 @@ pub(super) struct Outbox {
     head: usize,
     len_bytes: usize,
     slots: VecDeque<Slot>,
+    /// The sequence of the first slot.
     first: Sequence,
     /// The first slot that wasn't sent on the current connection.
     cursor: usize,
     /// Where the event of that slot begins.
     cursor_at: ChunkPlace,
-    /// Bytes of the events before it.
+    /// The bytes of the events before `cursor`.
     cursor_bytes: usize,
     awaiting_events: usize,
     awaiting_bytes: usize,
@@ -247,7 +249,7 @@ impl Outbox {
                 Offset::ZERO => Offset::ZERO,
                 first => first.plus(sequence - run.first_sequence.0),
             };
-            // The others are duplicates because the publisher has sent them again.
+            // From `first_new` on, a repeated sequence comes from the publisher's own retry, so the caller sees no duplicate.
             let is_duplicate = matches!(run.kind, AckKind::DuplicateId | AckKind::NotStored)
                 || (run.kind != AckKind::Written && sequence < first_new.0);
             slot.acked = Some(Acked { offset, is_duplicate });

@@ -76,6 +76,7 @@ impl SharedPublisher {
         let (engine, sequence) = self.enqueue(&event, timing)?;
         let (engine, acked) = self.wait_for_acks_before(engine, sequence.next());
         acked.map_err(|reason| Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) })?;
+        // The acknowledgement is still there: this thread has held the lock since it was removed from the waiters.
         let acks = &engine.queue.requests.acks;
         let run = &acks[acks.partition_point(|run| run.last_sequence() < sequence)];
         Ok(run.ack((sequence.0 - run.first_sequence.0) as u32))
@@ -116,7 +117,7 @@ impl SharedPublisher {
     /// Like [`Publisher::publish_later`](super::Publisher::publish_later).
     ///
     /// # Errors
-    /// The same.
+    /// Those of `Publisher::publish_later`.
     pub fn publish_later(&self, event: Event<'_>, due: Due) -> Result<Ack, Error> {
         self.publish_timed(event, Timing::Later(&due))
     }
@@ -124,7 +125,7 @@ impl SharedPublisher {
     /// Like [`Publisher::send_later`](super::Publisher::send_later).
     ///
     /// # Errors
-    /// The same.
+    /// Those of `Publisher::send_later`.
     pub fn send_later(&self, event: Event<'_>, due: Due) -> Result<u64, Error> {
         self.send_timed(event, Timing::Later(&due))
     }
@@ -181,7 +182,8 @@ impl SharedPublisher {
         }
     }
 
-    /// An error if nothing was acknowledged for too long.
+    /// Waits until all events before `end` are acknowledged, and releases the lock meanwhile. Fails if nothing was acknowledged for too
+    /// long.
     fn wait_for_acks_before<'a>(
         &'a self,
         mut engine: Guard<'a>,
@@ -192,6 +194,7 @@ impl SharedPublisher {
         let spin = engine.queue.cluster().spin;
         let mut result = Ok(());
         if engine.outbox().first() < end && engine.worker.state == State::Sleeping {
+            // This caller receives by itself. It still registers, because acknowledgements without a waiter are dropped.
             engine.waiters.add(end, None);
             engine = self.receive_acks_before(engine, end);
             if let Some(check) = check.as_ref().filter(|_| engine.outbox().first() < end) {

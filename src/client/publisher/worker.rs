@@ -55,7 +55,7 @@ impl Worker {
         }
     }
 
-    /// A call has used the timer.
+    /// A call's turn may have consumed the timer, so the next `send` must set the timer again.
     pub(super) fn forget_timer(&mut self) {
         if self.state == State::Polling(Left::More) {
             self.state = State::Polling(Left::One);

@@ -104,7 +104,7 @@ impl Reading {
     }
 }
 
-/// The log can end there, or the node doesn't know more yet.
+/// The warning for a start beyond the next event. The log may end there, or the node may be behind.
 pub(crate) fn explain_start_beyond_end(start: u64, last: u64) -> String {
     format!(
         "the next event to print is {start}, but the last one known to be committed is {last}; `tercet status` shows what each \
@@ -134,7 +134,7 @@ impl Cluster {
         self.subscribe_to(from, &[filter])
     }
 
-    /// The same for the events that match any of 1 to 32 filters, in the order of the log.
+    /// Like [`subscribe`](Self::subscribe), for the events that match any of 1 to 32 filters, in the order of the log.
     ///
     /// ```no_run
     /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
@@ -143,7 +143,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// The same. A node of release 0.3.0 sends all events, so there the client must be allowed to read all topics.
+    /// As for `subscribe`. A node of release 0.3.0 sends all events, so there the client must be allowed to read all topics.
     pub fn subscribe_to(&self, from: StartAt, filters: &[&str]) -> Result<Subscriber, Error> {
         Ok(self.open_read(&Read::new(filters, ReadFrom::At(from)))?.into_subscriber())
     }
@@ -176,7 +176,7 @@ impl Cluster {
         Ok(reading)
     }
 
-    /// The end of [`open_read`](Self::open_read). A consumer has none of its own, so its caller checks this one.
+    /// Computes where a read ends. A consumer has no end, so a caller that wants an end checks the result itself.
     pub(crate) fn resolve_read_end(&self, until: &Until, warnings: &mut Vec<String>) -> Result<End, Error> {
         let mut end = End::NEVER;
         match until.log_end {

@@ -59,10 +59,10 @@ impl Cluster {
         self.reset_consumer_to(name, ReadFrom::At(to))
     }
 
-    /// The same, also to a time.
+    /// Like [`reset_consumer`](Self::reset_consumer), but the target can also be a time.
     ///
     /// # Errors
-    /// The same.
+    /// As for `reset_consumer`.
     #[doc(hidden)]
     pub fn reset_consumer_to(&self, name: &str, to: ReadFrom) -> Result<u64, Error> {
         check_name(consumer_of(name))?;
@@ -90,6 +90,7 @@ impl Cluster {
     }
 
     fn plan_reset(&self, admin: &mut Admin, names: &[String], to: ReadFrom) -> Result<Reset, Error> {
+        // `names` is never empty. All partitions must use one filter, so the first partition stands for all.
         let reader = Reader::Consumer(&names[0]);
         let to = match to {
             ReadFrom::Time(time) => return self.find_start_at_time(reader, time, false).map(Reset::from),
@@ -129,6 +130,7 @@ impl Cluster {
             warnings.extend(explain_repetition(stored.first.0, is_archived, names));
         }
         let start = Start { passing: stored.passing, warnings, ..Start::complete(stored.first.0) };
+        // If some names are stopped, only those move, each to its next stored event. Otherwise all restart from the first stored event.
         let moves = stopped
             .into_iter()
             .map(|old| NamedPosition { offset: find_next_stored(&stored, old.offset), ..old });
@@ -224,6 +226,7 @@ fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<
 /// Resets one name, and returns its position. If the cluster is too old for passing, this moves `start` behind the missing events.
 fn move_consumer(admin: &mut Admin, name: &str, offset: u64, start: &mut Start) -> Result<u64, Error> {
     if !start.passing.is_none() {
+        // `false`: the consumer is not new, so its stored position is replaced.
         match admin.place_consumer(name, Offset(offset), start.passing, false) {
             Err(Error::NeedsUpgrade { text }) => start.skip_to_complete(&text),
             placed => return placed.map(|opened| opened.position.0),

@@ -91,7 +91,9 @@ impl Cluster {
     pub(super) fn explain_old_start(&self, filter: &str, start: u64) -> Option<String> {
         let may_skip = match self.clone().with_timeout(RULES_TIMEOUT).archive_state() {
             Ok(state) => state.rules.keeps_any_from(filter).0 < start,
+            // A cluster that is too old for an archive keeps no topics.
             Err(Error::NeedsUpgrade { .. }) => false,
+            // Without the rules, the reader is warned whenever it starts after the first offset.
             Err(_) => start > 1,
         };
         may_skip.then(|| {

@@ -35,6 +35,8 @@ struct Current {
 pub(in super::super) struct LeaderLink {
     current: Option<Current>,
     silence_limit_ns: u64,
+    /// How often the silence limit is doubled. It grows when a connection is lost with unanswered requests, so a slow leader gets more
+    /// time.
     doublings: u32,
 }
 
@@ -72,7 +74,7 @@ impl LeaderLink {
                 return false;
             }
             if has_unanswered {
-                // Even if the same node leads again: it has forgotten what it must answer.
+                // The connection closes even if the same node leads again, because that node has forgotten the unanswered requests.
                 links.disconnect(current.link, "another leader was elected");
                 links.connect_soon(leader);
                 self.doublings = 0;

@@ -81,6 +81,7 @@ struct State {
     leader_link: LeaderLink,
     /// When the last answer came, or the first request was added, in the time of [`Links::active_ns`].
     progress_ns: u64,
+    /// How often a leader has lacked an acknowledged event since the last progress.
     gaps: u32,
     /// The error that has ended the queue.
     fatal: Option<Error>,
@@ -119,6 +120,7 @@ impl<R: Requests> Queue<R> {
         self.state.fatal.clone().map_or(Ok(()), Err)
     }
 
+    /// Ends the queue: it sends nothing more, and `check` returns this error.
     pub(in super::super) fn end(&mut self, error: Error) -> Error {
         self.state.fatal.insert(error).clone()
     }
@@ -182,7 +184,8 @@ impl<R: Requests> Queue<R> {
         self.links.now_ns().saturating_sub(self.turned_ns)
     }
 
-    /// The time until a wait fails that has begun at `started_ns`, in the time of [`Links::active_ns`].
+    /// The time until a wait fails that has begun at `started_ns`, in the time of [`Links::active_ns`]. With zero, only the last progress
+    /// counts.
     pub(in super::super) fn until_no_progress(&self, started_ns: u64) -> Duration {
         let deadline_ns = self.state.progress_ns.max(started_ns).saturating_add(ns(self.cluster.timeout));
         Duration::from_nanos(deadline_ns.saturating_sub(self.links.active_ns()))
@@ -197,6 +200,7 @@ impl<R: Requests> Queue<R> {
         if self.requests.is_empty() || !self.until_no_progress(0).is_zero() {
             return Ok(());
         }
+        // A repeated call gets a whole timeout again.
         self.state.progress_ns = self.links.active_ns();
         Err(self.cluster.explain(self.explain_timeout(self.cluster.timeout), limit.min(self.cluster.timeout)))
     }
@@ -280,6 +284,8 @@ impl State {
                 links.disconnect(link, "it lacks an earlier event");
             }
             Answer::NotReady(reason) => {
+                // The node stops counting as the leader until it says again that it leads. After the reconnect, the requests are sent
+                // again.
                 links.note_refusal(link, &Leader::default());
                 links.disconnect(link, reason);
             }

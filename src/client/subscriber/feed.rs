@@ -92,6 +92,7 @@ impl<'a> StoredEvent<'a> {
 #[derive(Clone, Copy, Debug)]
 struct Taken {
     index: LogIndex,
+    /// The checksum that the next entry must name as `prev_chain`. Runs have none, and use zero.
     chain: u64,
 }
 
@@ -109,7 +110,7 @@ struct Current {
 
 impl Current {
     fn producer(&self, event: &EventView<'_>) -> &str {
-        // A run has only one, and the slots of its events have no meaning.
+        // A run has only one producer, and the slots of its events have no meaning.
         let producer = self.producers.get(usize::from(event.producer_slot)).or(self.producers.first());
         producer.map_or("", |name| name)
     }
@@ -184,7 +185,7 @@ pub(super) struct Feed {
     passes_timers: bool,
     /// Where the first connection starts.
     from: SubscribeFrom,
-    /// The missing events that it passes. `None`: those of `stored`.
+    /// The missing events that the subscription skips without an error. `None`: `stored` decides.
     pub(super) passing: Option<Passing>,
     /// For a start at the earliest event: which events are stored, as the first node has reported it.
     pub(super) stored: Option<Stored>,
@@ -194,17 +195,20 @@ pub(super) struct Feed {
     pub(super) last_offset: Offset,
     /// The connection of this subscription.
     pub(super) link: Option<LinkRef>,
+    /// The number of the current subscription. It grows each time, so late messages of earlier subscriptions are recognized.
     subscription: u32,
     /// The node has accepted this subscription.
     pub(super) is_subscribed: bool,
     /// Taken bytes that were not returned as credit yet.
     owed_bytes: u32,
     credit_bytes: u32,
+    /// The entry that the next entry must follow. `None` after a jump or a run, where that can't be checked.
     last: Option<Taken>,
+    /// The newest entry that was read or skipped. Each new connection checks that the node's log has not replaced it.
     pub(super) passed: Passed,
     /// The terms in the log of the connected node.
     terms: Vec<EntryId>,
-    /// The log lacks an entry that was passed.
+    /// Set if the cluster has lost the entry of `passed`. This error is final.
     pub(super) loss: Option<Error>,
     /// The next entry can start before `position`: it is the first one, or a part of it was taken.
     may_start_before: bool,
@@ -439,7 +443,7 @@ impl Feed {
         Some(KeptEvent { entry, encoded: event.encoded.to_vec() })
     }
 
-    /// Returns the same event, and moves behind it.
+    /// Returns the event that `has_event` has found, and moves behind it.
     pub(super) fn take_event(&mut self) -> Option<StoredEvent<'_>> {
         let current = self.current.as_mut()?;
         let (event, _) = next_checked(&self.frame[current.at..current.end])?;
@@ -450,7 +454,7 @@ impl Feed {
         Some(current.stored(event, offset))
     }
 
-    /// The same, but moves only if `take` returns true.
+    /// Like `take_event`, but moves only if `take` returns true.
     #[cfg(feature = "cli")]
     pub(super) fn offer_event(&mut self, take: impl FnOnce(StoredEvent<'_>) -> bool) -> Option<bool> {
         let current = self.current.as_mut()?;
@@ -471,6 +475,7 @@ impl Feed {
             self.unable.clear();
             links.reset_pauses(link);
             self.owed_bytes = self.owed_bytes.saturating_add(self.frame.len() as u32);
+            // Credit goes back a quarter at a time, so that small frames don't each need a message.
             if self.owed_bytes >= self.credit_bytes / 4 {
                 let subscription = self.subscription;
                 let bytes = std::mem::take(&mut self.owed_bytes);
@@ -599,6 +604,8 @@ impl Feed {
         match error.code {
             SubscriptionErrorCode::BelowLogStart { first_offset } => {
                 let error = Error::Trimmed { asked: offset, first_offset: first_offset.0 };
+                // A reader of all topics has missed events. But a consumer gets no rows of timers, so it retries once, and asks to pass
+                // those.
                 if self.filter.matches_all() && !self.passes_timers {
                     self.passes_timers = self.excluded.is_some() && !self.filter.names_any_timers();
                     return if self.passes_timers { Ok(()) } else { Err(error) };
@@ -621,6 +628,7 @@ impl Feed {
             SubscriptionErrorCode::NotAllowed => {
                 return Err(Error::Refused { server, text: error.text.to_owned() });
             }
+            // The connection was closed above, so the subscriber continues at the next server.
             SubscriptionErrorCode::Draining
             | SubscriptionErrorCode::TooManySubscriptions
             | SubscriptionErrorCode::DuplicateSubscription
@@ -697,6 +705,7 @@ impl Handler for Feed {
                 let starts_at_end = self.position.is_none()
                     && *last_offset > Offset::ZERO
                     && *start_offset == last_offset.next();
+                // A start at the end depends on the last entry, so a later loss of that entry must be noticed.
                 if starts_at_end {
                     self.passed.note_index(&self.terms, *commit_index, *last_offset);
                 }
@@ -726,7 +735,7 @@ impl Handler for Feed {
             ServerMessage::SubscriptionError(error) if is_own(error.subscription) => {
                 self.on_error(links, link, error)?;
             }
-            // From before a jump.
+            // These late messages belong to the subscription before a jump.
             ServerMessage::Subscribed { subscription, .. }
             | ServerMessage::Progress { subscription, .. }
             | ServerMessage::Entries(Entries { subscription, .. })

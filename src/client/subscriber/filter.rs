@@ -13,9 +13,9 @@ use crate::entry::{LATER_PREFIX, matches_prefix, validate_topic};
 pub(crate) struct Filter {
     /// Sorted, so that copies of a program have the same list.
     parts: Vec<String>,
-    /// Those that name tables of timers, also if another one selects everything.
+    /// The filters that name tables of timers. They stay here even if `*` has replaced them in `parts`.
     of_timers: Vec<String>,
-    /// As in a request. No topic contains a space.
+    /// The filters joined by spaces, as in a request. No topic contains a space.
     text: String,
     /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this. Those of release 0.3.1 send them.
     pub key_prefix: Option<Vec<u8>>,

@@ -93,15 +93,18 @@ pub struct Subscriber {
     links: Links,
     feed: Feed,
     cluster: Cluster,
+    /// The index of the chosen server in the cluster's list.
     server: usize,
     /// How often connections to this server had ended when it was chosen.
     closed_count: u32,
-    /// When that was, in the time of [`Links::now_ns`].
+    /// When the server was chosen, in the time of [`Links::now_ns`].
     chosen_ns: u64,
+    /// The timeout for a connection counts from here, in the time of `Links::active_ns`. Each turn with a subscription renews it.
     connected_ns: u64,
     end: End,
     /// It has no connection, and opens none.
     is_paused: bool,
+    /// Records which outputs of this process's standby consumers were returned (`consumer/standby.rs`).
     outputs: OutputWatch,
     leaderless: Leaderless,
 }
@@ -119,6 +122,7 @@ impl Subscriber {
                 SubscribeFrom::Offset(Offset(offset.clamp(1, COUNTER_MAX)))
             }
         };
+        // `false`: a subscriber reads only from the listed servers. It begins with the first.
         let mut links = Links::new(&expected, Purpose::Subscriber, INBOX_BYTES, false)?;
         links.connect_only_to(0);
         Ok(Self {
@@ -300,7 +304,7 @@ impl Subscriber {
             // An earlier call may have noticed a wake.
             let limit = if self.links.is_woken() { Duration::ZERO } else { timeout };
             let turned = self.turn(limit.saturating_sub(waited(&self.links)).min(self.until_end_time()));
-            // Events after the end may be missing.
+            // An error after the end is ignored, because it concerns events that the caller doesn't want.
             if !self.has_ended() {
                 turned?;
             }
@@ -355,7 +359,7 @@ impl Subscriber {
         self.feed.event()
     }
 
-    /// Returns the same event, and moves behind it.
+    /// Returns the event that `has_event` has found, and moves behind it.
     pub(super) fn take_event(&mut self) -> Option<StoredEvent<'_>> {
         self.feed.take_event()
     }
@@ -401,6 +405,7 @@ impl Subscriber {
         self.links.waker()
     }
 
+    /// Waits for the network once, passes the messages to the feed, and chooses the next server after a failure.
     fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
         // A loss of events is final, because the next node may be too old to show it.
         self.feed.loss.clone().map_or(Ok(()), Err)?;
@@ -411,6 +416,7 @@ impl Subscriber {
         self.links.set_busy(self.feed.has_entries());
         let turned = self.links.run_once(&mut self.feed, timeout);
 
+        // Leaving a node helps only if the next connection can reach another node.
         if self.cluster.servers.len() > 1 || self.links.may_have_balancer() {
             self.feed.leave_if_leaderless(&mut self.links);
         }
@@ -463,6 +469,7 @@ impl Subscriber {
             self.links.connect_only_to(self.server);
             !self.links.is_live(link)
         } else {
+            // The attempt at this server has failed, or its host name has no address yet.
             self.links.closed_count(self.server) != self.closed_count
                 || self.links.tried_address(self.server).is_none()
         };

@@ -105,6 +105,7 @@ impl OsPoll {
 
     fn spin_and_sleep(&mut self, timeout: Duration, wakeups: &mut Vec<Wakeup>) -> io::Result<()> {
         if !timeout.is_zero() {
+            // A spinning client looks at shared memory itself, and needs no bell.
             self.poll.cancel_bells();
         }
         let mut looked = Ok(());
@@ -117,6 +118,7 @@ impl OsPoll {
             has_event || looked.is_err()
         });
         let Some(left) = left else { return looked };
+        // The poll rounds its timeout up to milliseconds, so a short wait uses the timer.
         if !left.is_zero() && left < TIMER_BELOW {
             self.set_timer(left)?;
         }

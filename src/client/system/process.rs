@@ -44,6 +44,7 @@ extern "C" fn count_fork() {
 
 /// Locks for a moment. `None`: a thread of the parent process had the lock during a fork, so in this child it is never free.
 pub(in super::super) fn lock_unless_forked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
+    // The callers hold these locks only briefly. So after about 10 ms, the holder counts as gone.
     for _ in 0..100 {
         match mutex.try_lock() {
             Ok(guard) => return Some(guard),

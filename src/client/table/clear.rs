@@ -40,6 +40,7 @@ impl Table {
         let name = self.cluster().anonymous_name(hash64(0, self.name.as_bytes()), hash64(0, prefix));
         let mut publisher = self.cluster().open_for_tables(&name)?;
         let deleted = self.delete_pages(prefix, &mut publisher, on_progress);
+        // This call reports its own error, so the publisher must not wait for its remaining deletes.
         publisher.abandon();
         deleted.map_err(|error| match error {
             Error::Fenced { .. } | Error::IdentityExpired { .. } => Error::NotReady {

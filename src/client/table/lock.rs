@@ -49,7 +49,7 @@ pub struct Lock {
     token: u64,
     lease: Arc<Lease>,
     process: Process,
-    /// Only on a system without threads.
+    /// Set only on a system without threads. Otherwise the renewing thread owns the holder.
     holder: Mutex<Option<Holder>>,
 }
 
@@ -119,7 +119,7 @@ impl Holder {
         self.started_ns + held_ns
     }
 
-    /// Puts the row, or deletes it, if it is the one that this holder knows or has written.
+    /// Puts or deletes the row with compare-and-set, so it never changes the row of another holder.
     fn write(&mut self, is_put: bool) -> Result<Written, Error> {
         loop {
             assert!(is_put || self.version.is_some(), "a holder deletes only a row that it has written");
@@ -159,6 +159,7 @@ impl Holder {
         while self.slow_puts < SLOW_PUTS_MAX {
             let written = self.write(true)?;
             *has_answer = true;
+            // After a slow put, too little time is left for a renewal. So the put is repeated before the program gets the lock.
             let is_quick = self.boot_ns() < self.started_ns + ns(self.expiry) / 2;
             match written {
                 Written::Stored if is_quick => return Ok(Acquired::Held),
@@ -204,6 +205,7 @@ impl Holder {
 
     /// Renews the lock if that is due. Returns the time until the next renewal, or `None` if the lock is lost or released.
     fn renew(&mut self, lease: &Lease) -> Option<Duration> {
+        // A renewal after a third of the expiry leaves over half of the expiry for retries.
         let due_ns = self.started_ns + ns(self.expiry) / 3;
         if let Some(wait_ns @ 1..) = due_ns.checked_sub(self.boot_ns()) {
             return lease.is_held().then_some(Duration::from_nanos(wait_ns));
@@ -277,7 +279,7 @@ impl Lease {
         !self.remaining(&self.lock()).is_zero()
     }
 
-    /// False: the program may have seen the loss already.
+    /// Moves the end of the lock. False: the lock has already ended, and stays lost, because the program may have seen the loss.
     fn extend(&self, until_ns: u64) -> bool {
         self.change(|state| {
             let is_held = !self.remaining(state).is_zero();
@@ -348,6 +350,7 @@ impl Table {
         };
 
         let started = Stopwatch::start(&cluster.system);
+        // Before the first answer, an outage ends the call, unless the cluster retries forever.
         let mut has_answer = cluster.retries_forever;
         let mut has_warned = false;
         let left = || wait.saturating_sub(started.elapsed());
@@ -374,7 +377,7 @@ impl Table {
 
 impl Lock {
     fn start(mut holder: Holder, name: String) -> Result<Self, Error> {
-        // The program's check belongs to its own threads.
+        // The function of `with_check` must run only on the program's threads, so the renewals use connections without it.
         if holder.table.cluster().check.is_some() {
             holder.table = holder.table.cluster().clone().without_check().table(&holder.table.name)?;
         }

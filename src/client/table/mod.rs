@@ -74,7 +74,8 @@ pub struct TableStatus {
     pub bytes: u64,
 }
 
-/// A key-value store: the last value of each key, kept by the cluster. The open tables of a [`Cluster`] share their connections, so keep one open.
+/// A key-value store: the last value of each key, kept by the cluster. The open tables of a [`Cluster`] share their connections, which
+/// close when the last table is dropped.
 ///
 /// ```no_run
 /// use tercet::{Cluster, Error};
@@ -97,6 +98,7 @@ pub struct TableStatus {
 pub struct Table {
     pool: Arc<TablePool>,
     name: String,
+    /// The size limit that a read requests for one page. With `u32::MAX`, only the node's limit applies.
     page_bytes: u32,
     /// After a write: the warning if this table is the state of a consumer.
     pub(crate) owner_warning: Option<String>,
@@ -347,7 +349,8 @@ impl Table {
     }
 }
 
-/// On the wire, zero stands for a key without a row. No row has the offset zero, and none the highest one.
+/// The condition for a row with this offset. No row has offset zero, but on the wire zero means 'no row'. So zero becomes the highest
+/// offset, which never matches.
 fn version_of(offset: u64) -> Offset {
     Offset(if offset == 0 { COUNTER_MAX } else { offset.min(COUNTER_MAX) })
 }
@@ -416,7 +419,7 @@ impl SharedPublisher {
     /// Like [`Publisher::put_expiring`].
     ///
     /// # Errors
-    /// The same.
+    /// Those of [`Publisher::put_expiring`].
     pub fn put_expiring(
         &self,
         table: &str,
@@ -432,7 +435,7 @@ impl SharedPublisher {
     /// Like [`Publisher::cancel`].
     ///
     /// # Errors
-    /// The same.
+    /// Those of [`Publisher::cancel`].
     pub fn cancel(&self, topic: &str, name: impl AsRef<[u8]>) -> Result<u64, Error> {
         Event::with_cancel(topic, name.as_ref(), |event| self.send(event))?
     }

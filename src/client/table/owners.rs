@@ -20,9 +20,11 @@ const TABLES_MAX: usize = 100;
 /// Asks the leader on the connection that carries the rows, so no write waits for the answer.
 #[derive(Default)]
 pub(in super::super) struct OwnerCheck {
-    /// The tables that it has asked about in this interval, and those of the unsent rows.
+    /// The tables whose owner was requested in this interval.
     asked: BTreeSet<String>,
+    /// The tables of the rows that were added since the last `send`.
     written: BTreeSet<String>,
+    /// The end of the interval.
     until_ns: u64,
     /// The warning about each table.
     warnings: BTreeMap<String, String>,

@@ -18,7 +18,7 @@ use crate::client::system::process::{Process, lock_unless_forked};
 
 /// The maximum number of idle readers, and of idle publishers. Each has a connection to every node.
 const IDLE_MAX: usize = 64;
-/// The same while no call runs. Nothing would close them later, and a node has a limit of connections.
+/// The lower limit while no call runs. Nothing would close idle clients later, and a node accepts only a limited number of connections.
 const RESTING_MAX: usize = 4;
 
 pub(super) struct TablePool {
@@ -130,6 +130,7 @@ impl TablePool {
             let Some(write) = self.lock_unsettled().iter().find(|write| write.table == table).cloned() else {
                 return Ok(());
             };
+            // Opening the producer is the fence. The new publisher is not needed.
             self.cluster.open_for_tables(&write.producer)?;
             self.lock_unsettled().retain(|other| *other != write);
         }

@@ -104,6 +104,7 @@ impl RowReader {
     }
 
     pub fn has_rows(&mut self, table: &str) -> Result<bool, Error> {
+        // The smallest page is enough, because only the first row matters.
         let read = TableRead { bytes_max: 1, ..TableRead::new(ReadKind::Page, table, &[]) };
         Ok(!self.read(read, None)?.rows.is_empty())
     }

@@ -34,7 +34,7 @@ struct CachedRow {
     value: Value,
     /// The sequence of the output that has written the row. Zero if the row was read.
     sequence: Sequence,
-    /// [`Rows::other_writes`] at that time.
+    /// The value of `Rows::other_writes` when the row was cached. If that has grown since, the row may be outdated.
     other_writes: u64,
 }
 
@@ -107,7 +107,7 @@ impl State {
         table: &str,
     ) -> Result<OpenedState, Error> {
         let mut reader = RowReader::new(cluster)?;
-        // Otherwise the first event would show that the client may not read it, or that a node is too old.
+        // This read also fails early if the client may not read the table, or if a node is too old.
         let has_rows = reader.has_rows(table)?;
         let owners = cluster.list_state_owners("", table)?;
         if let Some(other) =
@@ -151,6 +151,7 @@ impl State {
     pub fn begin(&self, attempt: u64, partitions: u64, find: impl Fn(usize) -> Option<(Opening, Sequence)>) {
         let mut rows = self.lock();
         rows.failure = None;
+        // `usize::MAX` is before the first event of any batch, so each event may still use the state.
         rows.place = PlaceInAttempt { attempt, later_events: usize::MAX };
         if !rows.pending.is_empty() {
             rows.pending.clear();
@@ -202,6 +203,7 @@ impl Rows {
                 ));
             }
             if written > self.checked_until {
+                // All cached rows now count as outdated, and the next read asks the leader.
                 self.other_writes += 1;
                 self.offset = None;
             }
@@ -266,6 +268,7 @@ impl StateOfEvent {
         if let Some(value) = rows.pending.get(key) {
             return Ok(value.as_deref().map(<[u8]>::to_vec));
         }
+        // After one failed read, the attempt doesn't count, so further reads don't wait for the cluster again.
         rows.failure.clone().map_or(Ok(()), Err)?;
         rows.get(&self.state, self.partition, key).inspect_err(|error| rows.failure = Some(error.clone()))
     }

@@ -22,7 +22,7 @@ use crate::protocol::client::{ReadKind, TableRead};
 pub struct Timer {
     /// The topic of the event.
     pub topic: String,
-    /// A timer without a name has one that begins with `~`.
+    /// The name with which the timer can be cancelled. If the user gave none, the client has generated a name that begins with `~`.
     pub name: Vec<u8>,
     /// The body of the event.
     pub body: Vec<u8>,
@@ -35,6 +35,7 @@ pub struct Timer {
 }
 
 impl Timer {
+    /// `None`: the row has no due time or no delayed event, so it is no timer.
     fn of(row: Row) -> Option<Self> {
         let (event, _) = parse_event(&row.delayed).ok()?;
         let topic = event.topic.to_owned();
@@ -43,13 +44,14 @@ impl Timer {
     }
 }
 
-/// The delayed events of a cluster. It shares its connections with the open [tables](Table), so keep it open.
+/// The delayed events of a cluster. This value shares its connections with the open [tables](Table). They close when their last user is
+/// dropped, so reuse the value for many calls.
 ///
 /// To set a timer, use [`Publisher::send_later`](crate::Publisher::send_later) or [`Outputs::send_later`](crate::Outputs::send_later).
 pub struct Timers(Arc<TablePool>);
 
 impl Cluster {
-    /// It connects at its first call.
+    /// Access to the delayed events. No connection is opened before the first call.
     #[must_use]
     pub fn timers(&self) -> Timers {
         Timers(TablePool::of(self))
@@ -64,17 +66,21 @@ impl Timers {
     /// The filter is not valid, a node is too old, or there is no leader in time.
     pub fn list(&self, filter: &str, count_max: usize) -> Result<Vec<Timer>, Error> {
         if filter.starts_with(LATER_PREFIX) {
+            // The user has named a table of timers instead of its topic. `later_table` refuses that prefix, with an error that says so.
             later_table(filter.trim_end_matches('*'))?;
         }
         let filter = Filter::parse(&[filter])?;
         let read = |clock: DueClock| {
+            // In a read of timers, the key is the clock's number followed by the topic filter.
             let key = [&[clock as u8], filter.text().as_bytes()].concat();
+            // A page is limited in bytes, and 256 is only an estimate for one timer. If timers are larger, `read_pages` reads more pages.
             let bytes_max = u32::try_from(count_max.saturating_mul(256)).unwrap_or(u32::MAX);
             let read = TableRead { bytes_max, ..TableRead::new(ReadKind::Timers, "", &key) };
             let pages = self.0.read(|reader| reader.read_pages(read, count_max))?;
             Ok::<_, Error>(pages.rows.into_iter().filter_map(Timer::of).peekable())
         };
-        // The nodes sort the timers of each clock separately, so the two lists are merged by the remaining time.
+        // `DueTime::After` counts on the log's clock, and `DueTime::At` on the wall clock. The nodes sort the two kinds separately, so the
+        // lists are merged by the remaining time.
         let mut log_timers = read(DueClock::Log)?;
         let mut unix_timers = read(DueClock::Unix)?;
         let now_unix_ns = self.0.cluster.system.unix_ns();
@@ -104,11 +110,13 @@ impl Timers {
     ) -> Result<bool, Error> {
         let mut table = Table::new(Arc::clone(&self.0), later_table(topic)?);
         check_timer_name(name)?;
+        // A row without a due time never fires, so it is no timer. A plain put into the table leaves such a row.
         while let Some(row) = table.get(name)?.filter(|row| row.expiry.is_some()) {
             if !is_wanted(row.offset) {
                 return Err(Error::Conflict { text: format!("the timer has the offset {}", row.offset) });
             }
             match table.delete_if(name, row.offset) {
+                // The timer has fired, or was cancelled or replaced since the read. The loop reads it again.
                 Err(Error::Conflict { .. }) => {}
                 deleted => return deleted.map(|_| true),
             }

@@ -42,6 +42,7 @@ pub enum Change {
 
 /// Follows a table. See [`Table::watch`].
 pub struct Watcher {
+    /// The initial rows that `next` has not returned yet.
     rows: std::vec::IntoIter<Row>,
     /// The offset for [`Change::CaughtUp`], until that is returned.
     mark: Option<Offset>,
@@ -94,7 +95,8 @@ impl StoredEvent<'_> {
 }
 
 impl Change {
-    /// The same from the topic, the producer, the offset and the other parts of an event. For clients in other languages.
+    /// Like [`StoredEvent::change`], from the topic, the producer, the offset and the other parts of an event. For clients in other
+    /// languages.
     #[doc(hidden)]
     pub fn from_parts<'a>(
         (topic, producer, offset): (&'a str, &str, u64),
@@ -221,6 +223,7 @@ impl Table {
                 _ => {}
             }
         }
+        // The subscriber loses its end, so that a watcher can continue with it.
         log.take_end();
         if !changes.is_empty() {
             pages.rows.retain(|row| !changes.contains_key(&row.key));
@@ -243,6 +246,7 @@ impl Watcher {
             return Ok(Some(Change::Put(row)));
         }
         if let Some(Offset(offset)) = self.mark.take() {
+            // This frees the memory of the initial rows.
             self.rows = Vec::new().into_iter();
             return Ok(Some(Change::CaughtUp { offset }));
         }

@@ -48,6 +48,7 @@ enum Stage {
     Collecting(Deadline),
     /// The batch takes no more events, but the program doesn't have it yet.
     Complete,
+    /// The program has the events, and must call `commit` or `fail`.
     Attempt,
 }
 
@@ -57,6 +58,7 @@ pub(super) struct Held {
     events: Vec<Found>,
     /// Copies of a batch's events, until the program gets them. The copy of a single event stays, because that event can fail.
     copies: Vec<KeptEvent>,
+    /// The size of the batch's events so far.
     bytes: usize,
     /// How often a single event was tried before.
     before: u32,
@@ -85,6 +87,7 @@ impl Engine {
         if self.held.stage != Stage::Returned {
             self.put_back();
         }
+        // `true`: `next` counts no attempts, so a failed event needs no pause.
         let Some(found) = self.find_event(readers, deadline, true)? else {
             return self.receive(readers).map(|()| None);
         };
@@ -120,6 +123,7 @@ impl Engine {
             let text = "the program has called neither `commit` nor `fail`, for example because of a panic";
             self.fail(readers, text, false)?;
         }
+        // The program now asks for a single event, so the events of a partly collected batch come again.
         if size.wait.is_none() {
             self.put_back();
         }
@@ -143,6 +147,7 @@ impl Engine {
             self.worker_mut().expect_takeover();
         }
         self.note_event(first.offset);
+        // The table's cache drops the puts of a failed attempt, and the rows of reopened partitions.
         if let Some(state) = &self.state {
             let describe = |advances: &Advances| {
                 let opening = Opening { producer_id: advances.producer_id(), epoch: advances.epoch() };
@@ -179,6 +184,7 @@ impl Engine {
     /// Holds events until an attempt can begin. False: the time is over, or a waker has ended the wait.
     fn collect(&mut self, readers: &mut Readers, size: Size, deadline: Deadline) -> Result<bool, Error> {
         loop {
+            // Collecting takes time, so the lease and the partitions are checked again before the program gets the batch.
             if self.held.stage == Stage::Complete {
                 self.update()?;
                 if self.leader.take_woken() || !self.wait_for_needed_answers(deadline)? {
@@ -209,6 +215,7 @@ impl Engine {
             }
 
             let is_alone = size.events_max == 1 || self.is_suspect(found);
+            // After a failed batch, `search` makes the batches smaller until the bad event is alone.
             let events_max = if is_alone { 1 } else { self.search.limit(size.events_max) };
             if self.held.events.len() >= events_max {
                 self.held.stage = Stage::Complete;
@@ -258,7 +265,7 @@ impl Engine {
         }
     }
 
-    /// The next event of the partition is at this offset or later.
+    /// Clears the stored attempts if their event is before `next`, and so was erased. A mark belongs to no single event, so it stays.
     pub(super) fn forget_erased_attempts(&mut self, partition: usize, next: Offset) {
         let has_batches = self.size.is_none_or(|size| size.wait.is_some());
         if !self.attempts(partition).may_be_mark(has_batches) {
@@ -271,6 +278,7 @@ impl Engine {
         let Found { partition, offset, .. } = found;
         self.forget_erased_attempts(partition, offset);
         let mut attempts = self.attempts(partition);
+        // The first `resume` is true once for a stored count. The second is true if that count shows an outage, and can raise the count.
         let needs_pause = self.partitions.resume(partition) && attempts.resume();
         self.partitions.set_attempts(partition, attempts.count());
         // The only attempt may have been that of a batch, in which another event has ended the program.
@@ -295,20 +303,23 @@ impl Engine {
             {
                 let open = self.partitions.all_in(State::Open);
                 self.store_each(open);
-                // A `flush` removes the marks. If the next one is lost, the next program begins nearer to the bad event.
+                // Only the first mark after an opening waits for its answer. A `flush` removes the marks, and they are sent again without a
+                // wait. If such a mark is lost, the next program begins nearer to the bad event.
                 if !self.partitions.note_marked(open) {
                     return self.leader.turn(Duration::ZERO).map(|()| true);
                 }
             }
             _ => return Ok(true),
         }
+        // No event begins until the leader has stored the count.
         self.is_draining = true;
         self.leader.turn(Duration::ZERO).map(|()| false)
     }
 
     fn hold(&mut self, found: Found) {
         if self.held.events.is_empty() {
-            // The leader moves only partitions that aren't reported, and a batch can have all.
+            // The leader doesn't move partitions that are reported as running. A batch can have all partitions, so only its first is
+            // reported.
             self.worker_mut().set_running(1 << found.partition);
         }
         self.partitions.start_event(found.partition, found.offset);
@@ -352,6 +363,7 @@ impl Engine {
             return Ok(());
         }
         let open = self.partitions.all_in(State::Open);
+        // This set collects the partitions whose requests must be sent now.
         let mut due = 0;
         for (place, outputs) in all.into_iter().enumerate() {
             let found = self.held.events[place];
@@ -409,6 +421,7 @@ impl Engine {
             // All partitions are read again from their positions, so the smaller batches get the events in the same order.
             self.partitions.detach(self.partitions.all_in(State::Open));
         }
+        // A batch counts no attempt for its events, and a lost partition now belongs to another program.
         if count > 1 || self.partitions.all_in(State::Open) & 1 << found.partition == 0 {
             self.put_back();
             return Ok(());
@@ -476,6 +489,7 @@ impl Engine {
             let text = outputs.send_dead_letter(name, &event, error)?;
             self.reports.on_dead_letter(name, found, &text, is_rejected);
         }
+        // A database may be down. By default, further events now get more attempts, until an event succeeds.
         if !is_rejected {
             self.policy.set_outage(true);
         }
@@ -489,7 +503,7 @@ impl Engine {
             // No offset is below zero, so the last event that `next` has returned comes again.
             self.finish_returned(0);
         } else if self.held.stage != Stage::Empty {
-            // The reader of a borrowed event has not passed it.
+            // The readers have passed a batch's events, so `detach` makes them go back. A borrowed event is still its reader's next event.
             if self.size.is_some_and(|size| size.wait.is_some()) {
                 self.partitions.detach(self.partitions.running());
             }
@@ -510,6 +524,7 @@ impl Engine {
     pub fn abandon(&mut self) -> Result<(), Error> {
         match (self.held.is_attempt(), &self.held.events[..]) {
             (true, &[found]) => self.partitions.take_back(found.partition, self.held.before),
+            // `begin` has counted no attempt for a batch of several events.
             (true, _) => {}
             (false, _) => {
                 for partition in partitions_in(self.partitions.failed()) {

@@ -41,15 +41,15 @@ use crate::protocol::client::ConsumerOpened;
 
 /// Without outputs, positions are stored after this time.
 const STORE_INTERVAL_NS: u64 = NS_PER_S;
-/// The same for a shared consumer that has had no event for this long: each partition needs a request.
+/// The longer interval for a shared consumer that has had no event for this long: each partition needs a request.
 const QUIET_INTERVAL_NS: u64 = 5 * NS_PER_S;
 /// Positions are also stored after this number of events, so that a caller rarely waits for it.
 const STORE_EVENTS: usize = 500;
 /// Most events that are repeated after a crash.
 const REPEATED_EVENTS_MAX: usize = 1000;
-/// An event that has ended the program before ends it again within this time.
+/// Crashes are counted for this long after an opening. An event that has killed the last program is expected to come within this time.
 const COUNTED_NS: u64 = 60 * NS_PER_S;
-/// With a pause of this length, a program can be silent for 3 s: its last request can be a second older.
+/// After this long without a turn, the leader may have seen 3 s of silence, because the last heartbeat can be a second older.
 const SLOW_EVENT_NS: u64 = 2 * NS_PER_S;
 /// How long a program that has ended tries to delete a name.
 const DELETE_LIMIT: Duration = Duration::from_secs(1);
@@ -63,12 +63,13 @@ enum Mode {
     Released,
 }
 
+/// Decides the result of `Outputs::is_takeover`, which tells the program to reload its state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Takeover {
     None,
     /// A partition was opened since the last attempt began.
     Opened,
-    /// A partition was opened before that attempt, and no attempt has succeeded since.
+    /// A partition was opened before the last attempt began, and no attempt has succeeded since.
     Begun,
 }
 
@@ -82,6 +83,7 @@ struct PassingQuestion {
 pub(super) struct Engine {
     leader: LeaderQueue,
     partitions: Partitions,
+    /// The events that the program has now, or that are collected for its next batch.
     held: Held,
     /// The table that this consumer alone writes.
     state: Option<Arc<Rows>>,
@@ -91,6 +93,7 @@ pub(super) struct Engine {
     size: Option<Size>,
     /// The limit of attempts, and whether there is an outage. Each partition has its own count.
     policy: Attempts,
+    /// Makes batches smaller after a failure, to find the bad event.
     search: Search,
     /// The number of events that are done since a partition was last opened.
     done_since_opening: usize,
@@ -103,12 +106,16 @@ pub(super) struct Engine {
     /// A call has returned the error that has ended this consumer.
     has_reported_end: bool,
     takeover: Takeover,
+    /// The start of the current interval between two stores of the positions.
     stored_ns: u64,
+    /// When the program last got an event.
     event_ns: u64,
     /// The value of [`Worker::changes`] when the positions were last confirmed.
     changes: ChangeCounts,
     reports: Reports,
+    /// The flag for the warning at the end of the process.
     pending_position: Arc<PendingPosition>,
+    /// Set if the program began as a standby. The engine notifies it of the takeover.
     standby: Weak<Standby>,
 }
 
@@ -203,6 +210,7 @@ impl Engine {
         }
     }
 
+    /// Returns the error, unless it is temporary and the cluster retries forever. Then it only logs a warning.
     fn tolerate(&mut self, error: Error) -> Result<(), Error> {
         self.has_reported_end |= !error.is_temporary() && self.leader.check().is_err();
         self.cluster().tolerate("consumer", self.worker().name(), error)
@@ -264,6 +272,7 @@ impl Engine {
             self.leader.requests_mut().cancel_unwanted_opens();
             let assigned = self.worker().lease().assigned();
             let requests = self.leader.requests();
+            // A partition closes if its opening was cancelled, or if it was leaving and has no unanswered request left.
             self.partitions.change(!requests.opening(), State::Opening, State::Closed);
             self.partitions.change(!requests.storing(), State::Leaving, State::Closed);
 
@@ -330,6 +339,7 @@ impl Engine {
             self.confirm_positions();
         }
         let opened = self.leader.requests_mut().take_opened();
+        // Position zero means that none is stored. All partitions had a position at the start, so the consumer was deleted since.
         if self.start.is_none() && opened.iter().any(|(_, opened)| opened.position == Offset::ZERO) {
             return Err(self.end_deleted(opened));
         }
@@ -353,12 +363,13 @@ impl Engine {
     fn on_opened(&mut self, partition: usize, opened: &ConsumerOpened) {
         let position = self.start.filter(|_| opened.position == Offset::ZERO).unwrap_or(opened.position);
         self.reports.on_takeover(self.leader.requests().worker().name(), position);
-        // A later event can't have ended the program before. A leader that divides no work doesn't report its last one.
+        // An event after the log's current end can't have killed an earlier program. A leader that refuses heartbeats reports no end, so
+        // then each event may have.
         let last = self.worker().refusal().map_or(self.worker().last_offset(), |_| Offset(u64::MAX));
         let crash_window = CrashWindow { until_ns: self.leader.now_ns() + COUNTED_NS, last_offset: last };
         self.partitions.open(partition, opened, position, crash_window);
 
-        // The program may read its own outputs at the next event.
+        // The program may reload its state from its own outputs, so the next event waits until all requests are answered.
         self.takeover = Takeover::Opened;
         self.is_draining = true;
         self.done_since_opening = 0;
@@ -372,7 +383,8 @@ impl Engine {
         self.store_each(1 << partition);
     }
 
-    /// Asks the leader whether the partitions still belong to this program, before the next event.
+    /// Stores the positions again, and holds back the next event until the answers. The leader refuses a partition that was reopened or
+    /// reset.
     fn confirm_positions(&mut self) {
         for partition in partitions_in(self.partitions.all_in(State::Open)) {
             self.request(partition, self.marked_attempts(partition), None);
@@ -456,6 +468,7 @@ impl Engine {
         }
     }
 
+    /// Queues a request for the partition's position, with these attempts and outputs.
     fn request(&mut self, partition: usize, attempts: u32, outputs: Option<Outputs>) {
         let done = self.partitions.note_request(partition, attempts);
         if !self.worker().is_shared() {
@@ -471,7 +484,7 @@ impl Engine {
             let has_attempt = self.held.is_attempt() && self.partitions.running() & 1 << partition != 0;
             let attempts = match self.partitions.failure(partition) {
                 _ if has_attempt => self.marked_attempts(partition).saturating_add(extra),
-                // A waker has ended the pause after the failure, so the end of the program may have caused that.
+                // A waker has ended the pause after the failure, so the shutdown may have caused the failure, and it doesn't count.
                 Some(failure) if self.leader.was_woken() => failure.before,
                 _ => self.partitions.forget_old_attempts(partition),
             };
@@ -517,6 +530,7 @@ impl Engine {
     }
 
     pub fn flush(&mut self) -> Result<(), Error> {
+        // Each offset is below `u64::MAX`, so all events that `next` has returned are done.
         self.finish_returned(u64::MAX);
         loop {
             let stored = self.leader.check().and_then(|()| self.follow()).and_then(|()| {
@@ -532,7 +546,8 @@ impl Engine {
         }
     }
 
-    /// The consumer is dropped. A panic counts as a failed attempt, but long after the start, the leader takes one back.
+    /// Stores the last positions when the consumer is dropped. A panic must count as a failed attempt. Long after the opening, the leader
+    /// subtracts one attempt, so this adds one.
     pub fn close(&mut self, is_panic: bool) {
         // Offset zero is before all events, so only the time since the opening decides.
         let is_early = |it| self.partitions.inherited(it, Offset::ZERO, self.leader.now_ns()).is_some();

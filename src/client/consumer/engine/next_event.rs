@@ -39,6 +39,7 @@ impl Engine {
         let mut wait = None;
         loop {
             let found = self.search(readers, wait.take(), skips_pause)?;
+            // The front reader's poll also watches the connections to the leader, so an answer may have arrived there.
             if readers.front_mut().take_other_ready() {
                 self.leader.turn(Duration::ZERO)?;
             }
@@ -46,6 +47,7 @@ impl Engine {
             if !self.wait_for_needed_answers(deadline)? {
                 return Ok(None);
             }
+            // The answers have caused new requests, which must also be answered before the next event.
             if self.is_draining {
                 continue;
             }
@@ -81,6 +83,7 @@ impl Engine {
         self.partitions.is_plan_due() && self.leader.requests().opening() == 0
     }
 
+    /// A newly opened partition may have been reset. So the readers pass no missing events until the leader is asked again.
     fn forget_old_passing(&mut self, readers: &mut Readers) {
         if self.has_new_partition {
             self.has_new_partition = false;
@@ -89,6 +92,7 @@ impl Engine {
         }
     }
 
+    /// If a new plan is due, moves the subscriptions to the positions of their partitions.
     pub(super) fn arrange(&mut self, readers: &mut Readers) {
         if self.is_plan_due() {
             self.forget_old_passing(readers);
@@ -122,6 +126,7 @@ impl Engine {
         let has_failure = self.partitions.failed() != 0;
         let now_ns = if has_failure && !skips_pause { self.leader.now_ns() } else { u64::MAX };
         let found = readers.search(&mut self.partitions, now_ns);
+        // Before a new leader gets positions, it must show that its log has the last entry that was read.
         self.leader.requests_mut().set_passed(readers.passed());
         let found = self.note_gap(readers, found)?;
         // If the readers' node is behind, this worker isn't free: another one may have the events.
@@ -149,6 +154,7 @@ impl Engine {
     fn prepare_wait(&mut self, readers: &mut Readers) -> Result<Duration, Error> {
         self.leader.prepare_wait()?;
         self.update()?;
+        // `update` can add requests, so this second call sends them and computes the limit.
         let limit = self.leader.prepare_wait()?;
         let leader = &self.leader;
 
@@ -187,11 +193,12 @@ impl Engine {
         self.leader.finish_wait();
     }
 
-    /// Only the leader knows whether the consumer was reset after its events were deleted.
+    /// Holds back an error about deleted events: pauses the readers, and confirms the positions. The consumer may have been reset
+    /// meanwhile.
     fn note_gap<T: Default>(&mut self, readers: &mut Readers, result: Result<T, Error>) -> Result<T, Error> {
         let error = match result {
             Err(error @ Error::Trimmed { .. }) => error,
-            // Its positions must not be stored any more.
+            // New events can have the lost offsets, so the consumer ends, and stores no more positions.
             Err(error @ Error::EventsLost { .. }) => return Err(self.leader.end(error)),
             result => return result,
         };
@@ -242,6 +249,7 @@ impl Engine {
             return Ok(());
         };
         let has_changed = readers.set_passing(passing);
+        // The readers subscribe again with the new permission. If the gap comes again, it is an error.
         if has_changed && !passing.is_none() {
             return Ok(());
         }
@@ -261,6 +269,7 @@ impl Engine {
             requests.name_of(lowest)
         };
 
+        // The next two requests only improve the error's text, so their failures are ignored.
         let cluster = self.leader.cluster();
         let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
         // The reader's node may be behind, and its answer comes only after the events that were sent before it.

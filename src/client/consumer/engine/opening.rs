@@ -31,6 +31,7 @@ impl Engine {
             self.wait_for_creation(admin)?;
         }
         self.wait_for_subscription(readers)?;
+        // The consumer is open, so from now on a node that refuses it only counts as unreachable.
         self.leader.tolerate_refusals();
         self.worker_mut().end_creation();
         // `all_in` returns one bit for each partition, so zero means that no partition is open.
@@ -86,6 +87,7 @@ impl Engine {
         while readers.front().is_subscribing() {
             if let Err(error) = readers.front_mut().receive(TURN_MAX) {
                 self.explain_gap(readers, error, Duration::MAX)?;
+                // The missing events don't stop this consumer. Its first call subscribes again.
                 readers.pause(&mut self.partitions);
             }
         }
