@@ -94,7 +94,7 @@ impl File {
     }
 }
 
-/// A part of the archive, and the place of its file.
+/// A span of offsets that is read from one file. `file` is an index into `Catalog::files`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part {
     pub span: Span,
@@ -134,6 +134,7 @@ impl Catalog {
     /// Raises the clean index of the files from which the new rules remove nothing, and chooses the files again.
     pub fn change_rules(&mut self, old: &ArchiveRules, new: &ArchiveRules) {
         let removals = list_removals(old, new);
+        // If an erasure was both added and dropped since the old rules, `removals` lacks it. Then no clean index may grow.
         let knows_all_removals = forgotten_index(new) <= old.index;
         for file in self.files.iter_mut().filter(|file| knows_all_removals && file.clean_index == old.index) {
             if removals.iter().all(|span| span.clip(file.header.span()).is_empty()) {
@@ -169,6 +170,7 @@ impl Catalog {
             }
         };
 
+        // From the lowest offset on, the best offer that has begun is used up to its end.
         let mut parts = Vec::new();
         let mut next = Offset::ZERO;
         let mut rest = &offers[..];
@@ -182,6 +184,7 @@ impl Catalog {
             rest = later;
         }
 
+        // The spans in `rules.lost` are no gaps, because an operator has given them up.
         let lacking = Span::new(rules.first_offset(), NEVER).without(parts.iter().map(|part| part.span));
         self.gaps = lacking.into_iter().flat_map(|gap| gap.without(rules.lost.iter().copied())).collect();
         self.parts = parts;
@@ -191,7 +194,8 @@ impl Catalog {
     fn list_offers(&self, rules: &ArchiveRules) -> Vec<Part> {
         let first_kept = rules.first_offset();
         let mut offers = Vec::new();
-        // Neighbours often have the same rules.
+        // A file can lack the events of rules that were added after it was begun. `complete` excludes those offsets. It is computed again
+        // only when the rules differ from those of the previous file.
         let mut written = LogIndex::ZERO;
         let mut complete = Span::new(first_kept, rules.incomplete_from(written));
         for (at, file) in self.files.iter().enumerate().filter(|(_, file)| !file.is_refused(rules)) {

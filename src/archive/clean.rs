@@ -60,6 +60,7 @@ impl<D: Disk> Archive<D> {
 
     /// The highest clean index that the names of the files allow.
     fn clean_index_limit(&self) -> Option<LogIndex> {
+        // Rules from before cluster version 9 have no history. Then names have no clean index, and set no limit.
         self.rules().history?;
         let with_events = self.catalog.files.iter().filter(|file| file.header.has_events());
         let named = self.count_erasures(with_events.map(|file| file.named_index).min()?);
@@ -74,6 +75,7 @@ impl<D: Disk> Archive<D> {
     /// Renames some files whose names lag behind. Renaming begins at half of the allowed lag, so that the names don't hold back the
     /// reported clean index.
     pub(super) fn update_names(&mut self) -> Result<Option<Step>, Stop> {
+        // Without a history, the rules are from before cluster version 9, whose names have no clean index.
         if self.rules().history.is_none() {
             return Ok(None);
         }
@@ -86,6 +88,7 @@ impl<D: Disk> Archive<D> {
             file.header.has_events()
                 && lag > self.limits.erasures.lag / 2
                 && file.holes.is_empty()
+                // The new name must not replace another file with the same header.
                 && files.iter().all(|other| other.header != file.header || other.name() == file.name())
         };
         let lagging = Vec::from_iter((0..files.len()).filter(needs_name).take(FILES_MAX));
@@ -108,6 +111,7 @@ impl<D: Disk> Archive<D> {
             self.work.is_synced = false;
         }
         let step = self.sync_directory(Syncing::Directory(durable_index))?;
+        // The sync has only begun. Until it ends, the archive reports at most `durable_index`.
         self.work.is_synced = true;
         Ok(Some(step))
     }
@@ -161,6 +165,8 @@ impl<D: Disk> Archive<D> {
         Ok(true)
     }
 
+    /// Reads blocks until `bytes_left` is used up, and then stores the scan for the next step. A removed event flags the file as outdated.
+    /// If the scan ends without one, the file's clean index grows.
     fn scan_file(&mut self, at: usize, mut scan: Scan, bytes_left: &mut u64) -> Result<(), ArchiveError> {
         assert!(
             !self.catalog.files[at].is_refused(self.rules()),

@@ -118,6 +118,7 @@ impl fmt::Display for FileName {
             header.directory_crc.into(),
         ];
         let clean_index = Some(self.clean_index.0).filter(|index| *index > 0);
+        // Only its position identifies a field, so the lag is written only after a clean index.
         let optional = clean_index.into_iter().chain(clean_index.and(self.clock_lag_ns));
         write!(out, "{:016x}", header.first_offset.0)?;
         rest.into_iter().chain(optional).try_for_each(|number| write!(out, "-{number:x}"))
@@ -308,7 +309,9 @@ impl<F: DiskFile> Output<F> {
 /// Writes the file [`DRAFT_NAME`].
 pub(super) struct FileWriter<F> {
     output: Output<F>,
+    /// A block ends before the event that would take it beyond this size, before compression.
     block_bytes: usize,
+    /// The blocks that are written. With `topics`, they form the directory.
     blocks: Vec<Block>,
     topics: ArchivedTopics,
     open: OpenBlock,

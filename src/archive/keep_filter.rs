@@ -56,7 +56,9 @@ pub fn list_selectors(topic: &str, offset: Offset, key: Option<&[u8]>) -> Vec<[u
 /// The highest values among the erasures of a topic.
 #[derive(Clone, Copy, Default)]
 struct ErasureBounds {
+    /// The index of the newest erasure.
     since: LogIndex,
+    /// The erasures remove only events before this offset.
     before: Offset,
 }
 
@@ -108,7 +110,7 @@ pub struct KeepFilter {
     /// For each selector: the offset before which it erases.
     selectors: HashMap<[u8; 16], Offset>,
     policies: HashMap<Box<str>, TopicPolicy>,
-    /// Neighbours often have the same topic.
+    /// The topic of `last_policy`. Consecutive events often have the same topic, so this saves most lookups in `policies`.
     last_topic: String,
     last_policy: TopicPolicy,
 }
@@ -142,6 +144,7 @@ impl KeepFilter {
             self.policies.clear();
         }
         let bounds_of = |topic: &str| self.erased_topics.get(&crc32(topic.as_bytes())).copied();
+        // A topic of timers contains delayed events of its target topic, so the erasures of the target apply too.
         let of_delayed_events = target_topic(topic).and_then(bounds_of).unwrap_or_default();
         let erased = bounds_of(topic).unwrap_or_default().join(of_delayed_events);
         let policy = TopicPolicy { kept_from: self.rules.keeps_topic_from(topic), erased };

@@ -49,6 +49,7 @@ impl Moment {
 #[derive(Clone, Copy)]
 pub(super) struct Timeline {
     pub first: Moment,
+    /// The leaders' clocks have fallen behind the log time by at most this much since `first`. `u64::MAX`: the lag is unknown.
     pub clock_lag_ns: u64,
     /// No event has a later log time.
     pub last_ns: u64,
@@ -78,6 +79,7 @@ pub(super) struct DraftTimes {
 }
 
 impl DraftTimes {
+    /// Raises the lag so that counting on from the first event never dates this event too early. `source` has the times of its origin.
     pub fn add_event(&mut self, unix_ns: u64, source: &Timeline) {
         let log_ns = source.clamp(source.first.to_log_ns(unix_ns));
         let first = self.first.get_or_insert(Moment { log_ns, unix_ns });
@@ -103,6 +105,7 @@ impl<D: Disk> Archive<D> {
         let header = Some(self.catalog.files[at].header).filter(FileHeader::has_events)?;
         let opened = self.open(at);
         let directory = self.defer_damage(opened)?;
+        // `open` has moved this file to the front of the cache `opened`.
         if self.opened[0].first_unix_ns.is_none() {
             let block = directory.blocks.first()?;
             let mut first_unix_ns = None;
@@ -121,6 +124,7 @@ impl<D: Disk> Archive<D> {
         Some(Moment { log_ns: header.first_time_ns, unix_ns: self.opened[0].first_unix_ns? })
     }
 
+    /// Turns an error into `None`. Damage is stored, so that the archive's next step reports it.
     fn defer_damage<T>(&mut self, result: Result<T, ArchiveError>) -> Option<T> {
         if let Err(ArchiveError::Damaged(what)) = &result {
             self.unreported_damage = Some(what.clone());
@@ -167,6 +171,7 @@ impl<D: Disk> Archive<D> {
 
     /// The offset after the events from before this log time, even if their file stays until its last event is too old.
     pub fn find_all_older(&mut self, log_time_ns: u64) -> Offset {
+        // With the age 0, the search also looks into a file that covers only a short time.
         self.find_older(log_time_ns, 0)
     }
 

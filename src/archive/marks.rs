@@ -67,6 +67,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         if self.disk.exists(&self.dir)? {
             return Ok(());
         }
+        // The directory gets its name last. Otherwise a crash would leave own files without marks, and no later call would add them.
         let unfinished = self.dir.with_extension("tmp");
         self.disk.create_dir_all(&unfinished)?;
         for file in self.list_files()?.into_iter().filter(is_own) {
@@ -76,7 +77,7 @@ impl<'a, D: Disk> Marks<'a, D> {
         self.disk.rename(&unfinished, &self.dir)
     }
 
-    /// Returns the directory whose sync makes the mark durable. A failure doesn't stop the archive.
+    /// Creates the mark of a file, and returns the directory whose sync makes it durable. A failure is only logged.
     pub(super) fn add(&self, header: FileHeader) -> Option<Directory> {
         let created = self.disk.recreate(&self.dir.join(self.mark_of(header)), 0);
         let opened = created.and_then(|_| self.disk.open_dir(&self.dir));
@@ -87,7 +88,7 @@ impl<'a, D: Disk> Marks<'a, D> {
             .ok()
     }
 
-    /// If this fails, an empty file stays.
+    /// Deletes the mark of a file. An error is ignored, because only an empty file stays.
     pub(super) fn remove(&self, header: FileHeader) {
         let _ = self.disk.remove(&self.dir.join(self.mark_of(header)));
     }

@@ -95,9 +95,11 @@ pub struct Archive<D: Disk> {
     limits: ArchiveLimits,
     keep_filter: KeepFilter,
     catalog: Catalog,
+    /// The catalog was filled from the names in the directory.
     is_loaded: bool,
+    /// The directory of marks exists, so files that were copied in by hand can be recognized (`marks.rs`).
     has_marks: bool,
-    /// The directories of the files that were read last.
+    /// A cache with the index of blocks and topics of the files that were read last. The latest file comes first.
     opened: VecDeque<Opened>,
     work: Work<D::File>,
     /// The number of damaged parts that were found.
@@ -160,6 +162,7 @@ impl<D: Disk> Archive<D> {
         if !self.is_loaded {
             let names = list_if_present(&self.disk, &self.dir)?;
             let open = |name: FileName| {
+                // The log no longer has the entry that such a file names, so `compare_with_log` could not check the file.
                 let is_before_log = name.header.proof_index < first_index;
                 File::new(
                     name,
@@ -170,6 +173,7 @@ impl<D: Disk> Archive<D> {
             let group_names = list_if_present(&self.disk, self.group_dir())?;
             self.hide_unconfirmed(&group_names);
             self.has_marks = group_names.iter().any(|name| name == MARKS_NAME);
+            // A killed process may have left names that are not durable. So the first step syncs the directory, unless it is empty.
             self.work.is_synced = names.is_empty();
             self.is_loaded = true;
             if self.has_marks {
@@ -184,6 +188,7 @@ impl<D: Disk> Archive<D> {
         self.dir.parent().expect("it is in that of a log")
     }
 
+    /// Call this after the state of a file has changed. Computes the gaps again, and schedules maintenance and the comparison with the log.
     fn note_files(&mut self) {
         self.catalog.choose(self.keep_filter.rules());
         self.work.may_need_maintenance = true;
@@ -268,6 +273,7 @@ impl<D: Disk> Archive<D> {
     /// What is on the disk. `None`: the files that the start has found are not synced yet.
     pub fn report(&self, log_start: Offset, first_stored: Offset) -> Option<ArchiveReport> {
         let mut gaps: Vec<_> = self.gaps().iter().copied().take(GAPS_MAX).collect();
+        // The last gap that fits into the report also covers all later gaps. So the report never claims events that the archive lacks.
         if let Some(last) = gaps.get_mut(GAPS_MAX - 1) {
             last.next = NEVER;
         }

@@ -36,6 +36,7 @@ impl<D: Disk> Archive<D> {
             file.has_unknown_origin = true;
             // The index in its name can be from another log, with other erasures.
             file.clean_index = file.clean_index.min(forgotten_index(self.keep_filter.rules()));
+            // `Failed` limits the file to the events before the log. The node archives later events from its own log.
             if file.log_check == LogCheck::Passed && first_stored > Offset::ZERO {
                 file.log_check = LogCheck::Failed(first_stored);
             }

@@ -61,6 +61,7 @@ pub(super) struct Opened {
 }
 
 impl<D: Disk> Archive<D> {
+    /// Here and in the other methods, `at` is an index into the catalog's files.
     pub(super) fn path_of(&self, at: usize) -> PathBuf {
         self.dir.join(self.catalog.files[at].name().to_string())
     }
@@ -71,7 +72,7 @@ impl<D: Disk> Archive<D> {
         part.map(|part| Part { span: part.span.clip(span), ..*part }).ok_or(ArchiveError::Missing(span.first))
     }
 
-    /// The events of this span can't be read from the file any more. The archive gets them from elsewhere.
+    /// Records a damaged span as a hole in its file, so that later steps get its events from elsewhere. A refused read changes nothing.
     fn note_failure(&mut self, at: usize, span: Span, error: FileError) -> ArchiveError {
         let reason = match error {
             FileError::Refused(error) => return ArchiveError::Refused(error),
@@ -128,6 +129,7 @@ impl<D: Disk> Archive<D> {
                 take(archived);
             }
         })?;
+        // No kept event follows the last block, so the rest of the part counts as read.
         Ok(if place + 1 == directory.blocks.len() { span.next } else { span.next.min(block.next_offset) })
     }
 
@@ -232,6 +234,7 @@ impl<D: Disk> Archive<D> {
         let latest_ns = self.now.map_or(u64::MAX, |now| now.unix_ns.saturating_add(CLOCK_ERROR_NS_MAX));
         let mut first = span.first;
         let mut has_earlier = false;
+        // The first event with a doubtful time since the last event from before `unix_ns`.
         let mut first_from_future = None;
 
         // The search skips whole files by their headers, then blocks by the directory, and only then reads events.
@@ -305,6 +308,7 @@ impl<D: Disk> Archive<D> {
     pub fn read_piece(&mut self, request: PieceRequest) -> Result<Piece, ArchiveError> {
         let first = request.span.first;
         let rules_index = self.rules().index;
+        // An empty piece says that this archive lacks the first event, or that its rules are too old.
         let Some(part) = self.find_part(request.span).ok().filter(|_| rules_index >= request.rules_index)
         else {
             let boundary = self.find_next(first);
@@ -338,12 +342,14 @@ impl<D: Disk> Archive<D> {
         let Some(part) = self.catalog.parts_from(offset).first().copied() else { return Ok(None) };
         let header = self.catalog.files[part.file].header;
         if offset <= part.span.first {
+            // At the start of a part, the directory is read from the disk again, because the cached copy would hide damage.
             self.opened.retain(|opened| opened.header != header);
             self.open(part.file)?;
             let path = self.path_of(part.file);
             if let Err(FileError::Damaged(reason)) = check_header(&self.disk, &path, &header)
                 && !self.catalog.files[part.file].is_outdated
             {
+                // The events are still readable, because the name repeats the header. A later step writes the file again.
                 self.catalog.files[part.file].is_outdated = true;
                 self.damage_count += 1;
                 self.note_files();

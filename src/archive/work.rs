@@ -32,13 +32,14 @@ struct PendingSync {
 
 pub(super) struct Work<F> {
     pub draft: Option<Draft<F>>,
+    /// The search for erased events in a file, if the last step has not finished it.
     pub scan: Option<Scan>,
     syncing: Option<PendingSync>,
     /// The names of failed drafts that could not be deleted yet.
     leftovers: Vec<String>,
     /// The number of files that somebody has copied in since the start.
     pub added_files: usize,
-    /// When they are counted again.
+    /// When `added_files` is counted again.
     pub next_listing_ns: u64,
     /// The last finished draft has events of a file without a mark.
     pub has_unknown_origin: bool,
@@ -46,6 +47,7 @@ pub(super) struct Work<F> {
     pub has_directory: bool,
     /// The names of the files are durable, or the sync in `syncing` makes them durable.
     pub is_synced: bool,
+    /// Some files may still have to be compared with the log (`compare_with_log`). Until then, no copy from the log begins.
     pub has_pending_log_checks: bool,
     /// Files may have to be deleted, checked, renamed, written again or merged.
     pub may_need_maintenance: bool,
@@ -57,7 +59,8 @@ pub(super) struct Work<F> {
     has_served_log: bool,
     /// The last draft was for a gap.
     is_copying_gap: bool,
-    /// That draft has failed. So maintenance comes before the next gap, and gaps that stay don't hold up erasures.
+    /// A draft for a gap has failed, or no peer had its events. So maintenance comes before the next gap, and gaps that stay don't hold up
+    /// erasures.
     has_gap_failed: bool,
 }
 
@@ -105,7 +108,7 @@ impl<F> Work<F> {
 
 /// What a step does if there is no draft.
 enum Plan {
-    /// It continues the draft that has just begun.
+    /// The step continues the draft that has just begun.
     Draft,
     Done(Step),
     Nothing,
@@ -199,7 +202,7 @@ impl<D: Disk> Archive<D> {
             _ if rest.is_empty() => self.finish_draft(),
             (Source::Log(index), Some(log)) => self.copy_log(log, index, rest),
             (Source::Own, _) => self.copy_own(rest),
-            // A slow peer must not hold up the trims.
+            // The log can't be trimmed before it is archived. So if several segments wait, the draft from a peer ends early.
             (Source::Peer, Some(log))
                 if self.count_unarchived(log.reader) > 1 && self.find_unarchived(&log).is_some() =>
             {
@@ -213,6 +216,7 @@ impl<D: Disk> Archive<D> {
         }
     }
 
+    /// Chooses the next work, in the order that the module describes. Either begins a draft, or does a short task at once.
     fn plan(&mut self, log: Option<&mut LogSource<'_, D::File>>, first_stored: Offset) -> Result<Plan, Stop> {
         self.work.is_copying_gap = false;
         for name in std::mem::take(&mut self.work.leftovers) {
@@ -296,6 +300,7 @@ impl<D: Disk> Archive<D> {
             count += 1;
         }
         let [first, .., last] = &parts[..count] else {
+            // Not even two files fit together. The flag keeps the catalog from proposing this merge again.
             self.catalog.files[parts[0].file].is_full = true;
             return Ok(Plan::Done(Step::Worked));
         };
@@ -355,6 +360,7 @@ impl<D: Disk> Archive<D> {
         Ok(self.begin_sync(move || directory.sync(), of))
     }
 
+    /// Continues after a sync. A synced draft gets its name, and a file whose name is synced joins the catalog.
     pub(super) fn continue_after(
         &mut self,
         syncing: Syncing,
@@ -437,6 +443,7 @@ impl<D: Disk> Archive<D> {
                 _ => self.forget_file(at),
             }
         }
+        // If any file was deleted, the catalog and the sync come first. A later step retries the other files.
         if let Some(error) = failure.filter(|_| self.catalog.files.len() == file_count) {
             return Err(error.into());
         }

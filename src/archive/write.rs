@@ -33,6 +33,7 @@ pub(super) struct Draft<F> {
     /// Its `next_offset` is the next event to read. Its `first_time_ns` is set at the end.
     header: FileHeader,
     times: DraftTimes,
+    /// The draft is complete when it reaches this offset.
     until: Offset,
     /// The draft has events of a file without a mark.
     has_unknown_origin: bool,
@@ -51,6 +52,7 @@ impl<F> Draft<F> {
         self.writer.as_ref().map(|_| self.header.oldest_rules)
     }
 
+    /// Sets the entry by which a later start checks that the file's events belong to this log.
     pub const fn set_reference_entry(&mut self, index: LogIndex, chain: u64) {
         self.header.proof_index = index;
         self.header.proof_chain = chain;
@@ -150,6 +152,7 @@ impl<D: Disk> Archive<D> {
     ) -> Result<Step, Stop> {
         let first_index = match index {
             Some(index) => index,
+            // The search for the offset can be long, so it takes several steps. The reader remembers its progress.
             None if !log.reader.approach(rest.first)? => return Ok(Step::Behind),
             None => log.reader.find_index_of_offset(rest.first)?.ok_or(ArchiveError::Missing(rest.first))?,
         };
@@ -202,6 +205,8 @@ impl<D: Disk> Archive<D> {
             times.add_event(archived.written_unix_ns, &timeline);
             writer.push(archived);
         })?;
+        // The new file takes over the latest reference entry of its sources, but only from a source that has passed the check against the
+        // log.
         let is_confirmed = self.catalog.files[at].log_check == LogCheck::Passed;
         self.draft_mut().has_unknown_origin |= self.catalog.files[at].has_unknown_origin;
         let draft = self.draft_mut();
@@ -270,7 +275,7 @@ impl<D: Disk> Archive<D> {
         };
         header.first_time_ns = draft.times.first.map_or(header.last_time_ns, |first| first.log_ns);
         let (header, file) = writer.finish(header)?;
-        // Release 0.4 would not recognize a name with these numbers.
+        // Rules have a history from cluster version 9 on. Before that, the name omits these two numbers, which release 0.4 can't parse.
         let clean_index = self.rules().history.map_or(LogIndex::ZERO, |_| header.oldest_rules);
         let clock_lag_ns = self.rules().history.map(|_| draft.times.clock_lag_ns);
         let name = FileName { header, clean_index, clock_lag_ns };

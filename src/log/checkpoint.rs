@@ -36,6 +36,7 @@ pub const PIECE_PAUSE_NS: u64 = 2 * NS_PER_MS;
 /// The bytes of an image that are encoded or written at once. Pieces are small, but grow with the image, so that the pauses of
 /// each of these two tasks add up to about half a second.
 pub fn choose_piece_bytes(image_bytes: usize, bytes_max: usize) -> usize {
+    // 256 pauses of `PIECE_PAUSE_NS` make that half second.
     (image_bytes / 256).clamp(bytes_max.div_ceil(16), bytes_max)
 }
 
@@ -186,7 +187,7 @@ impl Checkpoint {
     }
 }
 
-/// Encodes an image whose table of producers comes in pieces.
+/// Encodes an image whose table of producers comes in pieces. The header is written last, because it has their length and checksum.
 pub struct ImageWriter {
     /// The checkpoint without the producers' table.
     checkpoint: Checkpoint,
@@ -313,7 +314,7 @@ pub(super) fn encode_prefix(
         if first_index > request.id.index {
             break;
         }
-        // The previous run ends before the log's start.
+        // Runs that begin before the log's start are moved to that start. Only the last of them still has entries there.
         runs.pop_if(|run| run.first_index == first_index);
         runs.push(TermRun { term, first_index });
     }

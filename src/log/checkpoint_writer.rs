@@ -38,8 +38,11 @@ pub(super) enum Stage<F> {
         /// The file has this many bytes of the image.
         written_bytes: usize,
     },
+    /// The file is complete, but not synced.
     Written(Draft<F>),
+    /// The file's sync has begun. The store waits for its result before the next step.
     Synced(CheckpointFile),
+    /// The file has replaced the older checkpoint, and the directory's sync has begun.
     Named(CheckpointFile),
 }
 
@@ -65,6 +68,7 @@ impl CheckpointFile {
         let path = files.path(checkpoint_name(self.number));
         if self.keeps_older_file {
             match disk.link_if_possible(&path, &files.path(CHECKPOINT_FREE)) {
+                // The second name only saves time. Without it, the next checkpoint creates a new file.
                 Err(error) if error.kind() == DiskErrorKind::NotFound || error.kind().is_refusal() => {}
                 linked => linked?,
             }
@@ -88,13 +92,14 @@ fn open_temporary<D: Disk>(files: &Files<D>, len: u64) -> Result<D::File, DiskEr
 }
 
 pub(super) struct Checkpoints<F> {
-    /// The index is the parity of a checkpoint's number.
+    /// The usable checkpoints on disk. The index is the parity of a checkpoint's number.
     intact: [Option<CheckpointFile>; 2],
     stage: Option<Stage<F>>,
     /// The next checkpoint, requested while another one is in progress.
     waiting: Option<CheckpointRequest>,
     /// The newest checkpoint, until both files contain it. The older file may need more segments.
     newest: Option<CheckpointRequest>,
+    /// False if the last attempt to write a checkpoint has found the disk full.
     has_space: bool,
 }
 
@@ -123,6 +128,8 @@ impl<F: DiskFile> Checkpoints<F> {
         self.stage = Some(Stage::Requested(self.waiting.take().unwrap_or(request)));
     }
 
+    /// Requests the newest checkpoint again, so that the older file no longer keeps segments. Does nothing while a checkpoint is in
+    /// progress.
     pub fn request_copy(&mut self) {
         if self.stage.is_none() {
             self.stage = self.newest.take().filter(|_| !self.is_copied()).map(Stage::Requested);
@@ -133,6 +140,7 @@ impl<F: DiskFile> Checkpoints<F> {
         self.newest.is_some() && !self.is_copied()
     }
 
+    /// Whether both files need the same segments. Then a copy would free no space, even if their images differ.
     fn is_copied(&self) -> bool {
         matches!(self.intact, [Some(one), Some(other)] if one.first_seq == other.first_seq)
     }
@@ -174,7 +182,7 @@ impl<F: DiskFile> Checkpoints<F> {
         let file = open_temporary(files, len)?;
         file.write_at(&[IoSlice::new(&prefix)], 0)?;
         let is_large = len >= files.options().segment_bytes() / LARGE_SEGMENT_PARTS;
-        // A damaged file can have bad sectors.
+        // The replaced file is reused only if both checkpoints are intact, because a damaged file can have bad sectors.
         let keeps_older_file = is_large && files.options().recycle && self.intact.iter().all(Option::is_some);
         Ok(Draft { file, checkpoint: CheckpointFile { number, first_seq: first.seq, keeps_older_file } })
     }
@@ -212,7 +220,7 @@ impl<F: DiskFile> Checkpoints<F> {
         self.has_space
     }
 
-    /// Returns whether the last attempt to write a checkpoint had space.
+    /// Returns the previous value.
     pub const fn set_has_space(&mut self, has_space: bool) -> bool {
         std::mem::replace(&mut self.has_space, has_space)
     }

@@ -41,6 +41,7 @@ pub struct LostRun {
     pub what: String,
     /// The end of the log before the run. Its term and offset are valid only if no other run directly precedes it.
     pub(super) before: Tail,
+    /// The end of the durable entries in the run's segment. The run can be widened up to there.
     goal: ExpectedEnd,
 }
 
@@ -241,6 +242,7 @@ impl Search<'_> {
         match scanner.read(position) {
             Ok(Contents::Entry(view)) => {
                 let header = *view.header();
+                // The entry right after `tail` is the damaged one. Its chain value is unknown, so only the order can be checked here.
                 let has_later_index =
                     header.index > self.tail.id.index.next() && header.index <= self.goal.last;
                 let is_in_order =

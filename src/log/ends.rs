@@ -41,11 +41,13 @@ pub(super) struct Ends {
     appended: Tail,
     written: Tail,
     flushed: Tail,
+    /// Grows when the log is truncated or replaced. Reports carry it, so that the batcher can ignore those about the old log.
     generation: u64,
     /// Log time of the last event, or slightly later.
     last_event_ns: u64,
     /// `None` while the active segment has no events.
     first_event: Option<FirstEvent>,
+    /// A segment ends when its first event is older than this, in log time. `None`: there is no limit.
     segment_age_ns: Option<u64>,
     /// The active segment is to end before the next entry, whatever its age.
     is_ending: bool,
@@ -120,6 +122,7 @@ impl Ends {
         self.segment_age_ns = limit_ns;
     }
 
+    /// Asks for a new segment before the next entry, unless the active segment is empty.
     pub const fn end_segment(&mut self) {
         self.is_ending = self.appended.end_position > ENTRIES_POSITION;
     }
@@ -154,6 +157,8 @@ impl Ends {
             parts.iter_mut().zip(chunk).for_each(|(part, entry)| *part = IoSlice::new(entry.bytes()));
             let end = position + chunk.iter().map(|entry| entry.len_bytes() as u64).sum::<u64>();
             let block_end = end.next_multiple_of(BLOCK_BYTES).min(active.header().segment_bytes);
+            // The last condition holds if this write begins the block. Otherwise an earlier write has already put that block into the
+            // cache.
             let has_zeros =
                 active.header().recycled && end < block_end && position + BLOCK_BYTES <= block_end;
             parts[chunk.len()] = IoSlice::new(&ZEROS[..block_end.saturating_sub(end) as usize]);
@@ -162,6 +167,7 @@ impl Ends {
         }
 
         for entry in self.staged.drain(..) {
+            // Updates the segment's sparse index, with which readers find an entry's position.
             active.note(entry.header(), self.written.end_position);
             self.written = self.written.after(entry.header());
         }

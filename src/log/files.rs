@@ -22,9 +22,11 @@ pub(super) struct Files<D: Disk> {
     directory: Arc<Directory>,
     options: LogOptions,
     hard_state: HardStateFile<D::File>,
+    /// The current hard state, as read at the start or last written.
     stored: StoredHardState,
     /// Entries count as stable in the page cache.
     is_memory: bool,
+    /// Why the log accepts no more writes. `None` while it works.
     poison: Option<String>,
     progress: DiskProgress,
     _lock: Lock,
@@ -121,6 +123,7 @@ impl<D: Disk> Files<D> {
         Ok(())
     }
 
+    /// Fails if the log is poisoned.
     pub fn check(&self) -> Result<(), LogError> {
         self.poison.clone().map_or(Ok(()), |reason| Err(LogError::Poisoned(reason)))
     }

@@ -36,7 +36,7 @@ const FLAG_START_SEEN: u8 = 2;
 const FLAG_ROLLED_BACK: u8 = 4;
 const SLOT_BYTES: usize = HardStateSlot::BYTES;
 const BLOCK_BYTES: u64 = 4096;
-/// Each copy has a number of its own.
+/// A write stores the state in both slots, and each slot gets a new number.
 pub const NUMBERS_PER_WRITE: u64 = 2;
 const PINS_BYTES: usize = StoredStart::BYTES + NODES_MAX * (Member::BYTES + StoredStart::BYTES);
 
@@ -143,7 +143,8 @@ impl StoredHardState {
         !self.closed && (boot_id.is_none() || !known.contains(&self.boot_id_hash))
     }
 
-    /// Whether this node may have lost entries that it acknowledged (rule 6).
+    /// Whether this node may have lost acknowledged entries, and doesn't know up to which index. A torn tail with a known end doesn't
+    /// count.
     pub fn is_recovering(&self) -> bool {
         self.unconfirmed_tail.is_some_and(is_unknown_tail)
     }
@@ -323,10 +324,10 @@ impl<F: DiskFile> HardStateFile<F> {
         let ChosenSlot { number, state } =
             chosen.map_err(|what| LogError::HardState { file: path.to_owned(), what })?;
         let newest = usize::from(number_in_odd == Some(number));
-        // A state is copied only after it is durable in the other block.
+        // A state is copied only after it is durable. So if both blocks have the same state, the block with the lower number is durable.
         let durable = if is_copied { 1 - newest } else { newest };
         if write && !is_copied {
-            // The same bytes again, so a crash cannot damage them.
+            // After a failed sync, only a new write makes the kernel store the page. The bytes are the same, so a crash cannot damage them.
             file.write_at(&[IoSlice::new(&slots[newest])], newest as u64 * BLOCK_BYTES)?;
             file.sync_data()?;
         }

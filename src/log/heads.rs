@@ -35,7 +35,9 @@ struct Head {
     seq: u64,
     path: PathBuf,
     len_bytes: u64,
+    /// `None` if the header is damaged.
     header: Option<SegmentHeader>,
+    /// The newest intact watermark slot. `None` if both slots are damaged.
     slot: Option<Slot>,
 }
 
@@ -123,6 +125,7 @@ impl<D: Disk> Heads<'_, D> {
         file.sync_data().map_err(LogError::from)
     }
 
+    /// Rewrites and syncs the damaged header or slots of `heads[at]`, and updates that element. Returns the file's path.
     fn rebuild_one(&self, heads: &mut [Head], at: usize) -> Result<PathBuf, LogError> {
         let seq = heads[at].seq;
         let path = heads[at].path.clone();
@@ -136,7 +139,8 @@ impl<D: Disk> Heads<'_, D> {
                 let before = before.ok_or_else(|| corrupt(0, "the header is damaged"))?;
                 SegmentHeader {
                     segment_bytes: heads[at].len_bytes,
-                    // Unknown. With `true`, old entries in a recycled file are not mistaken for a torn write.
+                    // The original flag is lost, but only a trimmed log can have recycled files. With `true`, old entries in such a file
+                    // are not mistaken for a torn write.
                     recycled: heads[0].seq > 1,
                     ..before.next_segment(seq, self.cluster_id, self.options)
                 }

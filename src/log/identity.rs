@@ -240,6 +240,7 @@ fn find_unfinished<D: Disk>(
     if others.is_empty() {
         return Ok(unfinished);
     }
+    // A few names are enough for the error message.
     others.truncate(5);
     Err(FormatError::NotEmpty { dir: data_dir.to_owned(), names: others })
 }
@@ -280,8 +281,8 @@ fn write_first_segment<D: Disk>(
     let file = disk.create(&group_dir.join(segment_name(1)), options.segment_bytes())?;
     let head = encode_head(&header, &slot);
     file.write_at(&[IoSlice::new(&head), IoSlice::new(entry)], 0)?;
-    // Later segments are filled too. The first write to a block makes its sync wait for the file system's journal, and
-    // so for data of other processes.
+    // Without the zeros, the first write to each block would make its sync wait for the file system's journal, and so for data of other
+    // processes.
     fill_with_zeros(&file, end_position, options.segment_bytes())?;
     file.sync_data()?;
     disk.sync_dir(group_dir)

@@ -59,17 +59,19 @@ impl Purged {
 #[derive(Default)]
 pub(super) struct Purge {
     request: PurgeRequest,
-    /// The newest segment at that request. Later ones are made of files without erased events.
+    /// The number of the newest segment at the last request. Later segments are made of files without erased events.
     last_seq: u64,
     /// The newest segment that may have an erased event, or a copy of one.
     unrecyclable_seq: u64,
     /// The recycled segments with old entries, each with the position up to which these entries are overwritten.
     stale_segments: BTreeMap<u64, u64>,
+    /// The files that waited to be recycled, and are still to be deleted.
     stale_files: Vec<PathBuf>,
     /// A file that was deleted can come back after a power loss.
     needs_directory_sync: bool,
-    /// The last request that is carried out.
+    /// The index of the newest erasure for which all work is done.
     finished: LogIndex,
+    /// The state that the reader was last notified of.
     reported: Purged,
 }
 

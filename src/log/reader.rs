@@ -45,17 +45,18 @@ pub enum ReadError {
     Corrupt(#[from] Corruption),
 }
 
+/// A segment, and what only this reader knows of it.
 struct View<F> {
     segment: Arc<Segment<F>>,
     /// Entries from this index on were removed from the log.
     superseded_from: Option<LogIndex>,
-    /// For a segment that the start did not read, and that has no points: those that this reader has passed.
+    /// Recovery builds no sparse index for the segments that it skips. For such a segment, this reader builds the index as it reads.
     own_points: Option<SparseIndex>,
 }
 
 impl<F: DiskFile> View<F> {
     fn new(segment: Arc<Segment<F>>) -> Self {
-        // The writer notes an entry before it publishes it.
+        // The writer indexes an entry before it publishes it. So a segment with entries but no points was skipped by recovery.
         let is_unread =
             segment.published().last_index >= segment.base_index() && segment.last_point(|_| true).is_none();
         let own_points = is_unread.then(|| SparseIndex::new(segment.header().segment_bytes));
@@ -96,13 +97,15 @@ enum WalkEnd {
 
 /// Reads the log. Each reader runs on its own thread.
 pub struct LogReader<F> {
+    /// The segments, in the order of the log. A parameter `at` is an index into this list.
     views: Vec<View<F>>,
     cursors: [Option<Cursor>; CURSORS],
+    /// The element of `cursors` that is overwritten next.
     next_cursor: usize,
     /// The range in `buf`. It stays valid because published bytes never change.
     loaded: FileRange,
     buf: Vec<u8>,
-    /// The range of the map that this call has populated.
+    /// The range of the map that the current read has populated. Each read resets it, because the kernel may have evicted the pages.
     populated: FileRange,
     preads: u64,
     mapped_reads: u64,
@@ -139,7 +142,7 @@ impl<F: DiskFile> LogReader<F> {
                     last.superseded_from = Some(first_removed);
                 }
             }
-            // The log writer takes the result.
+            // The task stores its result for the log writer. The reader agent never gets here: it takes syncs out of the changes itself.
             CatalogChange::Sync(task) => drop(task.run()),
             CatalogChange::Removed(seq) => self.views.retain(|view| view.segment.seq() != seq),
             CatalogChange::Counted(_) | CatalogChange::Purged(_) => {}
@@ -252,6 +255,7 @@ impl<F: DiskFile> LogReader<F> {
                 let header = self.read_header(at, tail, if is_skipped { SKIP_WINDOW_BYTES } else { want })?;
                 let total = u64::from(header.total_bytes);
                 is_skipped = kind.is_some_and(|kind| kind != header.kind);
+                // A skipped entry costs only the small read of its header. If `take` returns `false`, zero ends both loops.
                 left = if is_skipped {
                     left.saturating_sub(total.min(SKIP_WINDOW_BYTES))
                 } else if self.pass_entry(at, tail, total, want, &mut take)? {
@@ -274,6 +278,7 @@ impl<F: DiskFile> LogReader<F> {
     /// An entry on the way is damaged or unreadable.
     pub fn read_from_time(&mut self, unix_ns: u64, upto: LogIndex) -> Result<Option<Entry>, ReadError> {
         self.populated = FileRange::default();
+        // A binary search counts the segments whose first event is older than `unix_ns`. The scan begins in the last of them.
         let mut older = 0;
         let mut others = self.views.len();
         while older < others {

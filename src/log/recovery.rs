@@ -79,6 +79,7 @@ pub struct RecoveryReport {
     pub cut: Option<CutReport>,
 }
 
+/// How much of the log recovery reads and verifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Depth {
     /// Everything after the newest checkpoint, and at least this many bytes. Of the other segments only the headers.
@@ -161,6 +162,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
         let guaranteed = checkpoint.map(|stored| stored.guaranteed_tail().id.index);
         let commit_hint = hints.chain(guaranteed).max().unwrap_or_default();
 
+        // `behind` is the checkpoint after which the replay begins. `least` is how many bytes are verified even if the replay needs fewer.
         let (behind, least) = match depth {
             Depth::FromCheckpoint(bytes) => (checkpoint, bytes),
             Depth::All => (None, u64::MAX),
@@ -323,6 +325,7 @@ impl<'a, D: Disk> LogDirectory<'a, D> {
                     format!("the log starts at index {begins} instead of {}", stored.log_start.index);
                 return Err(self.missing(stored.first_segment.seq, reason));
             }
+            // Without any checkpoint file, a log that begins with segment 2 has more likely lost one segment than its checkpoints.
             None if begins > LogIndex(1) && checkpoints.damaged.is_empty() && first.segment.seq() == 2 => {
                 let reason = format!("the log starts at index {begins} instead of 1");
                 return Err(self.missing(1, reason));
@@ -373,6 +376,7 @@ fn is_sealed_for<F: DiskFile>(live: &Live<F>, next: &SegmentHeader) -> bool {
 /// The first segment to read: entries after `index` must be read, and more segments while they fit into `least_bytes`.
 fn first_to_read<F: DiskFile>(live: &[Live<F>], index: LogIndex, least_bytes: u64) -> usize {
     let holds = live.partition_point(|live| live.segment.base_index() <= index.next()).saturating_sub(1);
+    // A segment can be skipped only if its seal says where it ends.
     let unsealed =
         live.windows(2).take(holds).position(|pair| !is_sealed_for(&pair[0], pair[1].segment.header()));
     let mut first = unsealed.unwrap_or(holds);
@@ -397,6 +401,7 @@ fn trust_seal<F: DiskFile>(live: &Live<F>, next: Option<&SegmentHeader>) {
 
 /// Reads the entries of the segments in order, and checks that each continues the log.
 struct Walk<'v> {
+    /// The end of the entries that are accepted so far.
     tail: Tail,
     runs: TermRuns,
     last_log_time_ns: u64,
@@ -414,6 +419,7 @@ struct Walk<'v> {
 }
 
 impl<'v> Walk<'v> {
+    /// With `is_behind`, the replay begins after the checkpoint `stored`. Otherwise the visitor gets all entries.
     fn new(
         stored: Option<&StoredCheckpoint>,
         is_behind: bool,
@@ -449,6 +455,7 @@ impl<'v> Walk<'v> {
 
     /// Starts the scan at the first segment that is read.
     fn start_at<F: DiskFile>(&mut self, first: Option<&Live<F>>) {
+        // Without a checkpoint, the log must begin at index 1, which `tail` already expects.
         let Some(first) = first.filter(|_| self.checkpoint.is_some()) else { return };
         self.tail = Tail::before(first.segment.header());
         if self.shown_after == LogIndex::ZERO {
@@ -550,6 +557,7 @@ impl<'v> Walk<'v> {
         Ok(false)
     }
 
+    /// Accepts an entry: advances the tail, updates the segment's sparse index, and calls the visitor.
     fn take<F: DiskFile>(&mut self, view: &EntryView<'_>, segment: &Segment<F>) {
         let header = view.header();
         segment.note(header, self.tail.end_position);
@@ -581,6 +589,7 @@ impl<'v> Walk<'v> {
         let mut unconfirmed = None;
         let recycled = segment.header().recycled;
         let ends_here = found == Found::Blank || (recycled && found.may_be_left_over());
+        // If the log was closed at this position, no write can be torn, so the rest of the file needs no search.
         let closed_here = expected.slot.clean && position == expected.slot.end_position && ends_here;
         if closed_here && recycled {
             found = Found::Leftover;
@@ -614,6 +623,7 @@ impl<'v> Walk<'v> {
 /// The known facts about the next entry.
 struct Expected<'a> {
     standing: Standing,
+    /// The last index that the segment must have. An error names it as the end of the damage.
     known_last: LogIndex,
     slot: &'a Slot,
 }

@@ -69,8 +69,10 @@ pub struct LogRepair<D: Disk> {
     options: LogOptions,
     cluster_id: ClusterId,
     hard_state: StoredHardState,
+    /// The segments whose header or watermark slots were rebuilt when the directory was opened.
     rebuilt: Vec<PathBuf>,
     live: Vec<Live<D::File>>,
+    /// The remaining lost runs, in the order of the log. A parameter `at` is an index into this list.
     runs: Vec<LostRun>,
     _lock: Lock,
 }
@@ -175,6 +177,7 @@ impl<D: Disk> LogRepair<D> {
         }
 
         let before = run.before;
+        // The log must not have an entry of a later term than the hard state, so the term is stored first.
         self.enter_term(tail.id.term)?;
         let bytes: u64 = prefix.iter().map(|entry| entry.len_bytes() as u64).sum();
         let group_dir = group_dir(&self.data_dir, self.options.group());
@@ -271,6 +274,7 @@ impl<D: Disk> LogRepair<D> {
     ) -> Result<Vec<Entry>, LogError> {
         let segment = &*live.segment;
         let mut scanner = Scanner::new(segment.file(), segment.header().segment_bytes);
+        // The scan can't pass damaged entries, so it begins after the nearest earlier run in this file.
         let before = self.runs.iter().rev().find(|run| run.file == segment.path() && run.last < first);
         let (mut next, mut position) = match before {
             Some(LostRun { last, end_position: Some(end), .. }) => (last.next(), *end),
@@ -281,6 +285,7 @@ impl<D: Disk> LogRepair<D> {
         while next <= last && (bytes < bytes_max || entries.is_empty()) {
             let entry = match scanner.read(position)? {
                 Contents::Entry(view) if view.header().index == next => Entry::decode(view.bytes()),
+                // Any error will do, because the next statement replaces it.
                 _ => Err(EntryError::Truncated { needed: 0, left: 0 }),
             };
             let entry = entry.map_err(|_| {

@@ -81,12 +81,14 @@ impl Reserve {
     /// Creates or deletes files. A refused file is no error; call this again later.
     pub fn follow<D: Disk>(&mut self, files: &Files<D>, plan: ReservePlan) -> Result<(), DiskError> {
         self.plan = plan;
+        // While the space is lent, the reserve has no files, and the disk counts as full.
         self.refusal = plan.borrower.map(|_| DiskErrorKind::Full);
         let file_count = if plan.borrower.is_some() { 0 } else { plan.file_count };
         match self.resize(files, file_count) {
             Err(error) if error.kind().is_refusal() => self.refusal = Some(error.kind()),
             resized => resized?,
         }
+        // Only a whole reserve renews the log's share. Otherwise the log would take one file after the other.
         if self.refusal.is_none() || self.numbers.is_empty() {
             self.has_file_for_log = !self.numbers.is_empty();
         }

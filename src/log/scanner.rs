@@ -105,7 +105,9 @@ pub(super) struct RemainingData {
 
 pub(super) struct Scanner<'f, F> {
     file: &'f F,
+    /// The position at which the scan ends.
     end: u64,
+    /// The position in the file of the first byte of `buf`.
     start: u64,
     buf: Vec<u8>,
 }

@@ -33,12 +33,15 @@ pub(super) struct Segments<F> {
     cluster_id: ClusterId,
     /// In order. Appends go to the last one. Never empty after the start.
     live: Vec<Live<F>>,
+    /// The highest number that a segment has had. The next segment gets the following number.
     last_seq: u64,
-    /// Readers may still use them.
+    /// The segments that have left the log, and that readers may still use.
     removed: Vec<Removed<F>>,
     /// The numbers of trimmed segments that the start has left, because the older checkpoint needs them.
     leftovers: Vec<u64>,
+    /// The changes that are still to be sent to the reader.
     changes: Vec<CatalogChange<F>>,
+    /// The starts of new segments that are still to be sent to the batcher, for retention.
     starts: Vec<SegmentStart>,
 }
 
@@ -123,8 +126,8 @@ impl<F: DiskFile> Segments<F> {
         self.live.push(Live { segment, slot, is_sealed_twice: false });
     }
 
-    /// Removes the segments that `next` supersedes. `is_cut`: it starts before the end of the written entries. Then the last
-    /// remaining one is sealed at once, in both slots. A full segment is sealed later. Returns whether a seal was written.
+    /// Removes the segments that `next` supersedes. `is_cut` says that `next` starts before the end of the written entries. Then the last
+    /// remaining segment is sealed and synced at once; otherwise the caller seals it later. Returns whether a seal was written.
     pub fn supersede(&mut self, at: Tail, next: &SegmentHeader, is_cut: bool) -> Result<bool, DiskError> {
         let kept = self.live.iter().filter(|live| live.segment.base_index() < next.base_index).count();
         // After a torn write before the log's first entry, there is no segment to seal.
@@ -154,7 +157,7 @@ impl<F: DiskFile> Segments<F> {
     /// Removes all segments. The caller adds a new one.
     pub fn clear(&mut self) {
         self.remove(.., false);
-        // The batcher may still receive starts of the old log. The next one comes later and replaces them.
+        // The batcher may still receive starts of the old log. The start of the new segment arrives later and replaces them.
         self.starts.clear();
     }
 
@@ -194,7 +197,7 @@ impl<F: DiskFile> Segments<F> {
         removed.chain(self.live.iter().map(|live| live.segment.header()))
     }
 
-    /// No file of a segment has an earlier event.
+    /// A lower bound of the offsets in all segment files. Zero while there are leftovers, because their headers were not read.
     pub fn first_offset_on_disk(&self) -> Offset {
         let first = self.headers_on_disk().map(|header| header.base_offset).min();
         first.filter(|_| self.leftovers.is_empty()).unwrap_or(Offset::ZERO)
@@ -266,6 +269,7 @@ impl<F: DiskFile> Segments<F> {
             self.live.iter().map(|live| CatalogChange::Opened(Arc::clone(&live.segment))).collect();
     }
 
+    /// Queues a sync for the reader, which forwards it to the thread `sync`.
     pub fn pass_to_reader(&mut self, task: Arc<SyncTask>) {
         self.changes.push(CatalogChange::Sync(task));
     }

@@ -29,7 +29,9 @@ const REFUSAL_RETRY_NS: u64 = NS_PER_S;
 /// The file for the next segment.
 pub(super) struct Spare<F> {
     pub file: F,
+    /// The file needs no zeros before this position.
     filled_bytes: u64,
+    /// The file needs no more zeros and no sync.
     is_complete: bool,
     /// The file held an older segment, so it needs no zeros.
     pub is_recycled: bool,
@@ -46,13 +48,15 @@ pub(super) struct Refusal {
 
 pub(super) struct Spares<F> {
     spare: Option<Spare<F>>,
+    /// The files of trimmed segments that wait to be recycled.
     free: Vec<PathBuf>,
+    /// While this is set, the preparation of the spare file pauses.
     refusal: Option<Refusal>,
     /// A warning has named the refusal. No further warning follows until a file was created.
     is_reported: bool,
     growth: Growth,
     reserve: Reserve,
-    /// The spare file has just left the reserve.
+    /// A file of the reserve was renamed to `spare`, and the directory is not synced yet.
     has_unsynced_name: bool,
 }
 
@@ -99,6 +103,7 @@ impl<F: DiskFile> Spares<F> {
         Ok(())
     }
 
+    /// Makes the file `spare`: from a trimmed file if one waits, or else as a new file. On a full disk, it takes a file of the reserve.
     fn create<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<Spare<F>, DiskError> {
         let path = files.path(SPARE_NAME);
         let len = files.options().segment_bytes();
@@ -232,8 +237,8 @@ impl<F: DiskFile> Spares<F> {
         Ok(std::mem::take(&mut self.free))
     }
 
-    /// Deletes one file, if there is one. While the reserve is short, the last file stays: the log needs it to append a change of the
-    /// archive's rules.
+    /// Deletes a trimmed file, or else the spare file. While the reserve is short, the last file stays: the log needs it to append a change
+    /// of the archive's rules.
     pub fn free_disk_space<D: Disk<File = F>>(&mut self, files: &Files<D>) -> Result<(), DiskError> {
         if self.reserve.is_short() && self.count() <= 1 {
             return Ok(());

@@ -21,7 +21,7 @@ pub struct SyncOutcome {
     pub duration: Duration,
 }
 
-/// A sync that one of two threads does, whichever comes first.
+/// A sync that runs only once: in the background, or on the log writer's thread if the writer needs the result before the sync has begun.
 pub struct SyncTask {
     sync: Box<SyncFunction>,
     done: OnceLock<SyncOutcome>,
@@ -56,8 +56,9 @@ impl fmt::Debug for SyncTask {
 /// The progress of the active segment while its file is still called `spare`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Unnamed {
+    /// The file has its header, and no sync has begun.
     Written,
-    /// The reader syncs this file and the one before, or has done so.
+    /// The sync of this file and of the previous segment has begun or finished. The rename comes next.
     Synced,
 }
 
@@ -74,7 +75,7 @@ pub(super) struct FinishedSync {
     pub flushed: Option<Tail>,
 }
 
-/// What the log writer has left to the reader.
+/// The background work whose result the log writer has not taken yet.
 #[derive(Default)]
 pub(super) struct Syncs {
     current: Option<PendingSync>,

@@ -113,7 +113,7 @@ pub fn verify<D: Disk>(
 
 struct NewestConfiguration {
     newest: Option<Configuration>,
-    /// The index of the checkpoint's configuration. The scan can still find older ones in the log.
+    /// The index of the checkpoint. Configurations up to there must not replace the checkpoint's own.
     checkpoint: LogIndex,
 }
 

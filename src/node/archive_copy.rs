@@ -144,6 +144,7 @@ pub fn find_damage<D: Disk>(archive: &mut Archive<D>) -> Result<Vec<String>, Nod
     let mut damage = Vec::new();
     while let Some(offset) = next {
         match archive.scrub(offset) {
+            // The archive has recorded the damage, so the next call with the same offset gets past it.
             Err(ArchiveError::Damaged(what)) => damage.push(what),
             scrubbed => next = scrubbed?,
         }
@@ -163,6 +164,7 @@ pub fn visit_archive<D: Disk>(
     while !span.is_empty() {
         match archive.visit(span, &mut take) {
             Err(ArchiveError::Missing(_)) => span.first = archive.find_next(span.first),
+            // The archive has recorded the damage. The next round reads another file, or finds a gap.
             Err(ArchiveError::Damaged(_)) => {}
             visited => span.first = visited?,
         }
@@ -189,8 +191,10 @@ pub fn fill_archive<D: Disk, E: From<NodeFailure>>(
             step => step,
         };
         match step {
+            // The task stores its result, and the next step reports a failure.
             Step::Sync(task) => drop(task.run()),
             Step::Failed(error) => return Err(disk_failure(error).into()),
+            // Only `take_piece` can have returned this: it has refused the piece.
             Step::Idle => {
                 return Err(
                     NodeFailure::Damaged("a part of the archive is not valid; try again".to_owned()).into()
@@ -226,6 +230,7 @@ pub fn write_backup_rules<D: Disk>(
 
 /// The rules for a restored cluster, whose first configuration has this index, and whose next event has this offset.
 pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: Offset) -> ArchiveRules {
+    // An *unchecked* erasure is from release 0.4, which doesn't check whether snapshots of the tables have a copy.
     let last_unchecked = rules.history_or_worst_case().unchecked;
     let has_unchecked = rules.erasures.iter().any(|erasure| erasure.since <= last_unchecked);
     let mut rules = ArchiveRules { index, ..rules.clone() };
@@ -268,6 +273,8 @@ pub(super) fn copy_archive<D: Disk + Clone>(
         Marks::new(disk, &group_dir(data_dir, GROUP)).begin(|_| false).map_err(disk_failure)?;
     }
     fill_archive(&mut open_archive(disk.clone(), data_dir, rules)?, end, |_, request| {
+        // The new rules have another index than the input's rules from which they are derived. So each archive gets the index that it
+        // knows.
         let piece = input.read_piece(PieceRequest { rules_index: input.rules().index, ..request })?;
         Ok(Some(Piece { rules_index: request.rules_index, ..piece }))
     })

@@ -112,12 +112,14 @@ pub fn import_archive(
         return Err(NodeFailure::Damaged(what.to_owned()));
     }
 
+    // This turns the damaged parts into gaps, so that the import fills them too.
     find_damage(archive)?;
     let mut input = Input { dir, committed, archive: of_input, from_log: VecDeque::new() };
     let mut count = 0;
     fill_archive(archive, end, |archive, request| {
         let piece = input.read_piece(request)?;
         if piece.span.is_empty() {
+            // The input lacks these events too. The archive leaves the gap, and asks for later offsets.
             archive.want_from(piece.boundary.max(request.span.first.next()));
             return Ok(None);
         }

@@ -72,7 +72,7 @@ impl<D: Disk + Clone> LogCopy<D> {
         Self::create_like(disk, dir, identity, first, checkpoint)
     }
 
-    /// The same, to replace the log of the backup that has this identity.
+    /// As [`create`](Self::create), but with the identity of an existing backup, whose log the copy is to replace.
     ///
     /// # Errors
     /// As for [`create`](Self::create).
@@ -83,7 +83,7 @@ impl<D: Disk + Clone> LogCopy<D> {
         first: &Entry,
         checkpoint: Option<Checkpoint>,
     ) -> Result<Self, NodeFailure> {
-        // New segments are filled with zeros, which would slow down a node on the same disk.
+        // The segments have the smallest size, because filling a large one with zeros would slow down a node on the same disk.
         let options = LogOptions::new(GROUP, SEGMENT_BYTES_MIN).expect("the minimum is valid");
         Self::create_as(disk, dir, identity, options, first, checkpoint)
     }
@@ -197,17 +197,17 @@ pub struct Restored {
     pub is_time_uncertain: bool,
     /// The cluster id also depends on rules or erasures that follow the last entry.
     pub has_later_rules: bool,
-    /// The copy is damaged after that entry.
+    /// The copy is damaged after the last restored entry.
     pub is_rest_damaged: bool,
     /// The copy has no later entries.
     pub is_whole: bool,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
     pub is_from_node: bool,
-    /// That node has known no later entry to be committed.
+    /// The last entry that the input records as committed. Zero if the input is damaged.
     pub committed: LogIndex,
     /// The directory was already restored.
     pub was_restored: bool,
-    /// Its node has run since then.
+    /// The node has run since an earlier call restored its directory.
     pub is_used: bool,
     /// An event next to the point, whose publisher's clock gives another point.
     pub misplaced_event: Option<Offset>,
@@ -331,6 +331,7 @@ pub fn restore_to<D: Disk + Clone>(
         }
         copy.finish()?;
     }
+    // The topic lists of deleted events follow the hard state. An earlier call may have been interrupted here, so they are copied again.
     if !is_used {
         log::copy_deleted_lists(source, &group_dir(input, GROUP), &disk, &group_dir(dir, GROUP), read.first)
             .map_err(LogError::from)?;
@@ -377,6 +378,7 @@ struct InputSummary {
     tables_since: Option<LogIndex>,
 }
 
+/// Reads and verifies the whole input, and chooses the last entry to restore.
 fn find_point<D: Disk>(
     source: &D,
     input: &Path,
@@ -421,6 +423,7 @@ fn find_point<D: Disk>(
             ));
         }
         (Ok(report), _) => Some(report.last.index),
+        // The error lies after the point, so the restore doesn't need those entries.
         (Err(_), _) if search.is_decided() => None,
         (Err(damage @ (LogError::Corrupt(_) | LogError::MissingSegment { .. })), Some(intact)) => {
             return Err(NodeFailure::Damaged(format!(
@@ -471,7 +474,7 @@ fn check_earlier_restore<D: Disk>(
     let _lock = disk.lock(&dir.join(LOCK_NAME), true).map_err(LogError::from)?;
     let group_dir = group_dir(dir, place.options.group());
     remove_files(disk, &group_dir).map_err(LogError::from)?;
-    // `format` replaces the rest.
+    // With this name, the directory looks like an unfinished `format`, whose remaining files the next `format` replaces.
     disk.rename(&dir.join(IDENTITY_NAME), &dir.join(IDENTITY_TEMPORARY)).map_err(LogError::from)?;
     Ok(false)
 }
@@ -488,6 +491,7 @@ fn remove_files(disk: &impl Disk, dir: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
+/// Formats the new directory, and copies the entries before `last`. Then appends `last`, the new cluster's first configuration.
 fn copy_entries<D: Disk + Clone>(
     place: NewNode<'_, D>,
     source: &D,
@@ -538,6 +542,7 @@ fn new_cluster_id(wanted: ClusterId, last_chain: u64) -> ClusterId {
     ClusterId(u128::from(high) << 64 | u128::from(low))
 }
 
+/// The new cluster keeps the old limits for producers and ids, under which the copied entries were applied.
 fn first_configuration(wanted: Configuration, cluster_id: ClusterId, old: &Configuration) -> Configuration {
     Configuration {
         cluster_id,

@@ -184,10 +184,12 @@ impl NodeBuilder {
 }
 
 fn is_new(data_dir: &Path) -> bool {
+    // `format` creates a missing directory, and reports any other problem.
     let Ok(mut entries) = std::fs::read_dir(data_dir) else { return true };
     entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND))
 }
 
+/// The supervisor sets `is_ready`, and [`Node`] sets `is_stopping` to make the supervisor shut down.
 #[derive(Default)]
 struct Shared {
     is_ready: AtomicBool,
@@ -228,6 +230,7 @@ struct Shared {
 pub struct Node {
     shared: Arc<Shared>,
     monitor: Monitor,
+    /// `None` after the thread was joined.
     supervisor: Option<JoinHandle<Result<(), NodeError>>>,
 }
 

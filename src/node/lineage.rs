@@ -43,6 +43,7 @@ impl Lineage {
     }
 
     fn add_entry(&mut self, entry: &EntryView<'_>) {
+        // Terms are recorded only from the first configuration with cluster version 9 on.
         let is_recorded = self.terms.find(self.last_index).is_some()
             || entry.configuration().is_ok_and(|it| it.cluster_version >= HISTORY_SINCE);
         if is_recorded {

@@ -87,7 +87,7 @@ const FULL_DISK_PAUSE: Duration = Duration::from_secs(2);
 pub struct RunningNode<D: Disk + Clone + 'static = RealDisk> {
     disk: D,
     settings: Settings,
-    /// Applies only to the first start as a member.
+    /// The node gives up its unconfirmed tail. This is cleared after the first start as a member, so that no restart gives up more.
     accept_loss: bool,
     /// `None` after a failed restart, and while the node waits for space.
     threads: Option<NodeThreads>,
@@ -103,9 +103,11 @@ pub struct RunningNode<D: Disk + Clone + 'static = RealDisk> {
     gauges: Option<HostGauges>,
     known_addresses: KnownAddresses,
     security: Security,
+    /// The program's service, if it has one, and the tables.
     services: [Option<ServiceThread>; 2],
     /// Damaged entries that were repaired since the process started.
     repaired_entries: u64,
+    /// Held only to keep the HTTP port open.
     _http: Option<HttpServer>,
 }
 
@@ -183,6 +185,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         Ok((node, report))
     }
 
+    /// Binds the ports, recovers the log, and starts the agents. If the log is damaged, starts its repair instead.
     fn launch(&mut self) -> Result<StartReport, NodeFailure> {
         let settings = &self.settings;
         let me = settings.node(settings.node_id).ok_or(NodeFailure::NotInNodes(settings.node_id))?;
@@ -203,7 +206,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
         };
         let listeners =
             bind().map_err(|error| match self.disk.lock(&settings.data_dir.join(LOCK_NAME), false) {
-                // This node runs already.
+                // A locked data directory shows that this node already runs, which explains the failure better than the port does.
                 Err(locked) if locked.kind() == DiskErrorKind::Locked => LogError::from(locked).into(),
                 _ => error,
             })?;
@@ -335,6 +338,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             self.monitor.set(Phase::DiskFull, Counters::new());
             self.starts_again_at = Some(Instant::now());
         }
+        // After a change of the certificate or the permissions, the agents may have to close connections.
         if self.security.read_again()
             && let Some(threads) = &self.threads
         {
@@ -352,6 +356,7 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
 
         let control = threads.control();
         if self.repair.is_some() {
+            // The repair has succeeded only if its threads end by themselves, without a shutdown or an error.
             if !threads.is_ending() || control.is_draining() || control.fatal().is_some() {
                 return Ok(None);
             }

@@ -132,7 +132,7 @@ pub fn visit_stored<D: Disk + Clone>(
     let mut next = Offset::ZERO;
     let verified = log::verify(disk, dir, &log_options(), &mut |entry, _| {
         let header = entry.header();
-        // Only the first entry shows where the log begins.
+        // The archived events come first. They are visited once, when the first entry shows where the log begins.
         archived.get_or_insert_with(|| {
             visit_archive(&mut archive, Span::new(Offset(1), header.base_offset.min(end)), |it| {
                 take(&KeptEvent {
@@ -156,6 +156,7 @@ pub fn visit_stored<D: Disk + Clone>(
             }
         }
     });
+    // Damage in the log is an error only if it has stopped the scan before `end`.
     if next < end {
         verified?;
     }

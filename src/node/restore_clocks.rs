@@ -44,6 +44,7 @@ impl Stamp {
 /// Gets all entries of a log, in order.
 #[derive(Default)]
 pub(super) struct ClockCheck {
+    /// The Unix time of `--until`. `i128::MAX` if the restore doesn't end at a time.
     wanted_ns: i128,
     /// The last included entry.
     last: Option<Stamp>,
@@ -53,6 +54,7 @@ pub(super) struct ClockCheck {
     highest_ns: i128,
     /// The first excluded entry.
     next: Option<Stamp>,
+    /// The leaders' clocks disagree about the entries around the point.
     has_contradiction: bool,
     /// The first events of the two entries around the point.
     included_event: Option<Witness>,
@@ -96,6 +98,7 @@ impl ClockCheck {
         let next = *self.next.get_or_insert(entry);
         let went_back = entry.unix_ns + TOLERANCE_NS < next.unix_ns || self.dates_before(entry, next);
         let Some((last, fastest)) = self.last.zip(self.fastest) else { return };
+        // Between two terms, an outage looks like a jump ahead. So only a jump within one term counts.
         let jumped_ahead = last.term == next.term && self.dates_before(last, next);
         // After an outage, no earlier entry shows that the clock was behind. Then a later entry of the same term is evidence enough.
         let is_suspect = entry.term == last.term || self.dates_after(fastest, last);
@@ -116,6 +119,7 @@ impl ClockCheck {
         }
     }
 
+    /// An event next to the point whose publisher's clock would give another point than the leader's clock.
     pub fn misplaced_event(&self) -> Option<Offset> {
         let mut witnesses = self.included_event.into_iter().chain(self.excluded_event);
         let misplaced = witnesses.find(|event| {
@@ -142,6 +146,7 @@ impl ClockCheck {
         self.next.map(|next| UNIX_EPOCH + Duration::from_nanos(next.unix_ns as u64))
     }
 
+    /// Whether the clocks contradict each other, or the last included entry has a clearly earlier time than an entry before it.
     pub fn is_uncertain(&self) -> bool {
         self.has_contradiction || self.last.is_some_and(|last| last.unix_ns + TOLERANCE_NS < self.highest_ns)
     }

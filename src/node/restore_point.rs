@@ -133,8 +133,9 @@ struct Candidate {
 /// Gets all entries of a log, in order.
 pub struct PointSearch {
     until: Until,
-    /// The older one first. From the first entry on, only the one that a restore uses.
+    /// The input's checkpoints, the older one first. The first entry reduces them to the checkpoint that a restore uses, if any.
     checkpoints: Vec<Checkpoint>,
+    /// Which entries the service and the tables need to rebuild their state. `None` before the first entry.
     needs: Option<ServiceNeeds>,
     /// The log can end here and at each later entry.
     oldest: Option<Point>,
@@ -145,8 +146,10 @@ pub struct PointSearch {
     is_past: bool,
     /// The last entry that follows an excluded one, but whose time is not after the wanted time. A wrong clock causes this.
     later_point: Option<Point>,
+    /// The last included entry that has events.
     last_events: Option<Point>,
     clocks: ClockCheck,
+    /// The last configuration among the included entries.
     configuration: Option<Configuration>,
 }
 
@@ -188,6 +191,7 @@ impl PointSearch {
         self.is_past |= self.is_exact() || !self.until.includes(&point);
         self.clocks.note_events(entry, !self.is_past);
         if !self.is_past {
+            // A log that has only the entry of term 0 can still be restored as a whole.
             let can_end = is_possible || (is_complete && self.until == Until::End);
             self.chosen = Some(Candidate { point, can_end });
             if point.header.kind == EntryKind::Configuration {
@@ -205,7 +209,8 @@ impl PointSearch {
         }
     }
 
-    /// An entry without events keeps the offset, but can reset a consumer. So the first entry that reaches an offset counts.
+    /// Whether the chosen entry ends exactly at the wanted index or offset. An entry without events keeps the offset, but can reset a
+    /// consumer. So the first entry that reaches an offset counts.
     fn is_exact(&self) -> bool {
         let Some(Candidate { point, can_end: true }) = self.chosen else { return false };
         self.until == Until::Offset(point.last_offset()) || self.until == Until::Index(point.header.index)
@@ -245,6 +250,7 @@ impl PointSearch {
         };
         let is_missing = match self.until {
             Until::Index(index) => point.header.index < index,
+            // An offset inside the next entry is no error: the restore ends before that entry.
             Until::Offset(offset) => point.last_offset() < offset && !self.is_past,
             Until::End | Until::Time(_) => false,
         };

@@ -72,6 +72,7 @@ impl<D: Disk + Clone> Input<'_, D> {
     ) -> Result<RestoredArchive<D>, NodeFailure> {
         let mut warnings = Vec::new();
         let source = match newest {
+            // The rules have not changed since the point, so there is nothing to choose.
             Some(newest) if newest.rules().index <= self.configuration.archive.index => Some(newest),
             Some(newest) if policy.uses_rules_at_point => {
                 self.open_at_point(newest.rules(), &mut warnings)?
@@ -89,6 +90,7 @@ impl<D: Disk + Clone> Input<'_, D> {
 
         let mut rules = self.restart(source.rules());
         if self.has_tables && self.has_later_erasure(source.rules()) {
+            // The restored tables can still have erased rows. This note in the rules keeps those events from being reported as gone.
             incomplete::add_restore_note(&mut rules, self.point.header.next_offset());
             warnings.push(
                 "events were erased after that point, but rows and timers are those of the point, also erased ones. Repeat each later \
@@ -104,6 +106,8 @@ impl<D: Disk + Clone> Input<'_, D> {
             );
         }
 
+        // This reads all files, and turns their damaged parts into gaps. The warning describes the gaps, so the returned texts are not
+        // needed.
         find_damage(&mut source)?;
         let gaps = gaps_before(&source, self.log_start);
         if !gaps.is_empty() {
@@ -158,6 +162,7 @@ impl<D: Disk + Clone> Input<'_, D> {
             let is_given_up = |rules: &ArchiveRules| rules.lost.iter().any(|lost| lost.contains(kept.offset));
             // Index zero makes the filter check all erasures.
             if keep_filter.keeps(kept.offset, &kept.event, LogIndex::ZERO) {
+                // Both sets of rules keep the topic, but only the second set has given up this part of the archive with `--accept-loss`.
                 if kept.offset < self.log_start && is_given_up(second) && !is_given_up(first) {
                     difference.not_kept.add(kept);
                 }
@@ -235,6 +240,8 @@ impl<D: Disk + Clone> Input<'_, D> {
         let mut archive = open_archive(self.disk.clone(), self.dir, Arc::new(rules.clone()))?;
         let gaps = gaps_before(&archive, self.log_start);
         for rule in &mut rules.rules {
+            // The newest rules no longer keep this span. A file that was written after the point, or a gap, can lack events of this rule
+            // there.
             let removed = Span::new(rule.keeping.first_offset, first_kept_offset(newest, &rule.pattern));
             let unproven = rewritten.iter().chain(&gaps).map(|span| span.clip(removed));
             let Some(first) = unproven.filter(|span| !span.is_empty()).map(|span| span.next).max() else {

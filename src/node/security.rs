@@ -56,15 +56,18 @@ pub(super) struct Security {
     node_id: NodeId,
     settings: SecuritySettings,
     tls: Option<Tls>,
+    /// The last valid content of the clients file, to notice changes.
     clients: Clients,
+    /// Shared with the agents, which check connections against it.
     pub(super) access: Access,
     is_reachable_from_other_machines: bool,
     has_peers: bool,
-    /// What was logged about the files in force.
+    /// The warnings about the files in force that are already logged, so that they are not repeated.
     risks: Vec<String>,
     /// Why the newest files can't be used.
     problem: Option<String>,
     read_at: Instant,
+    /// `None` until the node's threads have started.
     gauges: Option<Gauges>,
 }
 
@@ -172,6 +175,7 @@ impl Security {
             ));
         }
         match credentials.missing_usage() {
+            // Only a node with peers acts both as a server and as a client.
             Some(usage) if self.has_peers => Err(format!(
                 "the certificate in {file} does not allow {usage}; create one whose extended key usage is serverAuth, \
                  clientAuth"
@@ -240,7 +244,8 @@ impl Security {
         let ends_soon = validity.is_some_and(|validity| validity.ends_soon());
         gauges.control.set_client_refusal(refusal.or(ends_soon.then_some(ClientRefusal::ExpiresSoon)));
 
-        // The lowest bit is always set, because zero stands for a node without certificates.
+        // The checksums show whether nodes have different files. The lowest bit is always set, because zero stands for a node without
+        // certificates.
         let checksum = |text: String| hash64(0, text.as_bytes()) | 1;
         let authorities = self.tls.as_ref().map(|tls| tls.credentials.get().root_authorities());
         gauges.authorities_checksum.set(authorities.map_or(0, |all| checksum(format!("{all:?}"))));

@@ -18,6 +18,7 @@ struct Need {
 }
 
 pub(super) struct ServiceNeeds {
+    /// The first entry of the log.
     first: LogIndex,
     /// The index is a [`ServiceKind`].
     needs: [Option<Need>; 2],

@@ -67,6 +67,7 @@ impl<D: Disk> LogStore<D> {
             Some(Stage::Requested(request))
                 if self.files.is_memory() && !self.ends.is_flushed(request.id.index) =>
             {
+                // The checkpoint's entries must be durable first. The request is put back while the flush runs in the background.
                 self.checkpoints.request(request);
                 self.begin_flush()?;
             }
@@ -85,7 +86,7 @@ impl<D: Disk> LogStore<D> {
             Some(Stage::Synced(written)) => {
                 self.name_checkpoint(written)?;
                 self.checkpoints.set_stage(Stage::Named(written));
-                // Unless the reader syncs, the checkpoint is durable now.
+                // Unless the directory's sync runs in the background, the checkpoint is durable, and the last step follows at once.
                 return if self.is_syncing() { Ok(false) } else { self.checkpoint_step() };
             }
             Some(Stage::Named(written)) => {
@@ -112,7 +113,8 @@ impl<D: Disk> LogStore<D> {
         Ok(())
     }
 
-    /// Stores a note for the archive. Call this before [`LogStore::install_checkpoint`].
+    /// Durably creates an empty file whose name says which archived events may come from entries that the cluster has given up. Call this
+    /// before [`LogStore::install_checkpoint`].
     ///
     /// # Errors
     /// Final, except if the system refuses the file: then the call must be repeated.
@@ -156,6 +158,7 @@ impl<D: Disk> LogStore<D> {
             };
             // The retry follows at once, because the next spare file would take the space again.
             if !self.free_space_for_checkpoint(request, first).map_err(|error| self.files.fail(error))? {
+                // The call returns the previous value, so only the first failure is logged.
                 if self.checkpoints.set_has_space(false) {
                     tracing::warn!(
                         "{error}; trimmed segments stay until a checkpoint fits, so free some space"
@@ -166,7 +169,7 @@ impl<D: Disk> LogStore<D> {
         }
     }
 
-    /// Deletes one file for a checkpoint whose log starts with the segment `first`. False: there is none.
+    /// Deletes one file for a checkpoint whose log starts with the segment `first`. Returns `false` if no file can be deleted.
     fn free_space_for_checkpoint(
         &mut self,
         request: &CheckpointRequest,
@@ -205,7 +208,7 @@ impl<D: Disk> LogStore<D> {
         Ok(())
     }
 
-    /// The image is the end of the file.
+    /// Writes this range of the image. The file already has its final length, and the image fills its end.
     fn write_image(
         &mut self,
         file: &D::File,
@@ -262,8 +265,10 @@ impl<D: Disk> LogStore<D> {
         self.checkpoints.cancel();
 
         let at = Tail { id: base.id, chain: base.chain, next_offset: base.next_offset, end_position: 0 };
-        // Whether the file is recycled is not known yet. It matters only if this header must be rebuilt.
+        // The checkpoints store a copy of the new segment's header, for repairs. The file is not chosen yet, so the copy says that it is
+        // recycled (`true`). Recovery then tolerates old entries after the log's end.
         let header = self.segments.next_header(at, generation, true, self.files.options());
+        // Each round replaces one of the two checkpoint files.
         for _ in 0..2 {
             let Draft { file, checkpoint: written } = self.write_checkpoint(request, &header)?;
             self.write_image(&file, request, 0..request.image.len())?;

@@ -37,6 +37,7 @@ impl<D: Disk> LogStore<D> {
         self.files.sync_hard_state_copy()?;
         self.files.progress().record_step();
         while !self.is_syncing() && self.seal_step()? {}
+        // The remaining steps could wait for the background sync. `preparing` makes the caller return soon.
         if self.is_syncing() {
             return Ok(IdleWork { preparing: true, ..IdleWork::default() });
         }
@@ -78,7 +79,7 @@ impl<D: Disk> LogStore<D> {
             .is_late(self.ends.written().end_position, self.segments.active().segment.header().segment_bytes)
     }
 
-    /// Whether a seal, a checkpoint, the next segment or a sync of the reader needs a step, also while entries arrive.
+    /// Whether a seal, a checkpoint, the next segment or a background sync needs a step, also while entries arrive.
     pub fn has_background_work(&self) -> bool {
         self.is_syncing()
             || self.has_removed_files()
@@ -132,13 +133,15 @@ impl<D: Disk> LogStore<D> {
             let is_live = self.segments.live().iter().any(|live| live.segment.seq() == segment.seq());
             assert!(!is_live, "segment {} is still a part of the log", segment.seq());
 
+            // A file that may contain erased events is deleted, because recycling would keep their bytes. The purge stops tracking the
+            // file.
             let is_clean = self.purge.release(segment.header());
             let fits = segment.header().segment_bytes == self.files.options().segment_bytes();
             let recycle = (may_recycle && is_clean && fits).then_some(segment.seq());
             let path = segment.path().to_owned();
             drop(segment);
             self.spares.release(&self.files, &path, recycle).map_err(|error| self.files.fail(error))?;
-            // No sync for trimmed files: if one comes back after a crash, the checkpoints make it obsolete.
+            // A recycled file needs no sync: if its old name comes back after a crash, the checkpoints make it obsolete.
             needs_sync |= recycle.is_none();
         }
         if needs_sync {

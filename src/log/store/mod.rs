@@ -1,4 +1,4 @@
-//! Writes the log. The log writer's thread owns the only [`LogStore`], and only that writes its files.
+//! Writes the log. The log writer's thread owns the only [`LogStore`], and only this store writes the log's files.
 //!
 //! Call [`LogStore::open`] first and `close` last. After each other call, pass [`LogStore::catalog_changes`] to the
 //! readers.
@@ -65,16 +65,20 @@ pub struct Flushed {
 
 /// The writer of the log.
 pub struct LogStore<D: Disk> {
+    /// The staged entries, and how far the log is appended, written and flushed.
     ends: Ends,
     segments: Segments<D::File>,
+    /// The files for later segments, and the reserve of disk space.
     spares: Spares<D::File>,
+    /// Which recycled files can still contain erased events.
     purge: Purge,
     watermark: Watermark,
     syncs: Syncs,
     topic_counter: TopicCounter,
     checkpoints: Checkpoints<D::File>,
+    /// In a `memory` cluster: the log's end in `/dev/shm`. With it, the next start notices whether the page cache has lost entries.
     end_record: EndRecord<D::File>,
-    /// The last field, so that the lock is released last.
+    /// The directory, its lock and the hard state. Its `check` fails after a final error. As the last field, it releases the lock last.
     files: Files<D>,
 }
 
@@ -197,7 +201,8 @@ impl<D: Disk> LogStore<D> {
     }
 
     /// Stages an entry. If it does not fit into the segment, a new segment is started first. By then all earlier
-    /// entries are durable, and so are the new header and the old segment's seal (PITFALLS 56, 57).
+    /// entries are durable, and so is the new header (PITFALLS 56, 57). A `memory` cluster does these syncs in
+    /// the background. The old segment's seal follows later (`roll.rs`).
     ///
     /// # Errors
     /// The new segment could not be started. If the disk is full (`is_retryable`), the entry can be appended again
@@ -268,6 +273,7 @@ impl<D: Disk> LogStore<D> {
     /// Makes the hard state durable.
     pub fn write_hard_state(&mut self, state: &StoredHardState) -> Result<(), LogError> {
         self.files.check()?;
+        // A start ignores an end record with a lower number than the hard state's. So the record gets the new number first.
         let number = self.files.hard_state_number() + NUMBERS_PER_WRITE;
         self.end_record.write(self.files.disk(), self.ends.written().id, number);
         self.files.write_hard_state(state)

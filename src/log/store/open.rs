@@ -8,7 +8,7 @@
 //! 4. Correct seals that name a superseded segment.
 //! 5. Remove superseded and obsolete files and unfinished ones.
 //!
-//! Step 1 changes no byte, so a directory of an unknown version stays unchanged.
+//! Step 1 writes only bytes that the files already have, so a directory of an unknown version stays unchanged.
 //!
 //! A segment *supersedes* all earlier entries from its first index on. A *seal* is the number of the next segment in a watermark slot.
 //! *Obsolete* files precede the first segment that the checkpoint needs.
@@ -128,6 +128,7 @@ impl<D: Disk> LogStore<D> {
         let hard_state = data_dir.join(HARD_STATE_NAME);
         name_next_segment(&log_directory)?;
         let survey = log_directory.survey(depth, visitor);
+        // After a disk error, this can change the hard state, so that the next start assumes a power loss.
         let survey = survey.inspect_err(|error| note_possible_cache_loss(&disk, &hard_state, error))?;
         let group_dir = log_directory.group_dir;
         let directory = disk.open_dir(&group_dir)?;
@@ -174,8 +175,10 @@ impl<D: Disk> LogStore<D> {
             .map_err(|error| self.files.fail_sync(error))
     }
 
+    /// Steps 3 to 5. `obsolete` has the numbers of the segments that the newest checkpoint doesn't need. `is_cut`: a write was torn.
     fn repair(&mut self, obsolete: &[u64], is_cut: bool) -> Result<(), LogError> {
         let disk = self.files.disk();
+        // Segments that the older checkpoint needs stay as *leftovers*, in case the newer checkpoint gets damaged.
         let below = self.checkpoints.obsolete_below();
         for seq in obsolete.iter().filter(|seq| **seq < below) {
             disk.remove(&self.files.path(&segment_name(*seq)))?;
@@ -188,6 +191,7 @@ impl<D: Disk> LogStore<D> {
                 disk.remove(&unfinished)?;
             }
         }
+        // Takes over the last process's files for recycling and for the reserve, and deletes the unusable ones.
         self.spares.collect(&self.files)?;
         if is_cut || self.segments.live().is_empty() {
             // Each start of a node begins with generation 0.
@@ -195,7 +199,7 @@ impl<D: Disk> LogStore<D> {
         } else {
             self.write_watermark(false)?;
             self.sync_active()?;
-            // The older slot may have the flag `clean`.
+            // The older of the two watermark slots may still say that the log is closed. The next flush overwrites that slot.
             self.watermark.write_with_next_flush();
         }
         self.segments.correct_seals().map_err(|error| self.files.fail_sync(error))?;

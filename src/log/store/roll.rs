@@ -2,17 +2,18 @@
 //!
 //! Readers may have mapped the old file, so a truncation never overwrites entries. The header of the new segment supersedes them instead.
 //!
-//! A crash after any of these steps is safe:
+//! Each segment stores its watermark in two *slots*, so that a torn write leaves one intact. A crash after any of these steps is safe:
 //!
 //! 1. Sync the part of the old segment that is kept. Nothing has changed yet.
-//! 2. Write and sync the new file's header and slots under the name `spare`. Recovery deletes that file.
+//! 2. Write and sync the new file's header and slots under the name `spare`. The file is no part of the log yet.
 //! 3. Rename it and sync the directory. The new segment is now part of the log; its header says where the old one ends.
 //! 4. Seal the old segment with the new one's number, in both slots. Recovery repeats this if necessary. After a normal
 //!    roll this happens between later flushes.
 //! 5. Remove files that the new segment fully supersedes. Recovery repeats this too.
 //!
-//! In a `memory` cluster, entries don't wait for steps 1 to 3. They go to the new file once it has its header, and the reader
-//! syncs both files. A killed process must not lose these entries, so the next start renames `spare` to a segment.
+//! In a `memory` cluster, entries don't wait for steps 1 to 3. They go to the new file once it has its header, and the thread `sync` syncs
+//! both files. A killed process must not lose these entries. So recovery renames `spare` to a segment if its header has the next number and
+//! continues the log exactly at its end. Otherwise recovery deletes the file (`open.rs`).
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -28,8 +29,10 @@ use crate::log::spares::Spare;
 use crate::log::syncs::Unnamed;
 
 impl<D: Disk> LogStore<D> {
+    /// Writes the staged entries, and continues the log in a new segment.
     pub(super) fn roll(&mut self) -> Result<(), LogError> {
         self.write_staged()?;
+        // The previous roll must be complete: only one file can be called `spare`, and only the last full segment is sealed later.
         if self.syncs.has_unnamed() || !self.segments.is_sealed() {
             while self.seal_step()? {}
         }
@@ -42,12 +45,13 @@ impl<D: Disk> LogStore<D> {
         self.start_segment(self.ends.written(), self.generation())
     }
 
-    /// Continues the log in the spare file, without a sync. Returns `false` if there is none.
+    /// Continues the log in the spare file, without a sync. Returns `false` if no spare file is prepared.
     fn continue_in_spare(&mut self) -> Result<bool, LogError> {
         let Some(spare) = self.spares.peek() else { return Ok(false) };
         let at = self.ends.written();
         let header =
             self.segments.next_header(at, self.generation(), spare.is_recycled, self.files.options());
+        // The file is taken only after this write, so it stays the spare file if the disk is full.
         self.write_head(&spare.file, &header).map_err(|error| self.files.fail(error))?;
         let Spare { file, .. } = self.spares.take(&mut self.files)?;
         self.continue_in(at, header, file);
@@ -61,6 +65,7 @@ impl<D: Disk> LogStore<D> {
         let [.., old, active] = self.segments.live() else { unreachable!("a segment continues another one") };
         let old = Arc::clone(&old.segment);
         let new = Arc::clone(&active.segment);
+        // The first call syncs both files (steps 1 and 2). The second call renames the new file (step 3).
         if unnamed == Unnamed::Written {
             let at = Tail::before(new.header());
             self.sync_later(Some(at), move || old.file().sync_data().and_then(|()| new.file().sync_data()))?;
@@ -87,6 +92,7 @@ impl<D: Disk> LogStore<D> {
         assert!(generation > self.generation(), "the generation must grow");
         self.finish_syncs()?;
         self.ends.truncate_staged(first_removed);
+        // If only staged entries are removed, no file has them, and the active segment can continue.
         if first_removed <= self.ends.written().id.index {
             let cut =
                 self.segments.tail_before(first_removed).inspect_err(|error| self.files.poison(error))?;
@@ -94,6 +100,8 @@ impl<D: Disk> LogStore<D> {
             if !self.ends.is_flushed(cut.id.index) {
                 self.sync_active()?;
             }
+            // A `memory` cluster records the log's end in `/dev/shm`. With the old end there, a restart would take the truncation for a
+            // loss.
             self.end_record.write(self.files.disk(), cut.id, self.files.hard_state_number());
             self.start_segment(cut, generation)?;
         }
@@ -101,13 +109,14 @@ impl<D: Disk> LogStore<D> {
         Ok(())
     }
 
-    /// Starts a new segment after `at`, which is durable. Removes later ones.
+    /// Starts a new segment after `at`, which is durable. Segments that begin after `at` leave the log; their files are deleted later.
     pub(super) fn start_segment(&mut self, at: Tail, generation: u64) -> Result<(), LogError> {
         while self.seal_step()? {}
         let (header, file) = self.create_segment(at, generation)?;
         let is_cut = at.id.index < self.ends.written().id.index;
         let sealed = self.segments.supersede(at, &header, is_cut);
         if sealed.map_err(|error| self.files.fail_sync(error))? {
+            // A seal was synced. This count shows the batcher that the disk does not hang.
             self.files.progress().record_step();
         }
         self.continue_in(at, header, file);
@@ -115,7 +124,8 @@ impl<D: Disk> LogStore<D> {
         Ok(())
     }
 
-    /// Steps 2 and 3. Only taking a file can fail with a refusal.
+    /// Steps 2 and 3. If the system refuses to create the file, the call can be repeated. After any other error, the log accepts no more
+    /// writes.
     pub(super) fn create_segment(
         &mut self,
         at: Tail,
@@ -137,6 +147,7 @@ impl<D: Disk> LogStore<D> {
         file.write_at(&[IoSlice::new(&encode_head(header, &slot))], 0)
     }
 
+    /// Makes `file` the active segment, in memory only. Queues the new segment and the old segment's topic counts for the reader.
     pub(super) fn continue_in(&mut self, at: Tail, header: SegmentHeader, mut file: D::File) {
         let path = self.files.path(&segment_name(header.seq));
         file.set_path(&path);

@@ -1,4 +1,5 @@
-//! Flushes and other syncs. In a `memory` cluster, the reader takes them, so that entries don't wait ([`syncs`](crate::log::syncs)).
+//! Flushes and other syncs. In a `memory` cluster they run in the background, so that entries don't wait: the reader agent forwards each to
+//! the thread `sync` ([`syncs`](crate::log::syncs)).
 //!
 //! [`LogStore::sync_later`] hides that difference from the rest of the store. The flushed end of the log advances only when the result of
 //! a sync is known.
@@ -27,13 +28,13 @@ impl<D: Disk> LogStore<D> {
         self.syncs.is_sliced = true;
     }
 
-    /// From now on, the reader gets the syncs. For `memory` clusters.
+    /// For `memory` clusters: from now on, syncs run in the background. Also creates the record of the log's end in `/dev/shm`.
     pub fn leave_syncs_to_reader(&mut self) {
         self.files.set_memory();
         self.end_record.begin(self.files.disk(), self.ends.written().id, self.files.hard_state_number());
     }
 
-    /// Whether a sync of the reader is in progress. Most other calls that need the disk would wait for it.
+    /// Whether a background sync or the rename of a new segment is unfinished. Most other calls that need the disk would wait for it.
     pub const fn is_syncing(&self) -> bool {
         self.syncs.is_busy()
     }
@@ -48,7 +49,7 @@ impl<D: Disk> LogStore<D> {
         Ok(Flushed { generation: self.generation(), last: self.flushed_index() })
     }
 
-    /// As [`LogStore::flush`], but without waiting for the reader's sync.
+    /// As [`LogStore::flush`], but without waiting for the background sync that it starts.
     pub fn begin_flush(&mut self) -> Result<(), LogError> {
         self.finish_syncs()?;
         self.write_staged()?;
@@ -61,7 +62,8 @@ impl<D: Disk> LogStore<D> {
         Ok(())
     }
 
-    /// Writes the next watermark slot of the active segment, for all flushed entries.
+    /// Writes the next watermark slot of the active segment, for all flushed entries. `clean` records that the log is closed, so the next
+    /// start need not search for a torn write.
     pub(super) fn write_watermark(&mut self, clean: bool) -> Result<(), LogError> {
         let slot = self.watermark.next_slot(&self.segments.active().slot, self.ends.flushed());
         self.segments.write_slot(Slot { clean, ..slot }).map_err(|error| self.files.fail(error))?;
@@ -69,7 +71,7 @@ impl<D: Disk> LogStore<D> {
         Ok(())
     }
 
-    /// Lets the reader start the writeback of written data. Needed with durability `memory`, where batches are not flushed.
+    /// Starts the writeback of written data in the background. Needed with durability `memory`, where batches are not flushed.
     /// Otherwise the next sync would have to write a whole segment at once.
     ///
     /// # Errors
@@ -101,8 +103,8 @@ impl<D: Disk> LogStore<D> {
         self.sync_later(Some(self.ends.written()), move || segment.file().sync_data())
     }
 
-    /// Calls `sync`. If the reader does that, returns at once, and [`LogStore::continue_syncs`] takes the result.
-    /// `flushed` is the end of the entries that are durable afterwards.
+    /// Calls `sync`. In a `memory` cluster, only waits for earlier syncs: `sync` runs in the background, and [`LogStore::continue_syncs`]
+    /// takes the result. `flushed` is the end of the entries that are durable afterwards.
     pub(super) fn sync_later(
         &mut self,
         flushed: Option<Tail>,
@@ -116,13 +118,14 @@ impl<D: Disk> LogStore<D> {
         Ok(())
     }
 
+    /// Advances the flushed end of the log after a successful sync. A failed sync ends all writing.
     fn note_sync(&mut self, synced: Result<(), DiskError>, flushed: Option<Tail>) -> Result<(), LogError> {
         self.files.note_sync(synced)?;
         self.ends.note_flushed(flushed.unwrap_or(self.ends.flushed()));
         Ok(())
     }
 
-    /// Takes the result of the reader's sync if it has finished, and returns how long it took if it was a flush. Then a new
+    /// Takes the result of the background sync if it has finished, and returns how long it took if it was a flush. Then a new
     /// segment may get its name.
     ///
     /// # Errors

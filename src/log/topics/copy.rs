@@ -101,8 +101,10 @@ impl<D: Disk> TopicLists<D> {
         let copy = if part.end == end {
             Some(CopiedList { start, end, rows: part.counts.clone().encode() })
         } else {
+            // The answer says that the count is unfinished. Without progress it would never finish, so there is no list.
             (part.end != counted_before).then(|| CopiedList::unfinished(end))
         };
+        // One count for each node is enough. The oldest request is dropped.
         self.requested.truncate(NODES_MAX - 1);
         self.requested.insert(0, RequestedPart { end, part });
         Ok(copy)

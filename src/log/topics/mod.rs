@@ -167,6 +167,7 @@ pub struct TopicLists<D> {
     disk: D,
     dir: PathBuf,
     limits: ListLimits,
+    /// The names of the existing lists were read from the directory.
     is_loaded: bool,
     /// Where the segments begin.
     starts: Vec<Place>,
@@ -184,8 +185,9 @@ pub struct TopicLists<D> {
     counted: Vec<CountedPart>,
     /// The end of the next list to copy from another node.
     wanted: Option<Place>,
-    /// The latest request comes first.
+    /// The counts that other nodes have asked for (`copy.rs`). The latest request comes first.
     requested: Vec<RequestedPart>,
+    /// The segments or lists have changed, and no step has found since then that all work is done.
     has_work: bool,
 }
 
@@ -235,7 +237,7 @@ impl<D: Disk> TopicLists<D> {
         }
     }
 
-    /// Must be called after the segments have changed.
+    /// Decides again which lists fit the log. Call this after the segments have changed. Later steps delete the other lists.
     pub fn follow(&mut self, log: &LogReader<D::File>) {
         self.starts = log.segments().map(Place::before).collect();
         // The chain values of both ends prove that the counts are of this log.
@@ -271,6 +273,7 @@ impl<D: Disk> TopicLists<D> {
         let index_of = |start: Option<&Place>| start.map_or(LogIndex::ZERO, |start| start.index);
         let first_index = index_of(self.starts.first());
         let last_index = index_of(self.starts.last());
+        // The space that remains for lists of deleted segments. After the first list that doesn't fit, `None` drops all older lists.
         let mut space_bytes = Some(self.limits.deleted_bytes);
         // The newest list comes first, because each kept list confirms the list before it.
         for list in lists.into_iter().rev() {
@@ -303,6 +306,7 @@ impl<D: Disk> TopicLists<D> {
             Err(error) if error.kind() == DiskErrorKind::TooManyOpenFiles => {
                 return Err(ListError::Refused(error));
             }
+            // Any other error counts as damage: empty bytes fail the checks below.
             bytes => bytes.unwrap_or_default(),
         };
         let rows = bytes.strip_prefix(&list.encode()[..]).filter(|rows| crc32(rows) == list.rows_crc);
@@ -351,11 +355,12 @@ impl<D: Disk> TopicLists<D> {
         }
     }
 
-    /// A damaged list must be found while its segment exists.
+    /// Checks one of the lists that the start has found. A damaged list can be made again only while its segment exists.
     fn read_unread(&mut self) {
         let first_index = self.starts.first().map_or(LogIndex::ZERO, |start| start.index);
         self.unread.retain(|list| list.next_index > first_index);
         if let Some(list) = self.unread.pop().filter(|list| self.valid.contains(list)) {
+            // `read` itself logs damage, and schedules the list for deletion.
             let _ = self.read(&list, |_, _| {});
         }
     }
@@ -371,6 +376,7 @@ impl<D: Disk> TopicLists<D> {
         Some((at, lists.peek().map_or(segment_end, |list| list.first_index.min(segment_end))))
     }
 
+    /// Counts one more step of the entries from `start` to before `end`. Writes their list when it is complete or full.
     fn count(
         &mut self,
         log: &mut LogReader<D::File>,
@@ -391,6 +397,7 @@ impl<D: Disk> TopicLists<D> {
             return Ok(ListStep::Worked);
         }
         let written = self.write(start, part.end, &part.counts.encode());
+        // A list can end inside a segment. The empty draft begins there, so that `check_chain` keeps that list.
         self.draft = Some(CountedPart::new(if written.is_ok() { part.end } else { start }));
         Ok(written.map_or_else(ListStep::Failed, |()| ListStep::Wrote))
     }

@@ -61,7 +61,7 @@ enum Source {
     Sum(&'static [&'static str]),
     /// The values of a label, each with its counter.
     Counters(&'static str, &'static [Series]),
-    /// The sum for each ring.
+    /// How often each ring was full, summed over all peers.
     RingStalls,
     /// A signed counter of each peer.
     Peers(&'static str, f64),
@@ -505,7 +505,7 @@ impl Reading {
         found.map_or(&[], |(_, times)| times)
     }
 
-    /// A removed node keeps its counters until the next start.
+    /// The ids of the peers that are members now. A removed node keeps its counters until the next start, so it is filtered out.
     fn peers(&self) -> impl Iterator<Item = u16> {
         let is_member = |(key, value): &&(CounterKey, u64)| key.name == "peer_is_member" && *value > 0;
         self.counters.iter().filter(is_member).filter_map(|(key, _)| key.instance)
@@ -551,6 +551,7 @@ impl Reading {
                 let has_value =
                     |peer: &u16| is_for_all || self.value(standby_counters::IS_KNOWN, Some(*peer)) > 0;
                 self.peers().filter(has_value).try_for_each(|peer| {
+                    // A counter stores a negative value, such as a clock offset, in two's complement.
                     let value = self.value(name, Some(peer)) as i64 as f64 / per_unit;
                     let label = [("peer", peer.to_string())];
                     one(&mut out.encode_family(&label)?, value)
@@ -592,6 +593,7 @@ fn encode_times(out: &mut MetricEncoder<'_>, times: &[BucketCount]) -> fmt::Resu
     let bound_ns = |bucket: usize| BUCKET_NS_MIN << bucket;
     let mut buckets: Vec<(f64, u64)> =
         (0..BUCKETS).map(|bucket| (bound_ns(bucket) as f64 / 1e9, 0)).collect();
+    // This is the bucket `+Inf`, for all longer times.
     buckets.push((f64::MAX, 0));
     for BucketCount { ns, count } in times {
         let bucket = (0..BUCKETS).find(|bucket| *ns <= bound_ns(*bucket)).unwrap_or(BUCKETS);
