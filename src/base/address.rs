@@ -97,12 +97,14 @@ impl FromStr for Address {
             return Err(AddressError::Quotes);
         }
         let (host, port) = text.rsplit_once(':').ok_or(AddressError::NoPort)?;
+        // A valid IPv6 address with a port was accepted above. If the brackets are there, assume that the port is wrong.
         if host.contains(':') {
             return Err(if host.starts_with('[') { AddressError::Port } else { AddressError::Brackets });
         }
         let is_name = |host: &str| {
             // Systems read a name that ends in a number as an incomplete IP address.
             let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
+            // DNS allows names of up to 253 characters.
             (1..=253).contains(&host.len())
                 && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
                 && last.bytes().any(|byte| !byte.is_ascii_digit())

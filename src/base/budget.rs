@@ -13,7 +13,9 @@ pub struct Budget(Arc<Shared>);
 
 struct Shared {
     bytes_max: usize,
+    /// The sum of all shares.
     used: Mutex<usize>,
+    /// Wakes the waiting thread when a share is dropped. Only the holder of `turn` waits here.
     has_fallen: Condvar,
     /// The holder of this lock is served next, so that small requests don't keep a large one waiting for ever.
     turn: Mutex<()>,
@@ -36,7 +38,8 @@ impl Budget {
         Share { budget: Arc::clone(&self.0), bytes: 0 }
     }
 
-    /// More than the whole budget is granted when nothing else is used. `None`: the timeout has expired.
+    /// Waits until `bytes` are free, and takes them. A request above the whole budget is granted when nothing else is used. `None`: the
+    /// timeout has expired.
     pub fn wait_for(&self, bytes: usize, timeout: Duration) -> Option<Share> {
         let deadline = Instant::now() + timeout;
         let budget = &self.0;

@@ -13,6 +13,7 @@ const BYTES_MAX: u64 = 4 << 20;
 pub fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
     let metadata = fs::metadata(path)?;
     let kind = metadata.file_type();
+    // For a directory, `fs::read` returns the system's own error.
     if !kind.is_file() && !kind.is_dir() {
         let problem = "it is a pipe or a device, which can't be read again later; use a regular file";
         return Err(io::Error::other(problem));

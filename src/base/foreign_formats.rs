@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-/// What some programs write before UTF-8 text.
+/// Some programs write these bytes before UTF-8 text.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A format that must be converted first.
@@ -25,7 +25,7 @@ pub(super) const fn format(name: &'static str, converter: &'static str) -> Forei
     ForeignFormat { name, converter }
 }
 
-/// The first bytes of some formats. Longer ones come first.
+/// The first bytes of some formats. UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
 const SIGNATURES: [(&[u8], ForeignFormat); 7] = [
     (b"\xff\xfe\0\0", format("UTF-32", "iconv -f UTF-32 -t UTF-8")),
     (b"\0\0\xfe\xff", format("UTF-32", "iconv -f UTF-32 -t UTF-8")),
@@ -76,6 +76,7 @@ pub fn detect_format_without_objects(start: &[u8]) -> Option<ForeignFormat> {
             Some(format("a JSON array", "jq -c '.[]'"))
         }
         _ if first == b"{" => Some(format("JSON with several lines for each object", "jq -c .")),
+        // In these two cases the file looks like JSON lines with a bad line, so no conversion would help.
         [b'{' | b'[', ..] => None,
         _ if lines.any(|line| line.starts_with(b"{")) => None,
         _ if has_key_before_object(first) => Some(KEYED_LINES),

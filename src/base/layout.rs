@@ -23,6 +23,7 @@ pub enum LayoutError {
     Damaged,
     /// Intact, but written by a newer build.
     UnknownVersion(u32),
+    /// A reserved byte is not zero.
     Reserved,
     OutOfRange(&'static str),
 }
@@ -36,6 +37,7 @@ impl From<ShortInput> for LayoutError {
 /// The description of a layout, for its table.
 pub struct Layout {
     pub name: &'static str,
+    /// Empty: the layout has neither a magic nor a checksum.
     pub magic: &'static [u8],
     pub version: Option<u32>,
     pub fields: &'static [Field],
@@ -45,8 +47,10 @@ pub struct Field {
     pub name: &'static str,
     pub bytes: usize,
     pub comment: &'static str,
+    /// The inclusive limits `from` and `to` of the value.
     pub least: Option<u64>,
     pub most: Option<u64>,
+    /// The number of zeros after the field.
     pub reserved_bytes: usize,
 }
 
@@ -110,6 +114,7 @@ impl Layout {
         self.magic.len() + if self.version.is_some() { 4 } else { 0 }
     }
 
+    /// The encoded size. A layout with a magic ends with a checksum of 4 bytes.
     pub const fn bytes(&self) -> usize {
         let mut bytes = self.start() + if self.magic.is_empty() { 0 } else { 4 };
         let mut at = 0;
@@ -120,7 +125,7 @@ impl Layout {
         bytes
     }
 
-    /// Adds magic, version and checksum to the fields.
+    /// Writes magic, version and checksum around the encoded fields. Does nothing for a layout without a magic.
     #[inline]
     pub fn seal(&self, bytes: &mut [u8]) {
         let Some((covered, crc)) = bytes.split_last_chunk_mut().filter(|_| !self.magic.is_empty()) else {
@@ -207,7 +212,7 @@ macro_rules! layout {
                 bytes
             }
 
-            /// Accepts any input.
+            /// Decodes and checks the next bytes. Invalid input gives an error, and never a panic.
             pub fn parse(
                 reader: &mut $crate::base::bytes::ByteReader<'_>,
             ) -> Result<Self, $crate::base::layout::LayoutError> {

@@ -34,9 +34,9 @@ pub struct Invitation {
     pub client_port: u16,
     /// The random part of the name of a Unix socket.
     pub name: u128,
-    /// The client sends this to that socket.
+    /// The client sends this secret to the Unix socket.
     pub client_secret: u128,
-    /// The node answers with this.
+    /// The node answers with this secret on the Unix socket.
     pub node_secret: u128,
 }
 

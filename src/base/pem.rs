@@ -5,7 +5,7 @@
 
 use super::foreign_formats::{BYTE_ORDER_MARK, ForeignFormat, detect_foreign_format, format};
 
-/// What begins a section.
+/// Each section of a PEM file begins with these bytes.
 const BEGIN: &[u8] = b"-----BEGIN ";
 /// Parts of files that look like PEM.
 const LABELS: [(&[u8], ForeignFormat); 4] = [

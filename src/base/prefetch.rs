@@ -14,7 +14,7 @@ pub fn prefetch<T: ?Sized>(value: &T) {
     prefetch_bytes(std::ptr::from_ref(value).cast(), size_of_val(value));
 }
 
-/// The same, with the two reference counts that precede the value. A change of the value checks them first.
+/// Like [`prefetch`], but also loads the two reference counts before the value, because a change of the value checks them first.
 #[inline]
 pub fn prefetch_shared<T: ?Sized>(shared: &Arc<T>) {
     let counts_bytes = 2 * size_of::<usize>();
@@ -43,5 +43,6 @@ fn prefetch_line(address: *const u8) {
     unsafe {
         std::arch::asm!("prfm pldl1keep, [{0}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }
+    // On other processors, the argument would be unused.
     let _ = address;
 }

@@ -60,7 +60,7 @@ pub enum ClientRefusal {
     /// The node knows no client, and one has tried to connect.
     #[error("its clients file names nobody")]
     NoClients = 2,
-    /// It refuses nobody yet. But clients that connect to a new leader need some time.
+    /// The node refuses nobody yet. The warning comes early, because clients need some time to connect to a new leader.
     #[error("its certificate expires within a minute")]
     ExpiresSoon = 3,
 }
@@ -96,7 +96,7 @@ impl Certificate {
         self.names.iter().any(|name| name == ANY_NODE)
     }
 
-    /// Whether it belongs to this node.
+    /// Whether the certificate belongs to `node`.
     #[must_use]
     pub fn is_of(&self, node: NodeId) -> bool {
         self.names.contains(&node_name(node))
@@ -151,7 +151,7 @@ pub enum TlsError {
 }
 
 impl TlsError {
-    /// The reason in an error of a stream.
+    /// Extracts the TLS error from the I/O error of a stream. `None`: the error has another cause.
     #[must_use]
     pub fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()

@@ -48,10 +48,12 @@ pub struct BatchAccumulator {
     pub(super) buffer: Vec<u8>,
     /// The encoded producers.
     section: Vec<u8>,
+    /// The producers of the batch, indexed by slot.
     pub(super) slots: Vec<SlotKey>,
     /// The slot of the last event. The next event often has the same producer.
     last_slot: usize,
     event_count: usize,
+    /// When the first event was added. The batch's deadline counts from this time.
     first_push_ns: u64,
     /// Capacity for the next buffer: the largest recent entry, decreasing slowly.
     capacity_hint: usize,
@@ -108,7 +110,7 @@ impl BatchAccumulator {
             && self.entry_bytes() + encoded_len + producer <= self.limits.bytes_max
     }
 
-    /// Like [`fits`](Self::fits), for any producer.
+    /// Like [`fits`](Self::fits), but looks up whether the batch already has the producer.
     pub fn fits_from(&self, producer: &ProducerRef<'_>, encoded_len: usize) -> bool {
         let known = self.has_producer(producer.id, producer.epoch);
         self.fits(encoded_len, if known { None } else { Some(producer.name.len()) })
@@ -175,7 +177,8 @@ impl BatchAccumulator {
         Ok(())
     }
 
-    /// Adds more events of the same producer, as many as fit. `parse_event` must have accepted them. Returns their bytes.
+    /// Adds as many events as fit, for the producer of the last push. `parse_event` must have accepted them. Returns the number of bytes
+    /// that it has taken.
     pub fn push_more(&mut self, encoded_events: &[u8]) -> usize {
         let space = self.limits.bytes_max.saturating_sub(self.entry_bytes());
         let mut count = self.event_count;
@@ -191,6 +194,7 @@ impl BatchAccumulator {
         bytes
     }
 
+    /// Appends events without checking the limits. `slot` is `None` if the batch doesn't have the producer yet.
     fn append_from(&mut self, now_ns: u64, producer: &ProducerRef<'_>, slot: Option<usize>, events: &[u8]) {
         if self.is_empty() {
             self.start_entry(now_ns, events.len());
@@ -212,8 +216,7 @@ impl BatchAccumulator {
         }
     }
 
-    /// Whether to seal the batch now: it is full, nothing is in flight, or the first event has waited for
-    /// `delay_max_ns`.
+    /// Whether to seal the batch now: it is full, no earlier entry is `in_flight`, or the first event has waited for `delay_max_ns`.
     pub fn is_due(&self, now_ns: u64, in_flight: bool) -> bool {
         match self.deadline_ns() {
             None => false,

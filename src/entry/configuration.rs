@@ -98,6 +98,7 @@ pub struct Configuration {
     pub durability: Durability,
     /// A producer that is idle for longer than this (in log time) expires. At most `COUNTER_MAX`.
     pub producers_window_ns: u64,
+    /// The maximum number of active producers.
     pub producers_max: u32,
     /// Most producers that the cluster remembers, active or expired. Zero: it forgets a producer that expires.
     pub producers_names_max: u32,
@@ -183,7 +184,7 @@ impl Configuration {
         self.members().find(|member| member.node_id == node)
     }
 
-    /// Whether the cluster has had a leader: the first one names the incarnations (decision 0006).
+    /// Whether the cluster has had a leader. The first leader writes the members' incarnations into the configuration (decision 0006).
     pub fn has_started(&self) -> bool {
         self.members().any(|member| member.incarnation != Incarnation(0))
     }
@@ -341,6 +342,7 @@ impl Configuration {
     }
 }
 
+/// Appends an address as text, after its length. An unknown address has the length zero.
 fn put_address(out: &mut Vec<u8>, address: Option<&Address>) {
     let text = address.map(ToString::to_string).unwrap_or_default();
     out.put_u16(text.len() as u16);
@@ -355,6 +357,6 @@ fn read_address(reader: &mut ByteReader<'_>) -> Result<Option<Address>, EntryErr
         return Ok(None);
     }
     let address: Address = text.parse().map_err(|_| INVALID)?;
-    // An address has one encoding.
+    // Refuse other spellings of the address, so that equal configurations have equal bytes.
     if address.to_string() == text { Ok(Some(address)) } else { Err(INVALID) }
 }

@@ -85,7 +85,7 @@ pub struct EventParts<'a> {
 }
 
 impl<'a> EventView<'a> {
-    /// The same event with these attributes.
+    /// The fields of this event with other attributes, for encoding a copy.
     pub const fn to_parts(self, attributes: &'a [(&'a str, &'a [u8])]) -> EventParts<'a> {
         let Self { sequence, timestamp_unix_ns, priority, topic, body, .. } = self;
         EventParts { sequence, timestamp_unix_ns, priority, topic, attributes, body }
@@ -245,7 +245,7 @@ impl RawEvent {
         Some(TopicAndId { topic: self.topic(bytes), id })
     }
 
-    /// `bytes` are as for [`id`](Self::id).
+    /// The topic. `bytes` begin with this event, which [`check_event`] has accepted.
     #[inline]
     pub(super) fn topic<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
         &bytes[EVENT_FIXED_BYTES..][..self.topic_bytes.into()]

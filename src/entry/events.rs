@@ -63,6 +63,7 @@ pub struct ProducerRef<'a> {
 #[derive(Clone, Copy)]
 pub struct ProducersView<'a> {
     section: &'a [u8],
+    /// For each slot, the byte in `section` at which its producer begins.
     positions: [u16; BATCH_EVENTS_MAX],
     count: usize,
 }
@@ -106,12 +107,13 @@ impl<'a> ProducersView<'a> {
         Ok(view)
     }
 
-    /// For a section that [`ProducersView::parse`] has accepted.
+    /// Creates a view without checks. [`ProducersView::parse`] must have accepted the section.
     fn assume_checked(section: &'a [u8], count: usize) -> Self {
         let mut view = Self { section, positions: [0; BATCH_EVENTS_MAX], count };
         let mut at = 0;
         for position in &mut view.positions[..count] {
             *position = at as u16;
+            // The length of the name follows the id and the epoch.
             let name_bytes = section.get(at + PRODUCER_KEY_BYTES).copied().unwrap_or_default();
             at += producer_bytes(usize::from(name_bytes));
         }
@@ -155,8 +157,10 @@ impl std::fmt::Debug for ProducersView<'_> {
 /// applied would be slow, because they have left the processor's cache. The default means that nothing is known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Summary {
+    /// The first sequence, if all events have one producer and consecutive sequences.
     single_run: Option<Sequence>,
     has_no_ids: bool,
+    /// No event is a put or a delete of the key-value store.
     has_no_rows: bool,
     has_one_topic: bool,
 }
@@ -180,7 +184,7 @@ pub struct EventsView<'a> {
 }
 
 impl<'a> EventsView<'a> {
-    /// For a body that [`EventsView::parse`] has accepted.
+    /// Creates a view without checks. [`EventsView::parse`] must have accepted the body.
     pub(super) fn assume_checked(
         base_offset: Offset,
         event_count: u32,

@@ -15,8 +15,8 @@
 //! **Checksums.** One CRC32 covers the header, another one the body and its padding. Padding must be zero. The
 //! trailer repeats values that follow from the header. So every changed byte is detected.
 //!
-//! **Decoders** accept any input: they return a value or an [`EntryError`] and never panic. Only the decoder of a
-//! configuration allocates, for the name and at most seven members.
+//! **Decoders** accept any input: they return a value or an [`EntryError`] and never panic. Of the decoders of entries, only that of a
+//! configuration allocates.
 
 mod advance;
 mod archive;

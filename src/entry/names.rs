@@ -116,6 +116,7 @@ pub(super) fn checked_text(bytes: &[u8]) -> &str {
 pub(super) fn is_same_name(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len()
         && match one.len() {
+            // The first and the last chunk can overlap. Together they cover the whole name.
             4..=8 => {
                 one.first_chunk::<4>() == other.first_chunk() && one.last_chunk::<4>() == other.last_chunk()
             }

@@ -14,6 +14,7 @@ use crate::base::ids::{COUNTER_MAX, Offset, ProducerId};
 use crate::base::layout::layout;
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 
+// The values of `OpenProducerHeader::kind`. A named publisher has zero.
 const ANONYMOUS: u8 = 1;
 const CONSUMER: u8 = 2;
 const SERVICE: u8 = 3;
@@ -51,7 +52,7 @@ pub struct OpenProducer<'a> {
 }
 
 impl<'a> From<&'a str> for OpenProducer<'a> {
-    /// A name that will be used again.
+    /// Opens a publisher that is not anonymous.
     fn from(name: &'a str) -> Self {
         Self { name, is_anonymous: false, consumer: None, filter: "", passing: Passing::NONE, service: None }
     }
@@ -69,6 +70,7 @@ impl<'a> OpenProducer<'a> {
         let name = decode_name(reader.take(usize::from(name_bytes))?)?;
         let consumer = match kind {
             CONSUMER | PASSING_CONSUMER => Some(Offset(reader.u64()?)),
+            // This kind stores no position: the consumer continues where it was.
             FILTERED_CONSUMER => Some(Offset::ZERO),
             _ => None,
         };
@@ -104,6 +106,7 @@ pub fn read_filter<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, EntryErro
 }
 
 pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
+    // The length of a filter has 2 bytes, and a position has 8.
     let rest = match (open.consumer, open.service) {
         (Some(_), _) if !open.filter.is_empty() => 2 + open.filter.len(),
         (Some(_), _) if !open.passing.is_none() => 8 + Passing::BYTES,

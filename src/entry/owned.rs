@@ -23,6 +23,7 @@ pub struct Entry {
 struct Inner {
     header: EntryHeader,
     bytes: Vec<u8>,
+    /// Facts about the events, computed once so that later users need not read each event.
     summary: Summary,
 }
 
@@ -63,6 +64,7 @@ impl Entry {
     pub(super) fn assume_checked(header: EntryHeader, bytes: Vec<u8>) -> Self {
         assert!(bytes.len() == header.total_bytes as usize, "the header must have the entry's size");
         let events = EntryView::assume_checked(header, &bytes, Summary::default()).events();
+        // The contents are valid, so an error only means that this kind of entry has no events.
         let summary = events.map(|events| events.summarize()).unwrap_or_default();
         Self { inner: Arc::new(Inner { header, bytes, summary }) }
     }

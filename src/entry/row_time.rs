@@ -106,7 +106,7 @@ impl RowChange<'_> {
 }
 
 impl EventView<'_> {
-    /// Whether it sets, cancels or ends a timer. Consumers and services get only the delayed event.
+    /// Whether this event sets, cancels or ends a timer. Consumers and services don't get such events, only the delayed event.
     pub fn is_timer_row(&self) -> bool {
         self.topic.starts_with(LATER_PREFIX) && self.row().is_some()
     }
@@ -125,8 +125,10 @@ pub fn delayed_attributes(of_row: AttributesView<'_>) -> Vec<(&str, &[u8])> {
     // The first key, `tercet.row` and due time belong to the row. Later attributes with these names belong to the delayed event.
     let mut own = [Some(KEY_ATTRIBUTE), Some(ROW_ATTRIBUTE), Some(AFTER_ATTRIBUTE)];
     let is_kept = |(name, _): &(&str, &[u8])| {
+        // A row has one due time, so both names of a time count as the same attribute.
         let name = if *name == AT_ATTRIBUTE { AFTER_ATTRIBUTE } else { name };
         let is_own = own.iter_mut().any(|first| first.take_if(|first| *first == name).is_some());
+        // An id or a consumer's position belongs to the event that set the timer.
         !is_own && !matches!(name, ID_ATTRIBUTE | POSITION_ATTRIBUTE)
     };
     of_row.iter().filter(is_kept).collect()
@@ -142,6 +144,7 @@ pub fn encode_delayed(
     let topic = target_topic(table)?;
     let attributes = &delayed_attributes(of_row);
     let mut out = Vec::new();
+    // The sequence is a placeholder until the timer fires.
     let parts =
         EventParts { sequence: Sequence(1), timestamp_unix_ns, priority, topic, attributes, body: &[] };
     encode_event(&mut out, &parts).expect("it is a part of a valid event");

@@ -57,7 +57,7 @@ impl TopicRow {
     }
 }
 
-/// The place between two entries. Because of the chain value, only one log has it.
+/// The place between two entries. The chain value distinguishes it from the same index in a log with another history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
     /// The entry after it.
@@ -73,6 +73,7 @@ pub struct Place {
 pub struct CopiedList {
     pub start: Place,
     pub end: Place,
+    /// Encoded rows, for [`TopicRow::parse_all`].
     pub rows: Vec<u8>,
 }
 
@@ -93,6 +94,7 @@ impl CopiedList {
 #[derive(Clone, Default, Debug)]
 pub struct TopicCounts {
     rows: HashMap<Box<str>, TopicRow>,
+    /// The size that [`Self::encode`] would return.
     encoded_bytes: usize,
 }
 
@@ -126,7 +128,7 @@ impl TopicCounts {
         self.add_row(topic, row);
     }
 
-    /// Counts the events of an entry for which `is_wanted` holds.
+    /// Counts the events of an entry for which `is_wanted` holds. An entry that is no valid batch adds nothing.
     pub fn add_entry(&mut self, entry: &EntryView<'_>, is_wanted: impl Fn(Offset, &str) -> bool) {
         let Ok(events) = entry.events() else { return };
         let last_written_unix_ns = entry.header().timestamp_unix_ns;

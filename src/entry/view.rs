@@ -21,8 +21,9 @@ use crate::base::ids::ProducerId;
 pub struct EntryView<'a> {
     header: EntryHeader,
     bytes: &'a [u8],
-    /// [`EntryView::check_contents`] has accepted it.
+    /// The contents are known to be valid, so [`EntryView::events`] skips its checks.
     pub(super) is_checked: bool,
+    /// Known facts about the events. Only the view of an owned `Entry` has any.
     summary: Summary,
 }
 
@@ -150,7 +151,7 @@ impl<'a> EntryView<'a> {
         }
     }
 
-    /// The same entry, after [`EntryView::check_contents`]. Its contents are not checked again.
+    /// Runs [`EntryView::check_contents`], and returns a view whose events are not checked again.
     pub fn checked(self) -> Result<Self, EntryError> {
         self.check_contents().map(|()| Self { is_checked: true, ..self })
     }

@@ -29,13 +29,13 @@ pub struct ArchiveReport {
     pub rules_index: LogIndex,
     /// No file has an event that the rules of this index, or earlier ones, have removed.
     pub clean_index: LogIndex,
-    /// The start of its log.
+    /// The start of the node's log.
     pub log_start: Offset,
-    /// The first event in the files of its log.
+    /// The first event in the node's log files.
     pub first_stored: Offset,
     pub files: u64,
     pub bytes: u64,
-    /// The events that the rules keep, and that it has not archived. If there are rules, the last gap has no end.
+    /// The events that the rules keep, and that the node has not archived. If there are rules, the last gap has no end.
     pub gaps: Vec<Span>,
 }
 
@@ -61,7 +61,7 @@ impl ArchiveReport {
         self.gaps.get(GAPS_MAX - 1).map_or(crate::entry::NEVER, |joined| joined.first)
     }
 
-    /// The number of offsets before the start of its log that it lacks.
+    /// The number of offsets before the log's start that the archive lacks.
     pub fn count_missing(&self) -> u64 {
         let deleted = Span::new(Offset(1), self.log_start);
         self.gaps.iter().map(|gap| gap.clip(deleted).count()).sum()
@@ -91,7 +91,7 @@ pub struct Piece {
     pub first_time_ns: u64,
     /// No event of that file has a later log time.
     pub last_time_ns: u64,
-    /// As in the message `events`.
+    /// The events, as encoded `EventRun`s (`client/subscribe.rs`).
     pub runs: Vec<u8>,
 }
 
@@ -117,6 +117,7 @@ pub enum ArchiveQuestion<'a> {
         filter: &'a str,
         span: Span,
     },
+    /// The archived events at the start of a span.
     Events {
         request: PieceRequest,
     },
@@ -202,13 +203,14 @@ pub struct TopicPermissions {
 
 wire_struct!(TopicPermissions { may_read, may_publish });
 
+/// The answer to the [`ArchiveQuestion`] with the same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ArchiveAnswer {
     State {
         log_start: Offset,
         /// `log.retention_bytes` of the cluster. The largest number stands for no limit.
         retention_bytes: u64,
-        /// The same for `log.retention_age`.
+        /// `log.retention_age` of the cluster. The largest number stands for no limit.
         retention_age_ns: u64,
         members: Vec<MemberArchive>,
         /// The encoded rules, without those that the client may not read.
@@ -223,6 +225,7 @@ pub enum ArchiveAnswer {
     Topics {
         /// Repeat the request from this offset on.
         next_offset: Offset,
+        /// The counts of the topics, as `ArchivedTopics` encodes them.
         rows: Vec<u8>,
     },
     Events {

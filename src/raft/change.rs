@@ -149,6 +149,7 @@ impl Raft {
         if transfer.is_some_and(|transfer| !membership.is_voter(transfer.target)) {
             *transfer = None;
         }
+        // A leader that was the only member or voter has not started these timers yet.
         self.timers.set(TimerKind::Heartbeat);
         self.timers.set(TimerKind::CheckQuorum);
     }
@@ -186,7 +187,8 @@ impl Raft {
         self.memberships.index()
     }
 
-    /// This node has contacted all voters that the log does not name; see [`Membership::waiting_for_voters`].
+    /// Reports that this node has contacted all voters whose incarnations the log lacks. From now on it may campaign; see
+    /// [`Membership::waiting_for_voters`].
     pub fn voters_contacted(&mut self) {
         self.memberships.values_mut().for_each(Membership::set_contacted);
     }

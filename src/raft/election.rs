@@ -27,7 +27,7 @@ impl Raft {
         if self.leading.is_some() || !self.is_voter() {
             return;
         }
-        // The election timer is never shorter than the minimum election timeout.
+        // This timer is never shorter than the minimum election timeout, so the node may grant pre-votes from now on.
         self.is_leader_suspected = true;
         self.leader = None;
         self.become_passive();
@@ -38,17 +38,21 @@ impl Raft {
         if let Some(tail) = self.unconfirmed_tail() {
             self.send_tail_queries(tail);
         } else if self.memberships.newest().quorum() == 1 {
+            // The only voter has nobody to ask for a pre-vote.
             self.campaign();
         } else {
+            // Wait for zero rounds: the random part of the election timer has already separated the nodes.
             self.start_pre_vote_campaign(0);
         }
     }
 
+    /// The leader was silent for the minimum election timeout, so this node grants pre-votes from now on.
     pub(super) fn leader_quiet_fired(&mut self) {
         if self.leading.is_some() {
             return;
         }
         self.is_leader_suspected = true;
+        // A voter forgets its leader in `election_fired`, which does nothing on a learner.
         if self.role == Role::Learner {
             self.leader = None;
         }
@@ -61,6 +65,7 @@ impl Raft {
         );
     }
 
+    /// Enters the next term as a candidate, votes for this node, and asks the other voters for their votes.
     pub(super) fn campaign(&mut self) {
         self.assert_no_unconfirmed_tail();
         assert!(
@@ -82,10 +87,12 @@ impl Raft {
         // `EntryId` compares (term, index) in that order (PITFALLS 6).
         last >= self.last_id()
             && self.unconfirmed_tail().is_none_or(|tail| last >= tail)
-            // A log that reaches beyond the configuration entry here names the voters.
+            // A node that doesn't know the voters' incarnations votes only for a log that names them. Each log that reaches beyond this
+            // node's configuration entry does.
             && (self.knows_all_voters() || last.index > self.memberships.index())
     }
 
+    /// Answers whether this node would vote for `from` in `term`. A node that still hears from a leader refuses.
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         // The sender need not be a voter here: it counts by its own membership, which may be newer (PITFALLS 33).
         if self.is_own_incarnation_replaced() {
@@ -98,14 +105,17 @@ impl Raft {
             && self.could_vote_for(last)
             && !self.has_priority_over(from, last);
         if granted {
+            // At the first grant to `from`, this node becomes a follower and delays its own campaign.
             self.defer_to(from);
         } else if term > own && is_leader_suspected && last < self.last_id() {
+            // The sender's log is too old for this node's vote, so this node asks for pre-votes without further delay.
             self.skip_pre_vote_wait();
         } else if term > own && self.leading.is_none() && !is_leader_suspected && self.could_vote_for(last) {
             // The only reason to refuse is that the leader seems alive. If it turns out to be down, `suspect_leader` answers this
             // request again.
             self.refused_pre_vote = Some(PreVoteRequest { from, term, last });
         }
+        // A refusal carries this node's term, so that a sender with an older term can catch up.
         let term = if granted { term } else { own };
         self.send(from, Message::PreVoteReply { term, granted, last: self.last_id() });
     }
@@ -114,6 +124,7 @@ impl Raft {
         if !granted {
             // A node that restarted with a lower term adopts the higher one here, and asks again (PITFALLS 9).
             if term > self.term() {
+                // `adopt_term` ends the pre-vote campaign, so save the campaign first.
                 let campaign = self.pre_vote_campaign;
                 self.adopt_term(term);
                 self.resume_pre_vote_campaign(campaign);
@@ -122,6 +133,7 @@ impl Raft {
         }
         if self.role == Role::PreCandidate && term == self.term().next() {
             self.note_vote(from);
+            // The tally lacks this node's own pre-vote.
             if self.tally.granted.len() + 1 >= self.memberships.newest().quorum() {
                 self.campaign();
             }
@@ -129,6 +141,7 @@ impl Raft {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
+        // The vote of this node id belongs to another data directory (rule 13).
         if self.is_own_incarnation_replaced() {
             return;
         }
@@ -136,6 +149,7 @@ impl Raft {
             self.adopt_term(term);
         }
         let hard = *self.hard.get();
+        // A repeated request gets the same vote again. Nobody else gets a vote in a term that already has a leader.
         let is_vote_free =
             hard.voted_for == Some(from) || (hard.voted_for.is_none() && self.leader.is_none());
         let granted =

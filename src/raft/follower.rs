@@ -28,7 +28,7 @@ use super::timer::TimerKind;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 
 impl Raft {
-    /// Handles the term of a message from leader `from`. Returns false if that term is over, and notifies the sender.
+    /// Makes this node follow `from`, and restarts its timers. If `term` is over, this only notifies the sender, and returns false.
     /// The sender need not be a voter here, because this node's membership may be older.
     fn accept_leader(&mut self, from: NodeId, term: Term) -> bool {
         if term < self.term() {
@@ -97,6 +97,7 @@ impl Raft {
         if id.index > self.commit && !self.log.contains(id) {
             self.log = TermRuns::after(id);
             self.replace_memberships(memberships);
+            // Nothing of the new log is on the disk yet. With a new generation, late reports about the old log are ignored.
             self.stable = LogIndex::ZERO;
             self.generation += 1;
             self.log_ops.push(LogOp::Install { id, generation: self.generation });
@@ -127,6 +128,7 @@ impl Raft {
         places.zip(entries).find(differs).map(|(index, _)| index)
     }
 
+    /// Replies that this log lacks `prev`. The hint is the last entry that can still match, so that the leader skips whole terms.
     fn reject(&mut self, from: NodeId, prev: EntryId) {
         assert!(
             prev.index > self.commit,
@@ -138,7 +140,8 @@ impl Raft {
         self.send(from, Message::AppendReply { term: self.term(), outcome });
     }
 
-    /// Appends the missing entries after `prev`. Returns the last index that now agrees with the leader's log.
+    /// Appends the missing entries after `prev`, and first truncates conflicting entries. Returns the last index that now agrees with the
+    /// leader's log.
     fn store(&mut self, prev: EntryId, entries: &[Term]) -> LogIndex {
         let end = prev.index.plus(entries.len() as u64);
         let last = self.log.last_index();
@@ -190,7 +193,8 @@ impl Raft {
         self.log_ops.push(LogOp::TruncateFrom { first_removed, generation: self.generation });
     }
 
-    /// Acknowledges stable entries to the leader, if there are new ones or if it `asked`.
+    /// Acknowledges newly stable entries to the leader. With `asked`, it replies even without progress. Stable entries can also clear the
+    /// unconfirmed tail in the hard state.
     pub(super) fn acknowledge(&mut self, asked: bool) {
         let Some(leader) = self.leader.filter(|_| self.leading.is_none()) else { return };
         let matched = self.matched;

@@ -45,8 +45,11 @@ pub const fn is_unknown_tail(tail: EntryId) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HardStateCell {
     state: HardState,
+    /// Increases with each change of `state`.
     version: u64,
+    /// The newest version that the caller has taken for writing.
     reported: u64,
+    /// The newest version that is durable.
     flushed: u64,
 }
 
@@ -108,6 +111,7 @@ impl HardStateCell {
         self.reported < self.version
     }
 
+    /// Returns the state that the caller must write, once for each version.
     pub(super) fn take_new(&mut self) -> Option<HardStateWrite> {
         if self.reported == self.version {
             return None;
@@ -116,7 +120,7 @@ impl HardStateCell {
         Some(HardStateWrite { version: self.version, state: self.state })
     }
 
-    /// Notes a durable version, unless it was never reported. Returns the newest durable one.
+    /// Records that `version` is durable, unless the caller never got that version. Returns the newest durable version.
     pub(super) fn note_flushed(&mut self, version: u64) -> u64 {
         if version <= self.reported {
             self.flushed = self.flushed.max(version);

@@ -22,6 +22,7 @@ impl Raft {
     pub(super) fn become_leader(&mut self) {
         assert!(self.role == Role::Candidate, "election invariant: a {:?} must not become leader", self.role);
         assert!(self.hard.is_durable(), "hard state invariant: a leader's term and vote must be durable");
+        // The tally lacks this node's own vote.
         let votes = self.tally.granted.len() + 1;
         assert!(
             votes >= self.memberships.newest().quorum(),
@@ -65,18 +66,22 @@ impl Raft {
         }
     }
 
+    /// Queues a heartbeat with the next round number for each peer.
     pub(super) fn start_round(&mut self) {
         let term = self.term();
         let commit = self.commit;
         let Some(leading) = &mut self.leading else { return };
         leading.round += 1;
+        // Reads with round 0 wait for a round that starts after their request. This round will confirm them.
         for read in leading.reads.iter_mut().rev().take_while(|read| read.round == 0) {
             read.round = leading.round;
         }
         for peer in &mut leading.peers {
+            // Beyond `matched`, the peer may have entries of another leader, which it must not commit.
             let known = commit.min(peer.matched());
             peer.note_commit_sent(commit, known);
             let heartbeat = Message::Heartbeat { term, commit: known, round: leading.round };
+            // A leader's hard state is always durable, so the message need not be held back.
             self.out.push(peer.peer(), heartbeat);
         }
     }
@@ -92,6 +97,7 @@ impl Raft {
             peer.silent_checks = if contacted { 0 } else { peer.silent_checks.saturating_add(1) };
             present += usize::from(peer.is_recent() && self.memberships.newest().is_voter(peer.peer()));
         }
+        // A leader that is being removed doesn't count itself.
         let own = usize::from(self.is_voter());
         if present + own >= self.memberships.newest().quorum() {
             self.timers.set(TimerKind::CheckQuorum);
@@ -100,7 +106,7 @@ impl Raft {
         }
     }
 
-    /// Whether this node leads in the `term` of a reply. Adopts a higher one.
+    /// Whether this node leads in the `term` of a reply. If that term is higher, the node adopts it and steps down.
     fn leads_in(&mut self, term: Term) -> bool {
         if term > self.term() {
             self.adopt_term(term);
@@ -138,12 +144,14 @@ impl Raft {
         let Some(leading) = &mut self.leading else { return };
         let current = leading.round;
         let Some(peer) = leading.peer_mut(from) else { return };
+        // `note_round` also returns the peer to probing if it has restarted or lost entries.
         if peer.note_round(round, matched, current) {
             self.note_acknowledged(from, matched, stable);
             self.confirm_reads();
         }
     }
 
+    /// Updates the peer's progress. Newly stable entries can advance the commit index and a leadership transfer.
     fn note_acknowledged(&mut self, from: NodeId, matched: LogIndex, stable: LogIndex) {
         // No correct peer matches entries that this leader lacks.
         if matched > self.log.last_index() {
@@ -179,6 +187,7 @@ impl Raft {
         let mut stable = Values::new();
         for &voter in self.memberships.newest().voters() {
             let of_peer = leading.peers.iter().find(|peer| peer.peer() == voter).map(Progress::stable);
+            // The only voter without a `Progress` is this node.
             stable.push(of_peer.unwrap_or(own).get());
         }
         LogIndex(stable.reached_by_majority())
@@ -205,11 +214,13 @@ impl Raft {
         if progress.needs_checkpoint() {
             return None;
         }
+        // If retention has deleted the peer's next entry, try the log's start. A peer that rejects this gets a checkpoint.
         progress.raise_to_base(log.base().index);
         let prev = progress.prev_id(log)?;
         let next = progress.next();
         let plan = |last, wants_reply| SendPlan { term, prev, first: next, last, commit, wants_reply };
         if progress.state() == ProgressState::Probe {
+            // A probe ends at `prev`, so it has no entries. It asks for a reply at once.
             return (!progress.is_probe_pending()).then(|| plan(prev.index, true));
         }
 

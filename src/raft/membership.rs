@@ -53,8 +53,8 @@ impl Membership {
         Ok(Self { voters, learners, standbys: Vec::new(), replaced: None, is_waiting_for_voters: false })
     }
 
-    /// The same members, of which these learners are standby nodes. The next change can't make a standby node a voter, so a
-    /// recovering node doesn't ask it about an unconfirmed tail.
+    /// Marks these learners as standby nodes. The next change can't make a standby node a voter, so a recovering node doesn't ask it about
+    /// an unconfirmed tail.
     ///
     /// # Panics
     /// If a standby node is no learner.
@@ -63,15 +63,15 @@ impl Membership {
         Self { standbys, ..self }
     }
 
-    /// The same members, for the node `node` itself, when the configuration names another incarnation of it. The others
-    /// count it as a voter, but it does not vote.
+    /// Marks the local node, `node`, as replaced: the configuration names another incarnation of it. Its id still counts for the size of a
+    /// quorum, but the node does not vote.
     pub fn with_replaced(self, node: NodeId) -> Self {
         Self { replaced: Some(node), ..self }
     }
 
-    /// The same members, for a node that does not know all voters: the log does not name their incarnations, and the node
-    /// has not contacted them all. It does not campaign, and votes only for candidates whose log goes beyond this
-    /// membership's entry, because such a log names the incarnations. Otherwise two reformatted nodes could elect each other.
+    /// Marks that the local node does not know all voters: the log lacks their incarnations, and the node has not contacted them all. The
+    /// node does not campaign. It votes only for candidates whose log goes beyond this membership's entry, because such a log names the
+    /// incarnations. Otherwise two reformatted nodes could elect each other.
     pub fn waiting_for_voters(self) -> Self {
         Self { is_waiting_for_voters: true, ..self }
     }
@@ -112,7 +112,7 @@ impl Membership {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 
-    /// The number of voters that are in only one of the two.
+    /// The number of nodes that are voters in only one of the two memberships.
     pub fn voters_changed(&self, other: &Self) -> usize {
         let missing =
             |one: &Self, from: &Self| one.voters.iter().filter(|&v| !from.voters.contains(v)).count();
@@ -141,6 +141,7 @@ impl Membership {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct InForce<T> {
     older: Vec<Superseded<T>>,
+    /// The index of the entry that contains `newest`.
     index: LogIndex,
     newest: T,
 }
@@ -197,6 +198,7 @@ impl<T> InForce<T> {
         if self.index <= commit {
             self.older.clear();
         } else if let Some(last) = self.older.iter().rposition(|older| older.index <= commit) {
+            // The newest committed value stays, because a truncation can put it in force again.
             self.older.drain(..last);
         }
     }

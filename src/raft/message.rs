@@ -99,8 +99,8 @@ pub enum AppendOutcome {
     },
 }
 
-/// Number of slots in the outbox. A slot is a kind of message. Only the newest message of each slot is kept for a peer. A refusal
-/// never replaces a grant, and a rejection never replaces an acknowledgement.
+/// Number of slots in the outbox. A slot is a kind of message. Only the newest message of each slot is kept for a peer. Positive and
+/// negative replies have separate slots, so that a refusal never replaces a grant or an acknowledgement.
 pub(super) const MESSAGE_SLOTS: u8 = 14;
 
 fn is_in_range(index: LogIndex) -> bool {
@@ -114,7 +114,7 @@ fn is_valid_id(id: EntryId) -> bool {
 }
 
 impl Message {
-    /// Whether a leader sends it, or a node that tries to get one elected.
+    /// Whether the message comes from a leader, or prepares an election. Only such messages count if the sender is no member here.
     pub const fn is_for_leadership(&self) -> bool {
         matches!(
             self,

@@ -47,10 +47,13 @@ pub struct Restored {
 pub struct Raft {
     pub(super) config: RaftConfig,
     pub(super) memberships: MembershipLog,
+    /// Term, vote and unconfirmed tail, and whether they are durable yet.
     pub(super) hard: HardStateCell,
+    /// Only the terms of the entries. The caller has their bytes.
     pub(super) log: TermRuns,
-    /// Number of truncations since the start.
+    /// Counts how often the log was truncated or replaced by a checkpoint since the start.
     pub(super) generation: u64,
+    /// The last entry that is stable on this node (rule 6).
     pub(super) stable: LogIndex,
     pub(super) commit: LogIndex,
     pub(super) role: Role,
@@ -63,8 +66,9 @@ pub struct Raft {
     /// The log agrees with that of this term's leader up to here. Starts at zero in each term, like `acknowledged`, so
     /// that an old acknowledgement never counts for a new leader (PITFALLS 16).
     pub(super) matched: LogIndex,
-    /// The stable index that this term's leader was told.
+    /// The stable index that this node has last sent to this term's leader.
     pub(super) acknowledged: LogIndex,
+    /// The votes or pre-votes that other nodes have granted in the current campaign.
     pub(super) tally: Tally,
     pub(super) pre_vote_campaign: PreVoteCampaign,
     /// The nodes that this node has already given time to win an election in this term, since the last message from a leader.
@@ -73,13 +77,16 @@ pub struct Raft {
     pub(super) refused_pre_vote: Option<PreVoteRequest>,
     /// The disk has stalled. A vote for itself would not become durable, so the node does not campaign.
     pub(super) disk_stalled: bool,
+    /// The latest reply of each peer about this node's unconfirmed tail.
     pub(super) tail_replies: Vec<TailReply>,
     /// `Some` exactly while this node leads.
     pub(super) leading: Option<Leading>,
+    /// Outgoing messages. This field and the next three collect the work that [`Raft::ready`] returns.
     pub(super) out: Outbox,
     pub(super) timers: TimerSlots,
     pub(super) log_ops: Vec<LogOp>,
     pub(super) reads_out: Vec<FinishedRead>,
+    /// The role and the commit index as of the last [`Raft::ready`], which reports only changes.
     reported_role: RoleChange,
     reported_commit: LogIndex,
 }
@@ -111,6 +118,7 @@ impl Raft {
             if tail <= last || alone {
                 hard.put(HardState { unconfirmed_tail: None, ..*hard.get() });
             } else {
+                // Recovery may have only just found this tail. It must be durable before the node sends anything.
                 hard.require_write();
             }
         }
@@ -267,6 +275,7 @@ impl Raft {
         }
         let flushed = self.hard.note_flushed(version);
         self.out.release(flushed);
+        // A candidate's own vote counts only now, so the node may become leader here.
         if self.role == Role::Candidate {
             self.count_votes();
         }
@@ -327,6 +336,7 @@ impl Raft {
         self.enter_term(term, None);
     }
 
+    /// Changes the hard state to a higher term. Drops the old term's leader, held messages, matched index and pre-vote campaign.
     pub(super) fn enter_term(&mut self, term: Term, voted_for: Option<NodeId>) {
         let hard = *self.hard.get();
         assert!(
@@ -342,7 +352,8 @@ impl Raft {
         self.leader = None;
     }
 
-    /// Becomes a follower or learner in the current term. Keeps the vote.
+    /// Becomes a follower or learner in the current term, and keeps the vote. A leader fails its pending reads, and a candidate drops the
+    /// votes that it has collected.
     pub(super) fn become_passive(&mut self) {
         if let Some(leading) = self.leading.take() {
             let outcome = Err(ReadAborted::NotLeader { leader: None });
@@ -364,6 +375,7 @@ impl Raft {
         self.role = if self.is_voter() { Role::Follower } else { Role::Learner };
     }
 
+    /// Raises the commit index, and drops the memberships that no truncation can restore any more.
     pub(super) fn commit_to(&mut self, index: LogIndex) {
         assert!(
             index <= self.log.last_index(),
@@ -425,7 +437,7 @@ impl Raft {
         self.stable
     }
 
-    /// Number of truncations since the start. Reports of stable entries must carry it.
+    /// The log's generation, which grows at each truncation or installed checkpoint. Pass it to [`Raft::log_stable`].
     pub fn log_generation(&self) -> u64 {
         self.generation
     }

@@ -14,6 +14,7 @@ pub(super) const OUTBOX_MAX: usize = NODES_MAX * MESSAGE_SLOTS as usize;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Held {
+    /// The version of the hard state that must be durable first.
     version: u64,
     to: NodeId,
     message: Message,
@@ -57,6 +58,7 @@ impl Outbox {
         debug_assert!(self.held.len() <= OUTBOX_MAX);
     }
 
+    /// Allows sending the held messages whose hard state is durable. `flushed` is the newest durable version.
     pub(super) fn release(&mut self, flushed: u64) {
         let mut at = 0;
         while at < self.held.len() {
@@ -73,6 +75,7 @@ impl Outbox {
         self.held.clear();
     }
 
+    /// Drops the requests of a campaign that has ended. Held replies stay valid.
     pub(super) fn drop_held_requests(&mut self) {
         self.held.retain(|held| !matches!(held.message, Message::Vote { .. } | Message::PreVote { .. }));
     }

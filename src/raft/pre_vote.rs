@@ -74,6 +74,7 @@ impl Raft {
         }
     }
 
+    /// Continues a campaign that was ended because a refusal brought a higher term.
     pub(super) fn resume_pre_vote_campaign(&mut self, campaign: PreVoteCampaign) {
         if campaign.attempts_left > 0 {
             self.pre_vote_campaign = campaign;
@@ -95,7 +96,7 @@ impl Raft {
         }
     }
 
-    /// Skips the wait, because another node asks that cannot win: its log is behind this one.
+    /// Makes this node ask in the next round. Call this if another node asks whose log is behind this node's log.
     pub(super) fn skip_pre_vote_wait(&mut self) {
         if self.role == Role::Follower && self.pre_vote_campaign.attempts_left > 0 {
             self.pre_vote_campaign.wait_rounds = 0;
@@ -106,6 +107,7 @@ impl Raft {
     pub(super) fn has_priority_over(&self, from: NodeId, last: EntryId) -> bool {
         let is_asking = self.role == Role::PreCandidate
             && self.pre_vote_campaign.attempts_left > ATTEMPTS - ORDERED_ATTEMPTS;
+        // Only equal logs need this tie-break. `could_vote_for` already refuses an older log.
         is_asking && last == self.last_id() && self.config.id < from
     }
 
@@ -124,6 +126,7 @@ impl Raft {
         }
     }
 
+    /// Becomes a pre-candidate, and asks the voters that have not granted their pre-vote yet. This uses one attempt.
     fn request_pre_votes(&mut self) {
         self.assert_no_unconfirmed_tail();
         if self.role != Role::PreCandidate {

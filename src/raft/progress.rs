@@ -29,6 +29,7 @@ pub enum ProgressState {
     Replicate,
 }
 
+/// An unacknowledged append, with the entries after `prev` up to `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct InFlight {
     prev: LogIndex,
@@ -42,6 +43,7 @@ struct InFlight {
 struct Mark {
     round: u64,
     matched: LogIndex,
+    /// The last entry that was sent by then. Zero while probing, because no entries are in flight.
     sent_last: LogIndex,
 }
 
@@ -55,11 +57,15 @@ pub struct Progress {
     next: LogIndex,
     matched: LogIndex,
     stable: LogIndex,
+    /// The highest commit index that was sent, limited to the entries that the peer has or was sent.
     commit_sent: LogIndex,
+    /// The oldest append is first. The leader limits the entries and bytes in this *window*.
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: u64,
+    /// The heartbeat round in which the unanswered probe or checkpoint was sent. `None`: the next probe may be sent.
     probe_round: Option<u64>,
     round_acked: u64,
+    /// Detects lost entries and restarts of the peer without a timer; see [`Self::note_round`].
     mark: Mark,
     /// The peer needs entries that retention has deleted here, and no checkpoint was sent since that was found.
     needs_checkpoint: bool,
@@ -161,6 +167,7 @@ impl Progress {
     /// Notes an acknowledgement. Returns whether it contains progress.
     pub(super) fn note_accepted(&mut self, matched: LogIndex, stable: LogIndex) -> bool {
         let is_progress = matched > self.matched || stable > self.stable;
+        // A peer that has all entries before `next` needs no checkpoint any more.
         self.needs_checkpoint &= matched.next() < self.next;
         self.matched = self.matched.max(matched);
         self.stable = self.stable.max(stable.min(matched));
@@ -175,6 +182,7 @@ impl Progress {
                 self.probe_round = None;
                 self.next = self.matched.next();
             }
+            // This reply doesn't reach the probed entry, so the search continues.
             ProgressState::Probe => {}
         }
         is_progress
@@ -191,9 +199,11 @@ impl Progress {
                     && (prev_index.next() == self.next || self.in_flight.iter().any(|f| f.prev == prev_index))
             }
         };
+        // The peer has acknowledged all entries up to `stable`, so a rejection of such an entry is stale too.
         if !is_current || prev_index <= self.stable {
             return;
         }
+        // `hint` is the peer's last entry that can match. Entries of this log with a higher index or term can't match.
         let limit = hint.index.min(prev_index.prev());
         let guess = log.last_at_or_below(limit, hint.term).index.max(self.stable);
         if self.state == ProgressState::Probe && guess.next() >= self.next {
@@ -204,6 +214,7 @@ impl Progress {
         self.probe_from(guess);
     }
 
+    /// Forgets the entries in flight. The next probe asks whether the peer has the entry `prev`.
     fn probe_from(&mut self, prev: LogIndex) {
         self.state = ProgressState::Probe;
         self.next = prev.next();
@@ -237,6 +248,7 @@ impl Progress {
         }
         self.round_acked = round;
         self.contacted = true;
+        // This heartbeat was sent before the mark was set, so the reply can't be compared with the mark.
         if round <= self.mark.round {
             return true;
         }
@@ -249,6 +261,7 @@ impl Progress {
         } else if has_lost_entries && self.state == ProgressState::Replicate {
             self.probe_from(self.stable);
         } else if self.probe_round.is_some_and(|sent| round > sent) {
+            // The peer has answered a later heartbeat, but not the probe. Allow another probe.
             self.probe_round = None;
         }
         self.mark = Mark { round: current, matched: self.matched.max(matched), sent_last: self.next.prev() };
@@ -258,6 +271,7 @@ impl Progress {
         true
     }
 
+    /// The entry before `next`. `None`: `log` doesn't know its term.
     pub(super) fn prev_id(&self, log: &TermRuns) -> Option<EntryId> {
         let index = self.next.prev();
         log.term_at(index).map(|term| EntryId::new(term, index))
@@ -284,6 +298,7 @@ impl Progress {
 
     /// Whether the peer has answered within the last election timeout.
     pub(super) fn is_recent(&self) -> bool {
+        // The answer came up to one interval before the check that reset the count, so one check is subtracted.
         self.silent_checks < TimerKind::CHECKS_PER_TIMEOUT - 1
     }
 

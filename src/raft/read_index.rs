@@ -27,6 +27,7 @@ impl Raft {
             self.reads_out.push(FinishedRead { token, outcome: Err(ReadAborted::TooMany) });
             return;
         }
+        // `start_round` replaces round 0 by the number of the next heartbeat round.
         leading.reads.push(PendingRead { token, index: commit, round: 0 });
         if self.has_committed_in_term() {
             self.advance_reads();
@@ -47,6 +48,7 @@ impl Raft {
         self.advance_reads();
     }
 
+    /// Answers the reads that a new heartbeat reply has confirmed.
     pub(super) fn confirm_reads(&mut self) {
         if self.leading.as_ref().is_some_and(|leading| !leading.reads.is_empty())
             && self.has_committed_in_term()
@@ -55,7 +57,7 @@ impl Raft {
         }
     }
 
-    /// Answers confirmed reads. Starts a round for the others, unless an earlier one is still pending.
+    /// Answers confirmed reads. Starts a heartbeat round for the other reads, unless a read still waits for an earlier round.
     fn advance_reads(&mut self) {
         assert!(
             self.has_committed_in_term(),
@@ -66,10 +68,12 @@ impl Raft {
         let is_round_pending = leading.reads.first().is_some_and(|read| read.round > 0);
         if !is_round_pending && leading.reads.last().is_some_and(|read| read.round == 0) {
             self.start_round();
+            // A single voter is a quorum, so its new round is confirmed at once.
             self.release_reads();
         }
     }
 
+    /// Queues the results of the reads whose round a quorum has answered. The leader itself counts with the newest round.
     fn release_reads(&mut self) {
         let Some(leading) = &mut self.leading else { return };
         let mut rounds = Values::new();

@@ -119,6 +119,7 @@ pub struct Ready {
     pub messages: Vec<(NodeId, Message)>,
     /// Timers to set or cancel, at most one request for each kind.
     pub timers: Vec<TimerRequest>,
+    /// The new commit index, if it has changed.
     pub commit_index: Option<LogIndex>,
     /// The new role, term or leader, if one of them changed.
     pub role_changed: Option<RoleChange>,

@@ -25,7 +25,9 @@ impl Hash for Tally {
 /// A pre-vote campaign; the default value means that there is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub(super) struct PreVoteCampaign {
+    /// How many more times the node sends its requests.
     pub attempts_left: u8,
+    /// How many periods of the timer `PreVoteRetry` the node skips before its next request, so that another node can win first.
     pub wait_rounds: u8,
 }
 
@@ -54,7 +56,7 @@ pub(super) struct Leading {
     pub round: u64,
     /// Index of the entry that started the term. Once it is committed, so is everything before it.
     pub term_start: LogIndex,
-    /// In order, at most [`READS_PENDING_MAX`](super::READS_PENDING_MAX).
+    /// The read barriers that wait for a quorum, oldest first. At most [`READS_PENDING_MAX`](super::READS_PENDING_MAX).
     pub reads: Vec<PendingRead>,
     pub transfer: Option<Transfer>,
 }

@@ -72,6 +72,7 @@ impl Raft {
         voters.min_by_key(|peer| (*peer <= node, *peer))
     }
 
+    /// Sends `TimeoutNow` once, as soon as all entries are committed and stable at the target.
     pub(super) fn advance_transfer(&mut self) {
         let last = self.log.last_index();
         let commit = self.commit;
@@ -98,6 +99,7 @@ impl Raft {
     /// Otherwise another leader would do no better.
     pub fn set_disk_stalled(&mut self, stalled: bool) {
         self.disk_stalled = stalled;
+        // The only voter keeps leading, because no other node could take over.
         if !stalled || self.leading.is_none() || self.memberships.newest().quorum() == 1 {
             return;
         }

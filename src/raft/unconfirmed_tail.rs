@@ -45,6 +45,7 @@ use super::state::TailReply;
 use crate::base::ids::{EntryId, LogIndex, NodeId, Term};
 
 impl Raft {
+    /// Asks all witnesses how far their logs reach. This node's own term doesn't change.
     pub(super) fn send_tail_queries(&mut self, tail: EntryId) {
         let term = self.term().max(tail.term.next());
         for witness in self.tail_witnesses() {
@@ -52,7 +53,7 @@ impl Raft {
         }
     }
 
-    /// The other members whose replies count.
+    /// The *witnesses*: all other members except standby nodes. Only their replies count.
     fn tail_witnesses(&self) -> Vec<NodeId> {
         self.memberships.newest().possible_voters().filter(|&member| member != self.config.id).collect()
     }
@@ -71,6 +72,7 @@ impl Raft {
     }
 
     pub(super) fn on_tail_query(&mut self, from: NodeId, term: Term, tail: EntryId) {
+        // This data directory is not the member's accepted one, so its log proves nothing (rule 13).
         if self.is_own_incarnation_replaced() {
             return;
         }
@@ -87,6 +89,8 @@ impl Raft {
         self.send(from, Message::TailReply { term: self.term(), tail: reach, last });
     }
 
+    /// Records a reply, and lowers or clears the tail once enough witnesses have replied. `reach` is the last entry that the sender has or
+    /// may have acknowledged, and `last` is its last intact entry.
     pub(super) fn on_tail_reply(&mut self, from: NodeId, term: Term, reach: EntryId, last: EntryId) {
         if term > self.term() {
             self.adopt_term(term);
@@ -102,6 +106,7 @@ impl Raft {
         }
 
         let witnesses = self.tail_witnesses();
+        // A sender that is still in the tail's term could yet receive the entry, and help to commit it.
         if term <= tail.term || !witnesses.contains(&from) {
             return;
         }

@@ -31,6 +31,7 @@ impl ClockStep {
         self.to_unix_ns < unix_ns && unix_ns <= self.from_unix_ns
     }
 
+    /// Merges two steps into one step that covers the times of both.
     fn join(&self, later: &Self) -> Self {
         Self {
             offset: later.offset,
@@ -61,7 +62,7 @@ pub struct ClockSteps {
 }
 
 impl ClockSteps {
-    /// The next events were written at this time, beginning with `first`.
+    /// Records an applied batch with the first event `first` and the leader's time `unix_ns`. Adds a step if the time went backward.
     pub fn note_events(&mut self, first: Offset, unix_ns: u64) {
         if self.first_offset == Offset::ZERO {
             self.first_offset = first;
@@ -92,7 +93,8 @@ impl ClockSteps {
 
     /// The last step that affects a reader.
     pub fn find(&self, question: StepQuestion) -> Option<ClockStep> {
-        // A time in the future was the wrong one of the two. Once its events are deleted, the others are in order.
+        // If the step begins at a future time, the events before the step had the wrong time. Once they are deleted, the remaining events
+        // are in order.
         let is_over =
             |step: &ClockStep| step.from_unix_ns > question.future_ns && step.offset <= question.first_stored;
         self.steps_covering(question.unix_ns).filter(|step| !is_over(step)).last()

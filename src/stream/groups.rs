@@ -42,7 +42,7 @@ impl<'a> Groups<'a> {
             return Self { events, groups: vec![Group { slot: 0, run }] };
         }
         let mut groups: Vec<Group> = Vec::with_capacity(events.producers().len());
-        // The last group is not in the vector yet, so that the loop needs no memory for it.
+        // The current group stays in a local variable, so that extending it doesn't access the vector.
         let mut last: Option<Group> = None;
         for EventIdentity { slot, sequence } in events.identities() {
             match &mut last {

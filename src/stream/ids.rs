@@ -90,7 +90,9 @@ pub struct Original {
 /// push out the ids of others.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdLimits {
+    /// With this many rows, the table is full.
     pub rows_max: usize,
+    /// This limit of one producer applies only while the table is full.
     pub own_max: usize,
 }
 
@@ -143,6 +145,7 @@ impl<const TABLES: usize> Index<TABLES> {
         Some(row_at(*place).original())
     }
 
+    /// The index stores no keys, so `row_at` must return the row at a place.
     fn entry<'a>(&mut self, key: IdKey, row_at: impl Fn(u32) -> &'a IdRow) -> Entry<'_, u32> {
         if self.tables.is_empty() {
             self.tables.resize_with(TABLES, HashTable::new);
@@ -159,7 +162,7 @@ impl<const TABLES: usize> Index<TABLES> {
         place.into_iter().for_each(prefetch);
     }
 
-    /// Does nothing if the key has another place by now.
+    /// Removes the key, unless a later event with the same id has replaced `place`.
     fn remove(&mut self, key: IdKey, place: u32) {
         let Location { table, hash } = self.locate(key);
         if let Ok(known) = self.tables[table].find_entry(hash, |known| *known == place) {
@@ -192,7 +195,7 @@ struct Chain {
 }
 
 impl Chain {
-    /// Returns the place of the row that was the first.
+    /// Takes the oldest row out of the chain, and returns its place. The row itself stays in `rows`.
     fn pop(&mut self, rows: &[LinkedRow]) -> u32 {
         self.count -= 1;
         let next = rows[self.first as usize].next;
@@ -209,10 +212,10 @@ pub(super) struct IdTable {
     free: Vec<u32>,
     /// Only producers that have rows.
     chains: BTreeMap<ProducerId, Chain>,
-    /// For each chain, an offset that is at most that of its first row.
+    /// Finds the chain with the oldest row. An offset here can be lower than that of the chain's first row; `pop_oldest` corrects it.
     oldest: BinaryHeap<Reverse<ChainStart>>,
     index: Index<SHARDS>,
-    /// The rows that a checkpoint has yet to take, the last producer first.
+    /// Copies of the chains whose rows the current checkpoint has not encoded yet, the last producer first. Empty between checkpoints.
     unvisited: Vec<Chain>,
     /// The places of the rows that were forgotten during that checkpoint. The checkpoint may still read these rows.
     held_back: Vec<u32>,
@@ -220,7 +223,7 @@ pub(super) struct IdTable {
     checksum: u64,
     /// The log time of the newest id that this process has removed from the table.
     forgotten_ns: Option<u64>,
-    /// The table has forgotten no id since the cluster began. Only known from `IDS_MAX_SINCE` on.
+    /// The table has forgotten no id since the cluster began. Always false before the cluster version `IDS_MAX_SINCE`.
     pub(super) is_complete: bool,
 }
 
@@ -265,7 +268,7 @@ impl IdTable {
         })
     }
 
-    /// [`Self::visit`] will pass on the present rows, whatever changes meanwhile.
+    /// Starts a checkpoint. [`Self::visit`] will pass on exactly the present rows, even if ids are added or forgotten meanwhile.
     pub(super) fn begin_visit(&mut self) {
         self.unvisited = self.chains.values().rev().copied().collect();
     }
@@ -279,6 +282,7 @@ impl IdTable {
             self.unvisited.pop_if(|chain| chain.count == 0);
         }
         if self.unvisited.is_empty() {
+            // The checkpoint has all its rows, so their places can be used again.
             self.free.append(&mut self.held_back);
         }
         !self.unvisited.is_empty()
@@ -286,6 +290,7 @@ impl IdTable {
 
     /// Prefetches the index for several ids at once, because cache misses are most of the cost of adding an id.
     pub(super) fn preload(&self, added: &[IdRow], limits: IdLimits) {
+        // A single id has no other loads to overlap with.
         let [first, _, ..] = added else { return };
         added.iter().for_each(|row| self.index.preload(row.key));
         if self.len() < limits.rows_max {
@@ -302,7 +307,7 @@ impl IdTable {
         }
     }
 
-    /// Adds the newest id of a producer. Returns false, and changes nothing, if the id is known.
+    /// Adds the newest id of a producer. A full table also forgets one id. Returns false, and changes nothing, if the id is known.
     pub(super) fn add(&mut self, row: IdRow, limits: IdLimits) -> bool {
         let is_full = self.len() >= limits.rows_max;
         let place = self.free.last().copied().unwrap_or(self.rows.len() as u32);
@@ -317,7 +322,7 @@ impl IdTable {
         }
         self.checksum ^= row.checksum();
 
-        // `entry` alone is slow here: it waits for the writes above.
+        // Try `get_mut` first: `BTreeMap::entry` is slow here, because it waits for the memory writes above.
         let own = match self.chains.get_mut(&row.producer) {
             Some(own) => own,
             None => {
@@ -366,6 +371,7 @@ impl IdTable {
         }
     }
 
+    /// Removes a row from the index and the checksum, and releases its place. The caller has taken the row out of its chain.
     fn forget(&mut self, place: u32) {
         let row = &self.rows[place as usize].row;
         self.checksum ^= row.checksum();
@@ -390,6 +396,7 @@ pub(super) struct PendingIds {
     rows: VecDeque<PendingId>,
     /// The place of the first row. Places count up, and wrap around.
     first: u32,
+    /// Only the ids in flight are here, so one hash table is enough.
     index: Index<1>,
 }
 

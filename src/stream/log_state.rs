@@ -53,13 +53,15 @@ pub(super) struct LogState {
     /// Producers that were last active before this time are deleted. It never decreases, so a longer window does not bring
     /// a deleted producer back. It stays constant as soon as expired names are kept.
     pub(super) expiry_floor_ns: u64,
+    /// A producer expires after this idle time.
     pub(super) window_ns: u64,
+    /// Maximum number of active producers.
     pub(super) producers_max: u32,
     /// Maximum number of producer names, active or expired. Zero: expired producers are deleted.
     pub(super) names_max: u32,
     /// The cluster version has ids of events.
     pub(super) has_ids: bool,
-    /// The limit of ids. `None`: the cluster version is too old, and the table has only `names_max` rows.
+    /// The limit of ids. `None`: the cluster version has no such limit, and the table of ids has at most `names_max` rows.
     pub(super) ids_max: Option<u32>,
     /// The cluster version has tables.
     pub(super) may_have_tables: bool,
@@ -94,6 +96,7 @@ impl LogState {
         self.log_time_ns.max(header.log_time_ns)
     }
 
+    /// Moves this state past the next entry. `configuration` is the body of that entry, if it is a configuration entry.
     pub(super) fn advance(&mut self, header: &EntryHeader, configuration: Option<&Configuration>) {
         assert_eq!(
             header.index,
@@ -119,6 +122,7 @@ impl LogState {
         }
     }
 
+    /// Takes the limits and features of a configuration. A feature that is on stays on.
     pub(super) fn configure(&mut self, configuration: &Configuration) {
         self.window_ns = configuration.producers_window_ns;
         self.has_ids |= configuration.cluster_version >= IDS_SINCE;
@@ -126,6 +130,7 @@ impl LogState {
         self.may_have_times |= configuration.cluster_version >= TIMES_SINCE;
         self.has_history |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
+        // Zero is ignored: a cluster that keeps expired names never stops keeping them.
         if configuration.producers_names_max > 0 {
             self.names_max = configuration.producers_names_max;
         }

@@ -22,7 +22,7 @@ use super::log_state::LogState;
 use super::producer_table::Producer;
 use super::runs::Run;
 
-/// A run and the entry that contains it. A run without an offset has sequences that duplicates of ids have used up.
+/// A run and the entry that contains it. A run with the offset zero consists of skips.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct PendingRun {
     run: Run,
@@ -62,6 +62,7 @@ pub(super) struct Pending {
     staged_count: u64,
     /// The number of sequences after the staged events, which the next `advance` entry uses up.
     pub(super) staged_skips: u64,
+    /// The log time at which the producer was last opened, or last used a sequence.
     pub(super) last_active_ns: u64,
     /// Also true for a service.
     pub(super) is_consumer: bool,
@@ -76,6 +77,7 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// The sequence that the producer's next event must have. Unlike the field, this counts the staged events and skips.
     pub(super) fn next_sequence(&self) -> Sequence {
         self.next_sequence.plus(self.staged_count + self.staged_skips)
     }
@@ -88,6 +90,7 @@ impl Pending {
         self.next_sequence
     }
 
+    /// Looks up a sequence in the uncommitted entries. `None`: the sequence is committed, staged, or not used yet.
     pub(super) fn find(&self, sequence: Sequence) -> Option<PendingSequence> {
         let at = self.runs.partition_point(|pending| pending.run.end_sequence() <= sequence);
         let pending = self.runs.get(at)?;
@@ -118,10 +121,11 @@ impl From<&Producer> for Pending {
 /// The difference between the table and the state at the end of the leader's log. Empty on a follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Overlay {
+    /// Only the producers with uncommitted or staged changes.
     producers: BTreeMap<ProducerId, Pending>,
     /// Names that uncommitted entries create.
     created: BTreeMap<Arc<str>, ProducerId>,
-    /// After the last appended entry. `None` if all entries are applied.
+    /// The state of the log after the last appended entry. `None` if all entries are applied.
     pub(super) log_state: Option<LogState>,
     /// The events of the batch that is being filled, in order. Offsets count from zero.
     staged: Vec<StagedRun>,
@@ -184,12 +188,12 @@ impl Overlay {
         }
     }
 
-    /// The next `advance` entry uses up the next sequence of a publisher.
+    /// Reserves the next sequence of a publisher as a skip, for the next `advance` entry.
     pub(super) fn stage_skip(&mut self, id: ProducerId, committed: Option<&Producer>) {
         self.get_or_insert(id, committed).staged_skips += 1;
     }
 
-    /// An appended entry uses up the sequences of a publisher before `next`.
+    /// Records an appended `advance` entry, which skips the sequences of a publisher before `next`.
     pub(super) fn skip(
         &mut self,
         id: ProducerId,
@@ -206,7 +210,8 @@ impl Overlay {
         self.advance(id, epoch, std::iter::once(run), at, committed);
     }
 
-    /// The applied entry at `index` has moved a position, or used up sequences.
+    /// Removes a publisher's skips when their `advance` entry at `index` is applied. For a consumer, such an entry moves only the position,
+    /// which the overlay doesn't have.
     pub(super) fn remove_applied_skip(&mut self, id: ProducerId, index: LogIndex) {
         if let Some(pending) = self.producers.get_mut(&id).filter(|pending| !pending.is_consumer) {
             pending.runs.pop_front_if(|oldest| oldest.index == index);
@@ -256,7 +261,7 @@ impl Overlay {
         pending.last_index = index;
     }
 
-    /// An appended entry opens an existing producer again.
+    /// Records an appended entry that opens an existing producer again, with the next epoch.
     pub(super) fn reopen(
         &mut self,
         id: ProducerId,
@@ -265,13 +270,14 @@ impl Overlay {
         committed: Option<&Producer>,
     ) {
         let pending = self.get_or_insert(id, committed);
+        // Only a reset names a position. Zero means that the consumer continues at its stored position.
         pending.is_reset = open.consumer > Some(Offset::ZERO);
         pending.epoch = Epoch(pending.epoch.0.saturating_add(1));
         pending.last_active_ns = log_time_ns;
         pending.last_index = index;
     }
 
-    /// An appended entry deletes a producer. Does nothing if the producer does not exist.
+    /// Records an appended entry that deletes a producer. Does nothing if the producer does not exist.
     pub(super) fn delete(&mut self, id: ProducerId, index: LogIndex, committed: Option<&Producer>) {
         if self.get(id).is_some() || committed.is_some() {
             let pending = self.get_or_insert(id, committed);
@@ -280,7 +286,7 @@ impl Overlay {
         }
     }
 
-    /// An appended entry creates a producer.
+    /// Records an appended entry that creates a producer. The index of the entry becomes the producer's id.
     pub(super) fn create(&mut self, open: OpenProducer<'_>, AppendedAt { index, log_time_ns }: AppendedAt) {
         let id = ProducerId(index.0);
         let pending = Pending {
@@ -300,12 +306,14 @@ impl Overlay {
         self.created.insert(Arc::from(open.name), id);
     }
 
+    /// Removes a producer's runs of the applied entry at `index`, because the table has them now.
     pub(super) fn remove_applied_runs(
         &mut self,
         id: ProducerId,
         index: LogIndex,
         runs: impl Iterator<Item = Run>,
     ) {
+        // The overlay has no entries, as on a follower.
         if self.log_state.is_none() {
             return;
         }
@@ -321,14 +329,16 @@ impl Overlay {
         self.remove_if_applied(id, index);
     }
 
+    /// Removes the changes of the applied `open_producer` entry at `index`.
     pub(super) fn remove_applied_open(&mut self, name: &str, id: ProducerId, index: LogIndex) {
+        // The id equals the index only if this entry has created the producer.
         if id.0 == index.0 && self.created_id(name) == Some(id) {
             self.created.remove(name);
         }
         self.remove_if_applied(id, index);
     }
 
-    /// Call this when the entry at `index` is applied.
+    /// Clears `log_state` if the applied entry at `index` is the last appended entry. Call this after each applied entry.
     pub(super) fn finish_apply(&mut self, index: LogIndex) {
         if self.log_state.as_ref().is_some_and(|log_state| log_state.index <= index) {
             self.log_state = None;
@@ -347,6 +357,8 @@ impl Overlay {
         }
     }
 
+    /// At a producer's first change, this copies `committed` into the overlay. In all methods, `committed` is the producer's state in the
+    /// table.
     fn get_or_insert(&mut self, id: ProducerId, committed: Option<&Producer>) -> &mut Pending {
         self.producers.entry(id).or_insert_with(|| {
             committed

@@ -56,7 +56,7 @@ layout! {
     }
 }
 
-/// What the table also has for a consumer. Such a producer never expires.
+/// The additional state of a producer that is a consumer or a service. Such a producer never expires.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct ConsumerState {
     /// The offset of the first event that isn't done. Zero: no position is stored yet.
@@ -65,9 +65,9 @@ pub struct ConsumerState {
     pub attempts: u32,
     /// The consumer was reset since it was last opened.
     pub is_reset: bool,
-    /// The missing events that it passes, as of its start or its last reset.
+    /// The missing events that the consumer skips without an error. They are fixed when it is created or reset.
     pub passing: Passing,
-    /// `Some` for a service. Its position is then the first event that this state doesn't contain.
+    /// The last snapshot, if this is a service. `position` is then the first event that the snapshot doesn't contain.
     pub service: Option<SavedState>,
 }
 
@@ -77,7 +77,7 @@ impl ConsumerState {
         Self { position: start.offset, service: Some(saved), ..Self::default() }
     }
 
-    /// Opens the consumer again. `position` is its new position, or zero.
+    /// Opens the consumer again. A `position` above zero resets the consumer; zero keeps its stored position.
     fn open(&mut self, position: Offset, passing: Passing) {
         self.is_reset = position > Offset::ZERO;
         if self.is_reset {
@@ -145,7 +145,7 @@ impl Producer {
         self.name_hash = hash_name(&self.name, self.filter.as_deref());
     }
 
-    /// The leader can delete it to make space for a new name: it has no events, or its name will not be used again.
+    /// Whether the leader may delete this publisher to make space: it has used no sequence, or it is anonymous and has expired.
     fn is_dispensable(&self) -> bool {
         let is_unused = self.next_sequence <= Sequence(1) || (self.is_anonymous && self.is_expired);
         is_unused && self.consumer.is_none()
@@ -181,6 +181,7 @@ impl Producer {
             return hash;
         };
         let hash = fold64(fold64(hash, position.0), u64::from(attempts) | (u64::from(is_reset) << 32));
+        // Without `passing`, the hash must equal that of a build which doesn't know this field.
         let hash = if passing.is_none() {
             hash
         } else {
@@ -271,9 +272,11 @@ pub(super) struct ProducerTable {
     dispensable: Dispensable,
     service: Option<ProducerId>,
     checksum: u64,
+    /// The ids of recent events (attribute `tercet.id`), not those of producers.
     pub(super) ids: IdTable,
     pub(super) clock_steps: ClockSteps,
     pub(super) term_starts: TermStarts,
+    /// The index, the log time, the limits and the features after the last applied entry.
     pub(super) log_state: LogState,
 }
 
@@ -378,6 +381,7 @@ impl ProducerTable {
 
     /// The consumers that have a position, the one that is furthest behind first. The service is left out.
     pub(super) fn positions(&self) -> impl Iterator<Item = ByPosition> + '_ {
+        // The position zero means that no position is stored yet.
         let first = ByPosition { position: Offset(1), id: ProducerId(0) };
         let positions = self.positions.range(first..).copied();
         positions.filter(|consumer| self.service != Some(consumer.id))
@@ -409,8 +413,8 @@ impl ProducerTable {
         self.by_activity.iter().copied()
     }
 
-    /// Adds the runs of an applied entry to a producer. `position` returns the position in its last event.
-    /// A consumer moves to that position, with zero attempts.
+    /// Adds the runs of an applied entry to a producer. For a consumer, `position` returns the position that its last output carries. The
+    /// consumer moves there, with zero attempts.
     ///
     /// # Errors
     /// The producer is unknown, expired or fenced, or a sequence is missing or duplicated. The producer is unchanged.
@@ -453,19 +457,23 @@ impl ProducerTable {
         Ok(())
     }
 
-    /// Moves the position of a consumer that has no outputs, or the next sequence of a publisher.
+    /// Applies one item of an `advance` entry. It moves a consumer's position. For a publisher, `to.position` is its next sequence: the
+    /// skipped sequences have no stored events, for example because their ids were duplicates.
     ///
     /// # Errors
     /// The producer is unknown or fenced. Nothing changed.
     pub(super) fn move_position(&mut self, to: ConsumerPosition, now_ns: u64) -> Result<(), BrokenRule> {
+        // Publishers can skip sequences only in cluster versions with ids of events.
         let known = self.get(to.id).filter(|producer| producer.consumer.is_some() || self.log_state.has_ids);
         let current = known.ok_or(BrokenRule::Unknown)?.epoch;
         if current != to.epoch {
             return Err(BrokenRule::Epoch { found: to.epoch, current });
         }
+        // Checkpoints allow an empty run only in cluster versions with `ids_max`.
         let marks_start = self.log_state.ids_max.is_some();
         self.update(to.id, now_ns, |producer| match &mut producer.consumer {
             Some(consumer) => consumer.advance(to.position, to.attempts),
+            // A publisher's sequence never moves back.
             None if to.position.0 <= producer.next_sequence.0 => {}
             None => {
                 // Skipped sequences are recognized only from the first run on, so add an empty run. Its offset is a placeholder.
@@ -504,6 +512,7 @@ impl ProducerTable {
                     producer.is_anonymous &= open.is_anonymous;
                     if let Some(consumer) = &mut producer.consumer {
                         consumer.open(open.consumer.unwrap_or_default(), open.passing);
+                        // A reset carries no filter, so the stored filter stays.
                         if !consumer.is_reset {
                             producer.set_filter(open.filter);
                         }
@@ -511,6 +520,7 @@ impl ProducerTable {
                 });
                 return OpenOutcome::Opened(id);
             }
+            // The old producer already counts as deleted, but `expire` has not reached it yet. The name gets a new producer.
             self.remove(id);
         }
 
@@ -551,10 +561,12 @@ impl ProducerTable {
         }
     }
 
-    /// Changes an existing producer and updates the indexes and the checksum.
+    /// Changes an existing producer, and updates the indexes and the checksum. The producer counts as active at `now_ns`, even if it had
+    /// expired.
     fn update(&mut self, id: ProducerId, now_ns: u64, change: impl FnOnce(&mut Producer)) {
         let producer = self.producers.get_mut(&id);
         let producer = producer.expect("the caller checked that the producer exists");
+        // XOR removes the old hash here, and adds the new hash at the end.
         self.checksum ^= producer.hash(id);
         let activity = ByActivity { last_active_ns: producer.last_active_ns, id };
         let position = producer.position();
@@ -590,12 +602,13 @@ impl ProducerTable {
         self.checksum ^= producer.hash(id);
     }
 
-    /// Expires the producer that is idle for the longest time. Returns false if it is still active.
+    /// Expires the producer that is idle for the longest time. Returns false if no producer is due.
     fn expire_one(&mut self) -> bool {
         let Some(&ByActivity { last_active_ns, id }) = self.by_activity.first() else { return false };
         if self.log_state.is_active(last_active_ns) {
             return false;
         }
+        // The producer's idle time ran out while the cluster kept no expired names, so it is deleted completely.
         if !self.log_state.is_known(last_active_ns) {
             self.remove(id);
             return true;

@@ -121,7 +121,8 @@ impl Producers {
         self.table().ids.iter().for_each(|row| out.put(&row.encode()));
     }
 
-    /// The same, but [`Self::continue_state`] appends the ids. Entries may be applied meanwhile. Returns the size that the ids will have.
+    /// Starts to encode the table in steps: appends everything except the ids, and returns the size that the ids will have.
+    /// [`Self::continue_state`] appends the ids. Entries that are applied meanwhile don't change the result.
     pub fn begin_state(&mut self, out: &mut Vec<u8>) -> usize {
         self.encode_producers(out);
         self.ids_mut().begin_visit();
@@ -129,11 +130,12 @@ impl Producers {
         self.table().ids.len() * IdRow::BYTES
     }
 
-    /// Appends about this many bytes. Returns whether more follow.
+    /// Appends about `bytes` of the remaining ids. Returns whether more ids follow.
     pub fn continue_state(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
         self.ids_mut().visit(bytes.div_ceil(IdRow::BYTES), |row| out.put(&row.encode()))
     }
 
+    /// Appends everything that precedes the rows of the ids.
     fn encode_producers(&self, out: &mut Vec<u8>) {
         let LogState { index, next_offset, log_time_ns, expiry_floor_ns, window_ns, producers_max, .. } =
             self.table().log_state;
@@ -244,6 +246,7 @@ impl Producers {
     }
 }
 
+/// Adds the ids of events to `table`. Their rows have no count, and fill the rest of the input.
 fn decode_ids(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Result<(), StateError> {
     let mut rows_max = table.log_state.id_limits().rows_max;
     if table.log_state.ids_max.is_some() {
@@ -251,8 +254,8 @@ fn decode_ids(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Result<
             flag @ (0 | 1) => flag == 1,
             _ => return Err(StateError::OutOfRange("the flag of the ids")),
         };
-        // The limit may have been higher.
-        // The table shrinks only in steps, so accept as many rows as the highest limit allows.
+        // After the limit was lowered, the table shrinks only in steps. So accept as many rows as `LogState::id_limits` allows for the
+        // highest limit.
         rows_max = rows_max.max(IDS_MAX as usize * 3 / 2);
     }
     let mut last = (ProducerId(0), Offset::ZERO);
@@ -281,6 +284,7 @@ fn flags_of(producer: &Producer) -> u8 {
     flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum()
 }
 
+/// Decodes and checks one producer, and inserts it into `table`.
 fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Result<ProducerId, StateError> {
     let ProducerRow { id, epoch, name_bytes, run_count, flags, next_sequence, last_active_ns } =
         ProducerRow::parse(reader)?;
@@ -318,6 +322,7 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
         producer.consumer = Some(ConsumerState { position, attempts, is_reset, passing, service });
     }
 
+    // A producer's id is the index of the entry that created it. Neither the id nor the time can be later than the checkpoint.
     let known = id.0 <= table.log_state.index.0 && last_active_ns <= table.log_state.log_time_ns;
     if !known || !table.insert(id, producer) {
         return Err(StateError::Malformed("a producer has an impossible id, epoch or time"));
@@ -335,6 +340,7 @@ fn decode_runs(
 ) -> Result<Runs, StateError> {
     const BAD: StateError = StateError::Malformed("a producer has invalid runs");
     let mut runs = Runs::default();
+    // These two variables hold the end of the previous run.
     let mut sequence = None;
     let mut offset = Offset::ZERO;
     for _ in 0..count {
@@ -344,6 +350,7 @@ fn decode_runs(
             Some(next) if next < run.first_sequence => log_state.has_ids && run.first_offset >= offset,
             _ => sequence.is_none_or(|next| next == run.first_sequence) && run.first_offset > offset,
         };
+        // An empty first run marks where a publisher's skipped sequences begin.
         let may_be_empty = sequence.is_none() && log_state.ids_max.is_some();
         if !follows || (run.count == 0 && !may_be_empty) {
             return Err(BAD);
@@ -359,6 +366,7 @@ fn decode_runs(
         runs.push(run);
     }
 
+    // With ids, skipped sequences can follow the last run. A producer loses all its runs when it expires.
     let ends_right = match sequence {
         Some(end) => end == next_sequence || log_state.has_ids,
         None => next_sequence == Sequence(1) || log_state.remembers_names() && next_sequence > Sequence::ZERO,

@@ -60,6 +60,7 @@ impl TopicFilter {
         (list.len() <= FILTERS_MAX).then(|| Self::any_of(list))
     }
 
+    /// Combines filters into one filter that matches the topics of each.
     pub fn any_of(mut list: Vec<Self>) -> Self {
         match list.len() {
             _ if list.contains(&Self::All) => Self::All,
@@ -82,7 +83,8 @@ impl TopicFilter {
         }
     }
 
-    /// Whether each topic that matches `other` also matches this filter.
+    /// Whether each topic that matches `other` also matches this filter. For a list, the answer can be a wrong `false`, so compare its
+    /// [`parts`](Self::parts).
     pub fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::All, _) => true,

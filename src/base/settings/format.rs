@@ -20,6 +20,7 @@ pub enum RawValue {
     /// A string in the file, or any value of a variable or flag.
     Text {
         text: String,
+        /// In a file, numbers and booleans must have no quotes. Variables and flags are always text, so their text is converted.
         in_file: bool,
     },
     Integer(i64),
@@ -71,7 +72,7 @@ fn quoted(text: &str) -> String {
     out + "\""
 }
 
-/// Checks a number that was `written` like this.
+/// Checks that a number is in the range and fits into `T`. The error quotes the user's text, `written`, and formats the limits with `show`.
 fn check_range<T: TryFrom<u64>>(
     number: impl TryInto<u64>,
     written: impl Display,
@@ -219,6 +220,7 @@ pub struct Secret;
 
 impl Format<Token> for Secret {
     fn read(&self, value: &RawValue) -> Result<Token, String> {
+        // The usual error would quote the value.
         value.text().map_err(|_| "expected text in quotes")?;
         Name(0).read(value).map(Token)
     }

@@ -82,9 +82,9 @@ impl std::fmt::Display for Durability {
 /// How agents are assigned to threads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ThreadingMode {
-    /// `Dedicated` if there are enough cores, otherwise `Shared`.
+    /// `Dedicated` if `threads.cores` lists a core for each agent, otherwise `Shared`.
     Auto,
-    /// One thread for all agents except log writer and reader. On a follower, it also writes single entries.
+    /// One thread for all agents except log writer and reader. It also writes entries itself where that is faster (decision 0024).
     Shared,
     /// One thread for each agent.
     Dedicated,

@@ -26,13 +26,15 @@ use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::layout::layout;
 
-/// The rules that users have set. Without a history, remnants count too.
+/// The maximum number of rules that users can set. Without a history, remnants count too. A *remnant* is a stopped rule that stays, because
+/// a wider rule keeps its events.
 pub const KEEP_RULES_MAX: usize = 1024;
 /// The bytes of all rules and remnants. With all erasures and lost spans, the configuration then still fits into an entry.
 const RULES_BYTES_MAX: usize = 448 << 10;
 pub const ERASURES_MAX: usize = 16_384;
 pub const LOST_SPANS_MAX: usize = 4096;
 const LOST_SPANS_WITHOUT_HISTORY_MAX: usize = 64;
+/// The history keeps the patterns of this many stopped rules.
 pub const STOPS_MAX: usize = 16;
 /// The stored number of rules has this bit if a history follows.
 const HAS_HISTORY: u16 = 1 << 15;
@@ -93,7 +95,7 @@ pub struct ArchiveRules {
     pub rules: Vec<KeepRule>,
     /// The oldest one is first.
     pub erasures: Vec<Erasure>,
-    /// The parts that no node had, and that an operator has given up. They are in order.
+    /// The spans that no node had, and that an operator has given up. They are sorted, and don't overlap.
     pub lost: Vec<Span>,
     /// `None`: the rules were last changed before cluster version 9.
     pub history: Option<History>,
@@ -122,13 +124,13 @@ impl ArchiveRules {
         self.first_offset_of(|rule| rule.matches(topic))
     }
 
-    /// The same for all topics of a filter, as in a request.
+    /// The offset from which on all topics of a filter are kept, or [`NEVER`].
     pub fn keeps_filter_from(&self, filter: &str) -> Offset {
         split_filter(filter).map(|part| self.first_offset_of(|rule| rule.covers(part))).max().unwrap_or(NEVER)
     }
 
-    /// The first offset from `offset` on at which a reader of this filter can start in the archive. Zero asks for the earliest one
-    /// that no lost part follows.
+    /// The first offset from `offset` on at which a reader of this filter can start in the archive. If `offset` is zero, the result is also
+    /// after all lost spans.
     pub fn find_start(&self, filter: &str, offset: Offset) -> Offset {
         let is_earliest = offset == Offset::ZERO;
         let pass = |offset: Offset, lost: &Span| {
@@ -150,7 +152,7 @@ impl ArchiveRules {
     /// The shortest age of the rules that keep events before this offset.
     pub fn shortest_age_ns(&self, next: Offset) -> u64 {
         let reaching = self.rules.iter().filter(|rule| rule.keeping.first_offset < next);
-        // A wider rule can only make an age longer.
+        // A wider rule can only make an age longer. So the search for wider rules is needed only if this rule could lower the minimum.
         reaching.fold(FOREVER_NS, |shortest_ns, rule| match rule.keeping.age_ns < shortest_ns {
             true => {
                 self.effective_age_ns(&rule.pattern).map_or(shortest_ns, |age_ns| age_ns.min(shortest_ns))
@@ -159,7 +161,8 @@ impl ArchiveRules {
         })
     }
 
-    /// From this offset on, a file that was written under the rules of this index can lack events that are kept now.
+    /// From this offset on, an archive file can lack events that are kept now. `written` is the version of the rules under which the file
+    /// was written.
     pub fn incomplete_from(&self, written: LogIndex) -> Offset {
         self.first_offset_of(|rule| rule.keeping.since > written)
     }
@@ -200,7 +203,7 @@ impl ArchiveRules {
         }
     }
 
-    /// Adds to the parts that are given up. Afterwards, check that the rules are [within their limits](Self::is_within_limits).
+    /// Adds lost spans. Afterwards, check that the rules are [within their limits](Self::is_within_limits).
     pub fn give_up(&mut self, spans: &[Span]) {
         self.lost.extend(spans);
         self.lost.sort_unstable();
@@ -213,6 +216,7 @@ impl ArchiveRules {
 
     /// Whether an entry can store these rules.
     pub fn is_within_limits(&self) -> bool {
+        // As in `encode`: the fixed fields, one byte for the pattern's length, the pattern, and `raised`.
         let rule_bytes = |rule: &KeepRule| Keeping::BYTES + 1 + rule.pattern.len() + size_of::<LogIndex>();
         let has_space = match self.history {
             Some(_) => self.rules.iter().map(rule_bytes).sum::<usize>() <= RULES_BYTES_MAX,
@@ -224,6 +228,7 @@ impl ArchiveRules {
     /// The rules as a client of release 0.4 can decode them. The result can promise fewer kept events than `self`, but never more.
     pub fn without_history(&self) -> Self {
         let mut released = Self { history: None, stops: Vec::new(), ..self.clone() };
+        // Such a client refuses patterns that only remnants have, and more than `KEEP_RULES_MAX` rules. Only remnants are dropped.
         released.rules.retain(|rule| is_keep_pattern(&rule.pattern));
         let mut excess = released.rules.len().saturating_sub(KEEP_RULES_MAX);
         released.rules.retain(|rule| {
@@ -234,6 +239,7 @@ impl ArchiveRules {
 
         for rule in &mut released.rules {
             rule.raised = LogIndex::ZERO;
+            // A remnant has no age of its own, so report the age of the rules that cover it.
             if rule.is_remnant() {
                 rule.keeping.age_ns = self.effective_age_ns(&rule.pattern).unwrap_or(REMNANT_NS);
             }

@@ -66,6 +66,7 @@ pub(super) fn selects(pattern: &str, topic: &str) -> bool {
 pub(super) fn have_common_topic(pattern: &str, other: &str) -> bool {
     let Some((other_prefix, _)) = other.split_once('*') else { return selects(pattern, other) };
     let Some((prefix, _)) = pattern.split_once('*') else { return selects(other, pattern) };
+    // The only possible suffix is that of dead letters, so two suffixes never exclude each other.
     matches_prefix(other_prefix, prefix) || matches_prefix(prefix, other_prefix)
 }
 
@@ -96,6 +97,7 @@ impl KeepRule {
         if !self.overlaps(&other.pattern) || self.covers(&other.pattern) || other.covers(&self.pattern) {
             return None;
         }
+        // Two rules overlap partly only if one has the longer prefix, and the other has the suffix of dead letters.
         let (prefix, _) = self.pattern.split_once('*')?;
         let (other_prefix, _) = other.pattern.split_once('*')?;
         let longer = if prefix.len() > other_prefix.len() { prefix } else { other_prefix };
@@ -103,7 +105,7 @@ impl KeepRule {
         if is_intersection(&pattern) {
             return Some(pattern);
         }
-        // The prefix is so long that it leaves no space for other characters before the suffix.
+        // The pattern would exceed 255 bytes. With such a long prefix, look for a single topic that both rules match.
         let suffix = &DEAD_LETTERS_PATTERN[1..];
         let mut topics =
             (0..=longer.len()).rev().filter_map(|end| Some(format!("{}{suffix}", longer.get(..end)?)));

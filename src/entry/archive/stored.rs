@@ -43,7 +43,7 @@ pub struct Stored {
     pub first: Offset,
     /// The missing events that a reader must pass if it starts at `first`. `NONE`: no later event is missing.
     pub passing: Passing,
-    /// The spans that are given up, and that may have had such events.
+    /// The spans that are given up, and that may have had events of the filter.
     pub lost: Vec<Span>,
 }
 
@@ -95,6 +95,7 @@ impl ArchiveRules {
         let nothing = Span::new(offset, offset);
         let is_later = |index: LogIndex| index > passing.rules_index;
         let history = self.history_or_worst_case();
+        // `history.stopped` stands for stopped rules whose patterns are unknown, so it affects the readers of all topics.
         if offset >= passing.before || offset < self.keeps_any_from(filter) || is_later(history.stopped) {
             return nothing;
         }

@@ -19,7 +19,7 @@ use crate::base::bytes::ByteWriter;
 pub const CONSUMERS_PAGE_MAX: usize = 256;
 /// Most consumers in one search for waiting events.
 pub const SEARCHED_MAX: usize = 64;
-/// Longest list of their names.
+/// Longest list of consumer names in such a search, with a newline after each name.
 pub const SEARCHED_BYTES_MAX: usize = SEARCHED_MAX * (PRODUCER_NAME_BYTES_MAX + 1);
 
 /// The reply to opening or resetting a consumer.
@@ -118,7 +118,7 @@ pub struct ConsumerDetails<'a> {
 pub enum Waiting {
     /// Its filter or position isn't stored, or unread events that may match are deleted.
     Unknown,
-    /// Ask again. The search continues where it has stopped.
+    /// The search is not finished. A retry continues where it has stopped.
     Searching,
     Nothing,
     /// The oldest waiting event was written this long ago.

@@ -379,7 +379,7 @@ pub enum Permission<'a> {
     OpenProducer(&'a str),
     /// To publish to the topics of these events. The batcher knows the name of their producer, and checks it.
     Publish(Publish<'a>),
-    /// The same for the outputs of a consumer. Dead letters of the client's own consumers are always allowed.
+    /// To publish to the topics of a consumer's outputs. Dead letters of the client's own consumers are always allowed.
     PublishOutputs(Publish<'a>),
     /// To use the producer with this name.
     UseProducer(&'a str),
@@ -584,7 +584,7 @@ impl<'a> ClientMessage<'a> {
     pub const fn requirements(&self) -> (&'static [Purpose], Permission<'a>) {
         use Purpose::{Control, Publisher, Subscriber};
         match self {
-            // Only as the first frame.
+            // A hello is valid only as the first frame, before the connection has a purpose.
             Self::Hello(_) => (&[], Permission::None),
             Self::Ping { .. } | Self::StatusQuery { .. } | Self::CommitQuery { .. } => {
                 (&[Publisher, Subscriber, Control], Permission::None)
@@ -622,11 +622,12 @@ impl<'a> ClientMessage<'a> {
             }
             Self::Work(work) => (&[Publisher], Permission::UseConsumer(work.name)),
             Self::Advance(advance) => (&[Publisher], Permission::PublishOutputs(advance.outputs())),
-            // The batcher leaves out consumers of others.
+            // The batcher leaves out the consumers that the client may not use.
             Self::ListConsumers { .. } | Self::DescribeConsumers { .. } | Self::FindWaiting { .. } => {
                 (&[Control], Permission::None)
             }
             Self::Query { name, .. } => (&[Control], Permission::Read(name)),
+            // These replies can contain events of any topic. The empty filter means all topics.
             Self::Copy { .. } | Self::AskArchive { question: ArchiveQuestion::Events { .. }, .. } => {
                 (&[Control], Permission::Read(""))
             }
@@ -641,7 +642,7 @@ impl<'a> ClientMessage<'a> {
             }
             // The node leaves out what the client may not read.
             Self::AskArchive { .. } => (&[Control], Permission::None),
-            // The batcher leaves out producers of others.
+            // A client may list from one of its own names on. The batcher leaves out the producers of other clients.
             Self::ListProducers { after, .. } if !after.is_empty() => {
                 (&[Control], Permission::UseProducer(after))
             }
@@ -717,6 +718,7 @@ impl<'a> ClientMessage<'a> {
     pub fn decode(frame: Frame<'a>) -> Result<Self, ProtocolError> {
         let mut f = Fields::without_tail(&frame)?;
         let kind = f.kind();
+        // `is_anonymous` has no field on the wire. The kind of the frame carries it.
         let is_opened_anonymously = kind == kind::OPEN_ANONYMOUS_PRODUCER;
         let code = if is_opened_anonymously { kind::OPEN_PRODUCER } else { kind };
         let mut message = Self::read_fields(code, &mut f)?
@@ -765,6 +767,7 @@ impl<'a> ServerMessage<'a> {
         let mut f = if has_tail { Fields::with_tail(&frame) } else { Fields::without_tail(&frame)? };
         let mut message = Self::read_fields(kind, &mut f)?
             .ok_or(ProtocolError::UnexpectedKind { what: "a client", kind })?;
+        // `read_fields` leaves `bytes` empty, because they are the frame's *tail*: the part after the fields.
         if let Self::Entries(Entries { bytes, .. })
         | Self::Events(Events { bytes, .. })
         | Self::TopicRows { bytes, .. }

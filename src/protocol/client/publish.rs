@@ -108,7 +108,7 @@ pub enum PublishErrorCode {
     /// The event puts a row, and the tables have reached their limit. Send it again later. Only for clients with the feature
     /// `FEATURE_CLUSTER_VERSION_7`.
     TablesFull,
-    /// The same, but the leader's tables are behind or don't work.
+    /// Like `TablesFull`, but the put is refused because the leader's tables are behind or don't work.
     TablesBehind,
     /// This row can't have a due time. Only for clients with the feature `FEATURE_CLUSTER_VERSION_8`.
     BadTime,
@@ -157,6 +157,7 @@ impl<'a> Publish<'a> {
     pub fn encode_head(&self, group: GroupId, out: &mut Vec<u8>) {
         let mut frame = FrameWriter::begin(out, kind::PUBLISH, group);
         Self { bytes: &[], ..*self }.put(&mut frame);
+        // The events belong to the fixed part, so the frame's checksum covers them. The frame has no tail.
         frame.finish_before(self.bytes, 0);
     }
 
@@ -229,6 +230,7 @@ impl WireItem for AckRun {
         let first_offset = counter()?;
         let count = reader.u32().ok().filter(|count| *count > 0)?;
         let kind = AckKind::from_code(reader.u8().ok()?)?;
+        // The offset must be zero exactly for the kinds without an offset. `DuplicateId` allows both.
         let offset_known = !matches!(kind, AckKind::DuplicateOffsetUnknown | AckKind::NotStored);
         (offset_known == (first_offset > 0) || kind == AckKind::DuplicateId).then_some(Self {
             producer_id: ProducerId(producer_id),

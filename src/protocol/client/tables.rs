@@ -62,6 +62,7 @@ wire_struct!(TableRead<'a> {
     bytes_max,
 });
 
+/// Appends bytes after their length.
 fn put_part(out: &mut Vec<u8>, part: &[u8]) {
     out.put_u32(part.len() as u32);
     out.put(part);
@@ -93,14 +94,15 @@ impl DuePlace {
         [self.ns.to_le_bytes(), self.offset.to_le_bytes()].concat()
     }
 
-    /// Missing numbers are zero.
+    /// Decodes the `after` of a read. Missing numbers are zero, so an empty `after` gives [`Self::START`].
     pub fn decode(bytes: &[u8]) -> Self {
         let mut reader = ByteReader::new(bytes);
         Self { ns: reader.u64().unwrap_or(0), offset: reader.u64().unwrap_or(0) }
     }
 }
 
-/// The layout of each item in an answer, and in a snapshot of the tables.
+/// The layout of each item in an answer, and in a snapshot of the tables. For a row, the fields are its offset, key and value.
+/// [`TableSize`] and [`Owner`] put their own values into them.
 #[derive(Clone, Copy)]
 pub struct Record<'a> {
     pub number: u64,
@@ -145,6 +147,7 @@ impl<'a> Record<'a> {
 /// A row of a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowRef<'a> {
+    /// The offset of the event that put this value. It is the row's version.
     pub offset: u64,
     pub key: &'a [u8],
     pub value: &'a [u8],
@@ -160,7 +163,7 @@ impl<'a> RowRef<'a> {
     }
 }
 
-/// An item of an answer that has no rows.
+/// An item of an answer that lists tables or owners, and not rows.
 pub trait ListItem: Sized {
     fn put(self, out: &mut Vec<u8>);
 
@@ -225,7 +228,7 @@ impl<'a> RowDue<'a> {
         put_part(out, event);
     }
 
-    /// The outer `None`: these bytes are not valid.
+    /// Decodes the output of [`Self::put`]. `None`: the bytes are invalid. `Some(None)`: the row has no due time.
     pub fn read(reader: &mut ByteReader<'a>) -> Option<Option<Self>> {
         let Some(clock) = reader.u8().ok()?.checked_sub(1) else { return Some(None) };
         let time = RowTime { clock: DueClock::from_code(clock)?, ns: reader.u64().ok()? };
@@ -249,7 +252,7 @@ pub struct Page<'a> {
     pub log_time_ns: u64,
 }
 
-/// Appends as many items as fit, and at least one.
+/// Appends as many items as fit, and sets [`HAS_MORE`] if some are left. The first item is always added, so each read makes progress.
 fn fill_page<T>(
     page: &mut Vec<u8>,
     items: impl IntoIterator<Item = T>,
@@ -274,7 +277,7 @@ pub fn encode_list<T: ListItem>(items: impl IntoIterator<Item = T>, bytes_max: u
     page
 }
 
-/// With a log time, the answer has the due times.
+/// Encodes as many rows as fit. The page includes their due times only if `log_time_ns` is given.
 pub fn encode_page<'a>(
     rows: impl IntoIterator<Item = (RowRef<'a>, Option<RowDue<'a>>)>,
     log_time_ns: Option<u64>,
@@ -308,6 +311,7 @@ impl<'a> Page<'a> {
             let due = if has_times { RowDue::read(&mut reader)? } else { None };
             rows.push((row, due));
         }
+        // An empty page with `has_more` is invalid: the client would repeat the same read for ever.
         (!has_more || !rows.is_empty()).then_some(Self { rows, has_more, log_time_ns })
     }
 }

@@ -25,15 +25,15 @@ pub struct Work<'a> {
     pub is_shared: bool,
     /// The consumer has no positions yet, so no worker can have partitions from an earlier leader.
     pub is_new: bool,
-    /// The CRC32 of its filter.
+    /// The CRC32 of the worker's topic filter.
     pub filter_crc: u32,
     /// A random number, the same on all connections of this worker.
     pub worker: u64,
     /// When the worker was started, by its own clock.
     pub started_unix_ns: u64,
-    /// The partitions of the last reply that it has used. It ignores replies to earlier requests.
+    /// The partitions in the last [`Assignment`] that the worker has used. The worker ignores replies to earlier requests.
     pub assigned: u64,
-    /// The assigned partitions, and those whose event or position it still has to finish.
+    /// The assigned partitions, and those whose event or position the worker still has to finish.
     pub held: u64,
     /// The partitions whose events the program is handling now.
     pub running: u64,

@@ -185,11 +185,12 @@ fn checksum(head: &[u8]) -> u32 {
 
 /// Writes one frame to the end of a buffer: `begin`, then the fields, then `finish`.
 ///
-/// A frame without `finish` has a header of zeros, which every decoder rejects.
+/// A frame without `finish` has the length zero, which every decoder rejects.
 #[derive(Debug)]
 #[must_use = "every decoder rejects a frame without `finish`"]
 pub struct FrameWriter<'o> {
     out: &'o mut Vec<u8>,
+    /// The position of this frame's header in `out`.
     start: usize,
 }
 
@@ -219,7 +220,8 @@ impl<'o> FrameWriter<'o> {
         self.finish_before(&[], tail_bytes);
     }
 
-    /// The same, but the fixed part continues with `rest`, which the caller sends too.
+    /// Like [`FrameWriter::finish_before_tail`], but the fixed part continues with `rest`. The checksum covers `rest`, which is not copied:
+    /// the caller sends it before the tail.
     pub fn finish_before(self, rest: &[u8], tail_bytes: usize) {
         let head = &mut self.out[self.start..];
         let fixed_end = head.len() + rest.len();
@@ -231,6 +233,7 @@ impl<'o> FrameWriter<'o> {
         let fixed_bytes = fixed_end - FRAME_HEADER_BYTES;
         head[..4].copy_from_slice(&length.to_le_bytes());
         head[8..12].copy_from_slice(&(fixed_bytes as u32).to_le_bytes());
+        // The field `crc` is still zero here, as the checksum requires.
         let crc = crc32_of(&[head, rest]);
         head[CRC_AT..FRAME_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
     }

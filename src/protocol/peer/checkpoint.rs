@@ -23,6 +23,7 @@ pub struct CheckpointChunk {
     pub base: LogBase,
     /// Size of the whole checkpoint.
     pub total_bytes: u64,
+    /// The byte of the checkpoint at which this chunk begins.
     pub position: u64,
 }
 

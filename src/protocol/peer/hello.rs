@@ -20,7 +20,7 @@ use super::super::frame::{
 
 /// First eight bytes of a peer's hello: `TERCETP2`.
 pub const PEER_MAGIC: u64 = u64::from_le_bytes(*b"TERCETP2");
-/// The same in release 0.1, whose hello had no start of the node.
+/// The magic of release 0.1, whose hello lacks the field `start`. It is recognized only to give a clear error.
 const OLDER_PEER_MAGIC: u64 = u64::from_le_bytes(*b"TERCETP1");
 
 /// First frame of a peer stream, from the connecting node. The layout is the same in all protocol versions.
@@ -43,7 +43,7 @@ pub struct PeerHello {
     pub durability: Durability,
     /// The cluster version in the sender's log.
     pub cluster_version: u32,
-    /// Index of the sender's current configuration entry. A later one may accept another incarnation of the sender.
+    /// Index of the sender's current configuration entry. A later configuration may accept another incarnation of the sender.
     pub configuration_index: LogIndex,
 }
 
@@ -158,7 +158,7 @@ impl PeerExpectation {
             }
             KnownPeer::Pinned(_) | KnownPeer::Unpinned => {}
         }
-        // The peer's log may be behind, so its version may be older than the one in force.
+        // The peer's log may be behind, so the two cluster versions may differ. Each node must only support the version of the other.
         let missing = cluster_version_features(self.cluster_version) & !hello.offer.features;
         if hello.cluster_version > CLUSTER_VERSION_MAX || missing != 0 {
             return Err(RefuseCode::ClusterVersionMismatch);

@@ -108,8 +108,9 @@ impl From<FrameError> for PeerError {
     }
 }
 
-/// Decodes a frame of the peer port. Only entries need allocations, of at most the size of the frame.
+/// Decodes a frame of the peer port. Entries are verified and copied.
 pub fn decode_peer_frame(frame: Frame<'_>) -> Result<PeerFrame<'_>, PeerError> {
+    // These decoders handle the frame's tail themselves. All other kinds must have no tail.
     match frame.header.kind {
         kind::APPEND => return raft::decode_append(&frame),
         kind::FETCH | kind::FETCHED => return repair::decode_repair(&frame),

@@ -154,6 +154,8 @@ pub(super) fn decode_entries_from(
     decode_entries(tail, entry_count, EntryId::new(Term::ZERO, first.prev()), Term(COUNTER_MAX))
 }
 
+/// Decodes entries that must follow `prev` without a gap. Their terms must not decrease or exceed `term`. The chain values are checked only
+/// between these entries, and not against `prev`.
 fn decode_entries(
     mut tail: &[u8],
     entry_count: usize,
@@ -179,6 +181,7 @@ fn decode_entries(
     }
 }
 
+/// Decodes the first entry, and moves `tail` past it.
 fn decode_first(tail: &mut &[u8]) -> Result<Entry, EntryError> {
     let needed = EntryHeader::decode(tail)?.total_bytes as usize;
     let Some((bytes, rest)) = tail.split_at_checked(needed) else {

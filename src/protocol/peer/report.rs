@@ -57,10 +57,10 @@ pub struct DiskSpace {
 
 wire_struct!(DiskSpace { free_bytes, segment_bytes });
 
-/// What a restore from the data directory of a standby node would give.
+/// Describes the result of a restore from the data directory of a standby node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StandbyReport {
-    /// The first event that it has not stored.
+    /// The first event that the standby node has not stored.
     pub next_offset: Offset,
     /// Its log reaches its checkpoint, and has the snapshots of the service and the tables.
     pub can_be_restored: bool,
@@ -74,9 +74,9 @@ pub struct ServiceReport {
     /// Empty if the sender has no service.
     pub name: String,
     pub condition: ServiceCondition,
-    /// The last event that it has applied.
+    /// The last event that the service has applied.
     pub offset: Offset,
-    /// The first entry that it needs. If it lacks the state: the first entry of the sender's log.
+    /// The first entry that the service needs. If the service lacks its snapshot: the first entry of the sender's log.
     pub index: LogIndex,
     /// The sender's id, while it takes a snapshot. A leader also names the node that it asks to take the next snapshot.
     pub saver: Option<NodeId>,
@@ -143,9 +143,10 @@ impl RetentionSettings {
         Some(self.age_ns?.saturating_add(self.effective_slack_age_ns()?))
     }
 
-    /// For each setting the value that keeps more.
+    /// Combines the settings of two nodes: each setting gets the value that keeps more events.
     pub fn max(self, other: Self) -> Self {
         let larger = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+        // If neither node sets a slack age, the result keeps the default too.
         let has_slack_age = self.slack_age_ns.or(other.slack_age_ns).is_some();
         let slack_age_ns = self.effective_slack_age_ns().max(other.effective_slack_age_ns());
         Self {
@@ -168,6 +169,7 @@ impl Field<'_> for RetentionSettings {
             bytes: limit(f.u64("bytes")?),
             age_ns: limit(f.u64("age_ns")?),
             slack_bytes: f.u64("slack_bytes")?,
+            // `Report::RetentionWithSlack` carries this value in a field of its own.
             slack_age_ns: None,
         })
     }

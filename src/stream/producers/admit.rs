@@ -56,11 +56,13 @@ impl Producers {
     }
 
     fn classify_from(&self, is_consumer: bool, id: ProducerId, epoch: Epoch, sequence: Sequence) -> Admit {
+        // A client can't publish as a producer of the other kind, or as the service.
         let tail = self.tail_view(id).filter(|tail| tail.is_consumer == is_consumer && !tail.is_service);
         let Some(tail) = tail else { return Admit::UnknownProducer };
         if epoch < tail.epoch {
             return Admit::Fenced { current: tail.epoch };
         }
+        // No entry of this log has opened that epoch.
         if epoch > tail.epoch {
             return Admit::UnknownProducer;
         }
@@ -71,11 +73,13 @@ impl Producers {
         if sequence > expected || sequence == Sequence::ZERO {
             return Admit::Gap { expected };
         }
+        // The sequence is already used, so this is a retry. Find out where the original is.
         tail.pending
             .and_then(|pending| self.classify_pending(id, pending, sequence))
             .unwrap_or_else(|| self.classify_committed(id, sequence))
     }
 
+    /// Looks for the original in the uncommitted entries and in the open batch. `None`: the sequence is committed.
     fn classify_pending(&self, id: ProducerId, pending: &Pending, sequence: Sequence) -> Option<Admit> {
         if sequence < pending.first_staged() {
             let PendingSequence { offset, index } = pending.find(sequence)?;
@@ -83,16 +87,20 @@ impl Producers {
             return Some(offset.map_or(skipped, |offset| Admit::DuplicatePending { offset, index }));
         }
         let Some(position) = self.overlay.staged_position(id, sequence) else {
+            // The sequence is staged without an event, so it waits for the next `advance` entry.
             return Some(Admit::Skipped { index: None });
         };
+        // The open batch will be the next entry, so its index and offsets are already certain.
         let tail = self.tail();
         Some(Admit::DuplicatePending { offset: tail.next_offset.plus(position), index: tail.index.next() })
     }
 
+    /// Looks for the original in the producer's *runs*, which map its recent sequences to offsets.
     fn classify_committed(&self, id: ProducerId, sequence: Sequence) -> Admit {
         let runs = self.table.get(id).map(|producer| &producer.runs).filter(|runs| runs.cover(sequence));
         match runs.map(|runs| runs.offset_of(sequence)) {
             Some(Some(offset)) => Admit::Duplicate { offset },
+            // The runs reach back to this sequence, but don't contain it.
             Some(None) => Admit::Skipped { index: Some(LogIndex::ZERO) },
             None => Admit::DuplicateOffsetUnknown,
         }

@@ -173,6 +173,7 @@ impl Producers {
         // Finding the positions reads every event, so it is done only if the batch has a consumer.
         let mut positions = None;
         for ProducerRuns { slot, producer, runs } in Groups::new(events).by_producer() {
+            // The leader writes the events of timers itself, and nobody retries them. Their producer is not in the table.
             if self.table.log_state.is_timers_producer(producer.id) {
                 continue;
             }
@@ -194,8 +195,9 @@ impl Producers {
         Ok(())
     }
 
+    /// Adds the ids of an applied batch to the table, and removes them from the overlay. Ids in the outputs of consumers don't count.
     fn apply_ids(&mut self, index: LogIndex, events: &EventsView<'_>, log_time_ns: u64) {
-        // A leader has computed the keys already.
+        // A leader has already hashed the ids for its overlay. A follower has no such rows, and reads the events.
         let mut rows = self.overlay.ids.take(index);
         if rows.is_empty() {
             let is_publisher = |id| self.table.get(id).is_some_and(|producer| producer.consumer.is_none());
@@ -203,6 +205,7 @@ impl Producers {
         }
         self.table.ids.preload(&rows, self.table.log_state.id_limits());
         for row in rows {
+            // If the table already has the id, `add` keeps the earlier event.
             self.table.ids.add(IdRow { log_time_ns, ..row }, self.table.log_state.id_limits());
         }
     }
@@ -237,6 +240,7 @@ impl Producers {
         let mut log_state = self.tail().clone();
         let at = AppendedAt { index: header.index, log_time_ns: log_state.log_time_at(&header) };
         let mut configuration = None;
+        // For an entry without events, `end_staging` only asserts that no events are staged.
         match header.kind {
             EntryKind::Noop | EntryKind::Trim | EntryKind::ServiceState | EntryKind::BeginTables => {
                 self.overlay.end_staging(std::iter::empty())
@@ -245,6 +249,7 @@ impl Producers {
                 let positions = entry.positions()?;
                 self.overlay.end_staging(std::iter::empty());
                 for to in positions.iter() {
+                    // For a publisher, `position` is its next sequence. The overlay doesn't track the positions of consumers.
                     if self.is_publisher(to.id) {
                         self.overlay.skip(to.id, Sequence(to.position.0), at, self.table.get(to.id));
                     }
@@ -268,7 +273,7 @@ impl Producers {
     }
 
     fn note_events(&mut self, events: &EventsView<'_>, at: AppendedAt) {
-        // The ids of staged events are known already.
+        // `stage_id` has already added the ids of staged events. Other entries, such as those of an earlier leader, are read here.
         if events.may_have_ids() && self.has_ids() && self.overlay.staged_count() == 0 {
             let rows = rows_of(events, &|id| self.is_publisher(id));
             rows.for_each(|row| self.overlay.ids.add(at.index, row));
@@ -327,6 +332,7 @@ impl Producers {
             producer.consumer.is_some()
                 || (!producer.is_expired && self.tail().is_active(producer.last_active_ns))
         });
+        // An uncommitted or staged change counts as activity.
         is_active || self.overlay.get(id).is_some()
     }
 
@@ -396,6 +402,7 @@ impl Producers {
                 }
             }
         };
+        // The table removes idle producers in steps, so it can still contain a producer that counts as deleted.
         self.tail().is_known(view.last_active_ns).then_some(view)
     }
 
@@ -418,5 +425,6 @@ struct TailView<'p> {
     is_consumer: bool,
     is_service: bool,
     is_reset: bool,
+    /// `None`: the producer has no uncommitted or staged changes.
     pending: Option<&'p Pending>,
 }

@@ -56,6 +56,7 @@ impl Producers {
     /// count only as names.
     fn check_limits(&self, existing: Option<ProducerId>, is_consumer: bool) -> Result<(), OpenError> {
         let log_state = self.tail();
+        // Opening an active producer again increases neither count.
         if existing.is_some_and(|id| self.is_active(id)) {
             return Ok(());
         }
@@ -70,6 +71,7 @@ impl Producers {
             return Ok(());
         }
 
+        // Near a limit, count exactly: replace each changed producer's committed state by its state at the end of the log.
         for (id, pending) in modified {
             let before = self.table.get(id);
             let was_active = before.is_some_and(Producer::is_active);
@@ -91,8 +93,8 @@ impl Producers {
         Ok(())
     }
 
-    /// The producer that the leader deletes after this refusal, to make space for a new name: the one that is idle for the
-    /// longest time, of those without events and the expired anonymous ones. `None`: there is none.
+    /// Chooses the producer that the leader deletes after this refusal, to make space. Only publishers without events and expired anonymous
+    /// publishers qualify. Expired ones come first, then those that are idle for the longest time. `None`: no producer qualifies.
     pub fn find_dispensable(&self, refusal: OpenError) -> Option<ProducerId> {
         let log_state = self.tail();
         if !log_state.remembers_names() {
@@ -117,7 +119,7 @@ impl Producers {
         expired.chain(self.table.dispensable_since(0)).find(is_unchanged)
     }
 
-    /// The result of applying an `open_producer` entry with this name.
+    /// Predicts what `ProducerTable::open` will do when an `open_producer` entry with this name is applied.
     pub(super) fn plan_open(&self, name: &str) -> Result<OpenPlan, OpenError> {
         let known = self.overlay.created_id(name).or_else(|| self.table.id_of(name));
         if let Some(id) = known
@@ -128,10 +130,12 @@ impl Producers {
         }
         let fresh = OpenPlan { existing: None, epoch: Epoch(1) };
         let log_state = self.tail();
+        // If expired names are kept, applying never fails: `check_limits` enforces the limits before the entry is appended.
         if log_state.remembers_names() {
             return Ok(fresh);
         }
 
+        // Otherwise the table refuses a name beyond `producers_max`. `surplus` is the number of producers that must go first.
         let count = self.table.len() + self.overlay.created().count();
         let surplus = (count + 1).saturating_sub(log_state.producers_max as usize);
         // Expired producers do not count, because applying the entry removes them first.

@@ -88,6 +88,7 @@ impl Producers {
     /// The name of a producer as of the end of the log, or `None` if it does not exist. The `open_producer` entry may still be uncommitted
     /// on a new leader.
     pub fn name_of(&self, id: ProducerId) -> Option<&str> {
+        // The table can still have a producer that an uncommitted entry deletes.
         self.tail_view(id)?;
         let committed = self.table.get(id).map(|producer| &*producer.name);
         committed.or_else(|| self.overlay.created_name(id))
@@ -96,6 +97,7 @@ impl Producers {
     fn describe(&self, id: ProducerId) -> Option<KnownProducer<'_>> {
         let tail = self.tail_view(id)?;
         let committed = self.table.get(id);
+        // A consumer whose creation is uncommitted has no position yet.
         let consumer = committed.and_then(|producer| producer.consumer).unwrap_or_default();
         Some(KnownProducer {
             name: self.name_of(id)?,
@@ -220,7 +222,7 @@ impl Producers {
         self.table.retrying().filter_map(|id| self.table.describe_consumer(id))
     }
 
-    /// The committed filter of a consumer, as in a request. `None`: it isn't known.
+    /// The committed topic filter of a consumer: the first line of the text from [`join_filter`]. `None`: the filter isn't known.
     pub fn filter_of(&self, id: ProducerId) -> Option<&str> {
         self.table.get(id)?.filter.as_deref()?.split('\n').next().filter(|filter| !filter.is_empty())
     }
