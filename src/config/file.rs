@@ -35,6 +35,7 @@ impl<'a> File<'a> {
                 raw.fields.extend(self.read_fields(self.table(&value)?, &keys)?);
             }
         }
+        // Only top-level keys are left. `nodes` and the sections are listed so that the error for an unknown key names them too.
         let sections = SECTIONS.iter().map(|section| section.name);
         let keys: Vec<&str> = TOP_ROWS.iter().map(|row| row.key).chain(["nodes"]).chain(sections).collect();
         raw.fields.extend(self.read_fields(&table, &keys)?);
@@ -89,7 +90,7 @@ impl<'a> File<'a> {
     /// An error that shows the line, unless it has a secret.
     fn invalid(self, offset: usize, message: &str) -> ConfigError {
         let written = self.text.lines().nth(self.line(offset) - 1).unwrap_or_default().trim();
-        // A text of several lines may be a token.
+        // The line can be within a multi-line string, which may be the cluster's secret `token`.
         let before = self.text.lines().take(self.line(offset) - 1).collect::<Vec<_>>().join("\n");
         let is_open = |quotes: &str| before.matches(quotes).count() % 2 == 1;
         let is_secret = written.contains("token") || is_open("\"\"\"") || is_open("'''");

@@ -40,7 +40,8 @@ pub(super) fn validate(raw: &RawSettings) -> Checked<Settings> {
 
 type Check = fn(&Settings, &RawValue) -> Result<(), String>;
 
-/// The checks that compare a key with other settings. A check runs only if its key is set.
+/// The checks that compare a key with other settings. A check runs only if its key is set. `node_id` must come first, because
+/// `check_http_port` panics if this node is not listed.
 const CHECKS: [(&str, Check); 8] = [
     ("node_id", check_node_id),
     ("http.listen", check_http_port),
@@ -71,6 +72,7 @@ fn check_retention_age(settings: &Settings, _: &RawValue) -> Result<(), String> 
 
 fn check_tls_cert(settings: &Settings, _: &RawValue) -> Result<(), String> {
     let security = &settings.security;
+    // A key that is only set to its default needs no certificate.
     let is_used = *security != SecuritySettings::default();
     if is_used && security.tls_cert.is_none() {
         return Err("has no effect without security.tls_cert; set that too".to_owned());

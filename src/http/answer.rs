@@ -29,11 +29,15 @@ pub struct Exchange {
     pub request: Request,
     stream: Arc<TcpStream>,
     incoming: Arc<Incoming>,
+    /// The added header lines of the answer, each with its line end.
     headers: String,
     /// Scripts of another origin can read all headers.
     pub exposes_headers: bool,
+    /// The connection closes after this answer.
     is_last: bool,
+    /// The head of the answer was made, so no other answer is possible.
     has_started: bool,
+    /// The whole answer was written to the socket.
     is_answered: bool,
 }
 
@@ -107,6 +111,7 @@ impl Exchange {
 
     fn head(&mut self, status: &str, content_type: &str, framing: &str) -> Vec<u8> {
         self.has_started = true;
+        // The unread rest of a body would be taken for the next request.
         self.is_last |= !self.incoming.is_complete.load(Ordering::SeqCst);
         let end = if self.is_last { "Connection: close\r\n" } else { "" };
         self.add_header("Date", &date());
@@ -137,6 +142,7 @@ impl Exchange {
 #[derive(Debug)]
 pub struct Stream<'a> {
     exchange: &'a mut Exchange,
+    /// `CHUNK_HEAD` bytes that are reserved for the chunk's size, and then the unsent part of the body.
     buffer: Vec<u8>,
     is_chunked: bool,
 }

@@ -73,7 +73,7 @@ pub struct HttpServer {
 #[derive(Debug)]
 struct Port {
     limits: Limits,
-    /// The oldest first.
+    /// The open connections, including refused connections. The oldest is first.
     open: Mutex<VecDeque<Arc<Connection>>>,
     /// A new connection waits for space.
     is_crowded: AtomicBool,
@@ -83,6 +83,7 @@ struct Port {
 #[derive(Debug)]
 struct Connection {
     stream: Arc<TcpStream>,
+    /// The head of a request has arrived, and the answer is not finished.
     has_request: AtomicBool,
     /// The connection only waits until its client has taken the refusal.
     is_refused: AtomicBool,
@@ -158,14 +159,14 @@ impl Port {
             match listener.accept() {
                 Ok((stream, _)) => {
                     let has_space = self.wait_for_space(&mut full_since);
-                    // The client has gone, or the process has too many threads.
+                    // An error ends only this connection: the client has gone, or the process has too many threads.
                     let _ = self.start_connection(stream, has_space, Arc::clone(answer));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.is_crowded.store(false, Ordering::Relaxed);
                     let _ = poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&STOP_CHECK));
                 }
-                // No file descriptor is free, for example.
+                // No file descriptor is free, for example. A crowded port closes its idle connections, which frees descriptors.
                 Err(_) => {
                     self.is_crowded.store(true, Ordering::Relaxed);
                     std::thread::sleep(RETRY_INTERVAL);
@@ -174,7 +175,8 @@ impl Port {
         }
     }
 
-    /// Waits until the port can serve one more connection. False: all connections stay busy, or the server stops.
+    /// Waits until the port can serve one more connection. False: all connections stay busy, or the server stops. `full_since` lasts
+    /// across calls, so that waiting clients share one `SPACE_TIMEOUT`.
     fn wait_for_space(&self, full_since: &mut Option<Instant>) -> bool {
         let limit = self.limits.connections_max;
         while !self.is_stopping.load(Ordering::Relaxed) {
@@ -184,7 +186,7 @@ impl Port {
                 let _ = open.pop_front().map(|oldest| oldest.stream.shutdown(Shutdown::Both));
             }
             let served = open.iter().filter(|it| !it.is_refused.load(Ordering::SeqCst)).count();
-            // Refused connections need threads too.
+            // Refused connections need threads too, and may exceed the limit by a quarter.
             let can_start = open.len() <= limit + limit / 4;
             let has_idle = open.iter().any(|it| it.is_idle());
             drop(open);
@@ -193,6 +195,7 @@ impl Port {
                 *full_since = None;
                 return true;
             }
+            // An idle connection will soon close, so the new client is refused only if no connection is idle.
             if can_start && !has_idle {
                 let since = full_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= SPACE_TIMEOUT {

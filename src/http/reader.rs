@@ -20,7 +20,7 @@ const CHUNK_LINE_BYTES_MAX: usize = 4 << 10;
 const TRAILER_LINES_MAX: usize = 64;
 /// While others wait for a connection, a client has this long for the head of a request.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
-/// A body can arrive this long after its head.
+/// How long `has_body` waits for a body that no header has announced.
 const BODY_DELAY: Duration = Duration::from_millis(100);
 const NO_LENGTH: Refusal =
     Refusal { status: "411 Length Required", reason: "the body has no length; send Content-Length" };
@@ -56,15 +56,18 @@ pub struct Reader {
     /// The first unread byte of `buffer`.
     start: usize,
     rest: Rest,
+    /// The client waits for `100 Continue` before it sends the body, and has not got that answer yet.
     expects_continue: bool,
 }
 
 /// The unread part of the body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Rest {
+    /// This many bytes are left. Zero also marks the end of a chunked body.
     Bytes(u64),
     /// The size of the next chunk follows.
     ChunkSize,
+    /// This many bytes of the current chunk are left, and then its line end.
     Chunk(u64),
 }
 
@@ -108,6 +111,7 @@ impl Reader {
             if since.elapsed() >= CROWDED_TIMEOUT && is_crowded.load(Ordering::Relaxed) {
                 return Ok(Head::TooSlow { has_begun });
             }
+            // The wait is short, so that the loop notices when other clients begin to wait for a connection.
             match self.fill_within(timeout.min(CROWDED_TIMEOUT))? {
                 Some(0) => return Ok(Head::None),
                 Some(_) if !has_begun => {
@@ -121,6 +125,7 @@ impl Reader {
 
     fn start_body(&mut self, request: Request, framing: Framing, limits: &Limits) -> io::Result<Head> {
         self.rest = match framing {
+            // In HTTP, a request without a length has no body. If the client sends a body anyway, it must not be dropped in silence.
             Framing::None if matches!(&*request.method, "POST" | "PUT") && self.has_body(&request)? => {
                 return Ok(Head::Invalid(NO_LENGTH));
             }
@@ -220,6 +225,7 @@ impl Reader {
             Some(0) => {}
             Some(size) => return Ok(Rest::Chunk(size)),
         }
+        // The size 0 ends the body. The trailer's lines follow up to an empty line, and are ignored.
         for _ in 0..TRAILER_LINES_MAX {
             if self.read_line()?.is_empty() {
                 return Ok(Rest::Bytes(0));

@@ -78,7 +78,7 @@ pub struct ConsumerGauges {
     pub name: String,
     /// Time since its first unread event was written.
     pub behind_ms: u64,
-    /// The same for the events that it has to handle. Zero: none waits. `None`: not known.
+    /// Time since the first event was written that the consumer still has to handle. Zero: no event waits. `None`: not known.
     pub waiting_ms: Option<u64>,
     /// How often the consumer has started to handle its current event.
     pub attempts: u32,
@@ -96,6 +96,7 @@ struct Row {
 #[derive(Clone, Default)]
 pub struct Counters {
     rows: Arc<Mutex<Vec<Row>>>,
+    /// Counters whose names are made at run time. `node/security.rs` replaces them as a whole.
     texts: Arc<Mutex<Vec<(String, u64)>>>,
     consumers: Arc<Mutex<Vec<ConsumerGauges>>>,
     histograms: Arc<Mutex<Vec<HistogramRow>>>,
@@ -181,7 +182,7 @@ impl Counters {
         *self.consumers.lock() = consumers;
     }
 
-    /// The consumers that an operator should see. Only a leader has them. Status replies don't, because any client gets those.
+    /// The consumers that are behind or fail. Only a leader lists them. Status replies leave them out, because any client gets a status.
     pub fn consumers(&self) -> Vec<ConsumerGauges> {
         self.consumers.lock().clone()
     }

@@ -17,7 +17,7 @@ pub(super) fn raise_stream(stream: impl AsFd) -> Option<OwnedFd> {
     duplicate_above(stream, 0)
 }
 
-/// The same for a listener, which must not be registered yet. Without such a descriptor, it keeps its own.
+/// Raises a listener, which must not be registered yet. If the limit of open files forbids that, the listener keeps its descriptor.
 #[must_use]
 pub fn raise_listener(listener: mio::net::TcpListener) -> mio::net::TcpListener {
     duplicate_above(&listener, LISTENERS_ABOVE).map_or(listener, Into::into)

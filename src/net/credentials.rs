@@ -83,6 +83,7 @@ pub struct Credentials {
     certificate: Certificate,
     pub(super) authorities: Arc<Authorities>,
     missing_usage: Option<&'static str>,
+    /// The validity of the own certificate and its intermediate certificates, for others that trust only the root CAs.
     validity: Validity,
     /// The validity for others with the same files, which also trust the intermediate CAs in these files.
     validity_here: Validity,
@@ -258,6 +259,7 @@ impl Credentials {
         let validity_here = validity(path.as_ref());
         // Others may know only the root CAs.
         let validity = validity(find_path(authorities.strictest()).as_ref());
+        // A certificate without an accepted CA is no error here. Its `authority` stays empty, which `is_valid` reports.
         certificate.authority = path.map_or_else(String::new, |path| path.authority);
 
         let (client, server) = configure(CertifiedKey::new(chain, key), &authorities, provider)
@@ -270,6 +272,7 @@ impl Credentials {
             validity,
             validity_here,
             authorities: Arc::new(authorities),
+            // `from_contents` fills in these two fields.
             contents: FileContents::default(),
             ignored: None,
         })
@@ -293,6 +296,7 @@ fn configure(
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(key);
+    // Sessions are never resumed, so each connection verifies the certificates again.
     server.send_tls13_tickets = 0;
     Ok((client, server))
 }
@@ -408,7 +412,7 @@ fn end_of(certificate: &CertificateDer<'_>) -> Result<UnixTime, webpki::Error> {
     }
 }
 
-/// The start of a certificate's validity, found in the same way.
+/// The start of a certificate's validity. Only the error of a verification for an earlier time contains the start.
 fn start_of(certificate: &CertificateDer<'_>) -> UnixTime {
     let early = UnixTime::since_unix_epoch(Duration::ZERO);
     match verify_without_ca(certificate, early, KeyUsage::client_auth()) {
@@ -453,10 +457,11 @@ fn verify_without_ca(
 pub(super) struct Authorities {
     /// The file with the CAs.
     pub(super) file: String,
+    /// All accepted CAs. Despite the name, this includes the file's intermediate CAs.
     roots: RootCertStore,
     /// The CAs that no other CA has signed.
     root_cas: Vec<TrustAnchor<'static>>,
-    /// One for each of `roots`.
+    /// The hash of the name and the public key of each CA in `roots`.
     hashes: BTreeSet<String>,
     algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
     /// The own certificate, and those that are sent with it.
@@ -483,7 +488,7 @@ impl Authorities {
         }
     }
 
-    /// `number`: its place in the file.
+    /// Accepts this certificate as a CA. `number` is its place in the file, for the error.
     fn add(&mut self, certificate: &CertificateDer<'_>, number: usize) -> Result<(), CredentialsError> {
         let file = Path::new(&self.file);
         // If an ordinary certificate were trusted as a CA, its owner could create certificates for anybody.

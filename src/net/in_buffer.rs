@@ -96,6 +96,7 @@ pub struct InBuffer {
     start: usize,
     end: usize,
     usual_bytes: usize,
+    /// The first value of `usual_bytes`, which never falls below it.
     least_bytes: usize,
     limit_bytes: usize,
 }
@@ -217,6 +218,7 @@ impl InBuffer {
         Ok(outcome)
     }
 
+    /// Doubles `usual_bytes` if the read has filled the buffer, and halves it after a small read. A later read allocates the new size.
     fn adapt_size(&mut self, last_read: ReadOutcome) {
         // A buffer above the usual size is for a single frame.
         if !last_read.drained && self.len() == self.usual_bytes && self.capacity_bytes() == self.usual_bytes {

@@ -46,6 +46,7 @@ const _: () = assert!(usize::BITS == 64, "a poll token holds an agent's slot and
 /// there.
 pub struct MioNet {
     registry: Arc<Registry>,
+    /// The poll's streams in shared memory. The `Poller` checks them itself, because the kernel doesn't see their bytes.
     channels: Arc<ChannelSet>,
     agent_slot: u32,
     credentials: Option<SharedCredentials>,
@@ -209,8 +210,11 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 /// A non-blocking stream, possibly with TLS. It begins as a TCP connection with `TCP_NODELAY`, and can move into shared memory.
 pub struct MioStream {
     stream: Socket,
+    /// The TCP address of the other end, also after a move into shared memory.
     address: SocketAddr,
+    /// With credentials, each accepted stream begins with a session. `read` drops the session if the first bytes are not TLS.
     tls: Option<Box<Session>>,
+    /// The stream's place in a poll. `None`: no agent has the stream registered.
     registration: Option<Registration>,
     /// Set while an invitation to shared memory is open.
     exchange: Option<Box<Exchange>>,
@@ -228,7 +232,7 @@ impl MioStream {
         if let Err(error) = SockRef::from(&self.stream).set_tcp_keepalive(&probes) {
             tracing::warn!("cannot set SO_KEEPALIVE for {}: {error}", self.address);
         }
-        // There are no probes while sent data is not acknowledged.
+        // The kernel sends no probes while sent data is unacknowledged, so a send timeout of the same length covers that case.
         self.set_send_timeout(after + PROBES_MAX * interval);
     }
 
@@ -255,7 +259,8 @@ impl MioStream {
         let Some(poll) = &mut self.registration else {
             return Err(io::ErrorKind::NotConnected.into());
         };
-        // This look comes first, because a client closes the TCP connection right after its last step.
+        // Bytes or a close on TCP mean that the other end has declined. But a client also closes TCP right after its last step. So TCP is
+        // checked before `advance`, which then certainly sees that step.
         let tcp = self.stream.tcp()?;
         let is_tcp_quiet = tcp.peek(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
         let is_done = exchange.advance(poll)?;

@@ -58,7 +58,9 @@ enum Part<B> {
 pub struct OutQueue<B> {
     parts: VecDeque<Part<B>>,
     owned: Vec<u8>,
+    /// The bytes of `owned` before this index are already sent.
     owned_start: usize,
+    /// The unsent bytes of all parts.
     len_bytes: usize,
 }
 
@@ -209,6 +211,7 @@ impl<B: AsRef<[u8]>> OutQueue<B> {
             self.owned.shrink_to(OWNED_KEEP_BYTES);
             self.owned_start = 0;
         } else if self.owned_start > self.owned.len() / 2 {
+            // The rest moves only when most of the buffer is sent, so fewer bytes are moved than sent.
             self.owned.drain(..self.owned_start);
             self.owned_start = 0;
         }

@@ -20,6 +20,7 @@ pub struct Poller {
     poll: Poll,
     events: Events,
     channels: Arc<ChannelSet>,
+    /// The last `look` has reported only shared memory, so the next `look` must poll the sockets.
     has_skipped_sockets: bool,
 }
 

@@ -84,6 +84,7 @@ impl Resolver {
     /// The IP address for the next connection attempt. `None`: a lookup is running, so ask again soon. Once an address is
     /// known, no attempt waits for a lookup, except for a short time after [`Resolver::with_lookup_first`].
     pub fn next_address(&mut self) -> Option<io::Result<SocketAddr>> {
+        // A failed lookup is ignored while an earlier result exists, so that connections work during an outage of DNS.
         if let Err(error) = self.refresh()
             && self.known.is_empty()
         {
@@ -114,6 +115,7 @@ impl Resolver {
         self.is_outdated = matches!(self.address, Address::Name { .. });
     }
 
+    /// Starts a lookup if the addresses are outdated, and stores the result of a finished lookup in `known`. It never waits.
     fn refresh(&mut self) -> io::Result<()> {
         if self.lookup.is_none() && self.is_outdated {
             let look_up = self.look_up;

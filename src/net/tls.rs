@@ -22,7 +22,7 @@ use crate::base::tls::{Certificate, TlsError};
 
 /// Most bytes that are read before the other end's certificate is accepted.
 const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
-/// Below this space, records are read into the buffer of rustls.
+/// If the caller's buffer has less space than this, encrypted records are read into the buffer of rustls instead.
 const DIRECT_READ_BYTES: usize = 4 << 10;
 
 impl Credentials {
@@ -49,13 +49,15 @@ struct Received {
 /// The TLS of one stream.
 pub(super) struct Session {
     connection: Connection,
-    /// The first bytes have shown that the other end uses TLS.
+    /// The stream is known to use TLS: this end has connected, or the other end's first bytes have shown it.
     is_certain: bool,
     handshake_bytes: usize,
+    /// The other end's certificate, once the handshake is complete.
     certificate: Option<Certificate>,
     /// Bytes that are encrypted, but not completely sent. The next write reports them.
     unreported_bytes: usize,
     authorities: Arc<Authorities>,
+    /// The name that the server's certificate must have, for error messages. It is empty for an accepted stream.
     expected_name: String,
 }
 
@@ -133,6 +135,7 @@ impl Session {
                 Connection::Server(_) => KeyUsage::client_auth(),
             };
             self.certificate = chain.first().map(|certificate| {
+                // rustls has already accepted the certificate. This second verification only finds out which CA has issued it.
                 let path = self.authorities.verify(chain, usage, UnixTime::now());
                 let authority = path.map(|path| path.authority).unwrap_or_default();
                 Certificate { authority, ..describe(certificate) }
@@ -159,6 +162,7 @@ impl Session {
                         break;
                     }
                 }
+                // The caller gets the decrypted bytes first. Without any, the result 0 reports the end of the stream.
                 Err(error) if filled > 0 || error.kind() == io::ErrorKind::UnexpectedEof => break,
                 Err(error) => return Err(error),
             }
@@ -192,6 +196,7 @@ impl Session {
                 self.decrypt(socket)
             });
             match step {
+                // The caller gets the valid bytes first. rustls remembers a failed decryption, and reports it at the next read.
                 Err(_) if taken > 0 => break,
                 step => step?,
             }
@@ -220,7 +225,7 @@ impl Session {
         match self.connection.process_new_packets() {
             Ok(_) => Ok(()),
             Err(error) => {
-                // The alert tells the other end why.
+                // Try to send the alert that gives the other end the reason. The session has failed in any case.
                 let _ = self.connection.write_tls(socket);
                 Err(self.explain(error).into())
             }

@@ -38,13 +38,16 @@ pub struct Account {
     /// The beginning of the names of its producers and consumers.
     pub prefix: String,
     pub cluster: Cluster,
+    /// The high watermarks of the topics that this account may read.
     pub ends: Arc<Ends>,
     pub created: CreatedTopics,
     pub facts: KnownFacts,
+    /// The topics that the nodes have already let this account publish. `produce.rs` sends the first batch for any other topic alone.
     pub writable: AllowedTopics,
-    /// Its login was changed or removed.
+    /// The login was changed or removed. `logins.rs` sets this flag, and the account's connections then close.
     pub is_revoked: AtomicBool,
     pub aged_positions: Mutex<AgedPositions>,
+    /// Each store is opened at its first use.
     stores: [Mutex<Option<PositionStore>>; STORES],
     /// For a login: the account of the gateway's own certificate, if it has one.
     of_gateway: Option<Arc<Self>>,
@@ -70,7 +73,8 @@ impl Account {
         static LAST_ID: AtomicU64 = AtomicU64::new(0);
         let name = cluster.certificate_name.clone();
         let mut cluster = cluster.with_timeout(TIMEOUT);
-        // Many requests first try an account that may read nothing, and then use the gateway's account.
+        // Many requests first try an account that may read nothing, and then use the gateway's account. With this flag, a refusal by half
+        // of the nodes is final, so these requests don't wait for a node that is down.
         cluster.accepts_majority_refusal = true;
         Self {
             id: LAST_ID.fetch_add(1, Ordering::Relaxed),
@@ -100,12 +104,12 @@ impl Account {
         self.of_gateway().into_iter().chain([self])
     }
 
-    /// Sends a request that only an administrator may send.
+    /// Fails unless this account is an administrator. The test is a request for the producers of all clients, whose result is unused.
     pub fn check_administrator(&self) -> Result<(), Error> {
         self.with_store("", |store| store.list_producers("", false)).map(drop)
     }
 
-    /// `None`: the leader is too old to say.
+    /// Asks the leader whether this account may use the topic. `None`: the leader's release can't report permissions.
     pub fn is_allowed(&self, topic: &str, needs: Needs) -> Result<Option<bool>, Error> {
         if self.cluster.certificate_name.is_none() {
             return Ok(Some(true));

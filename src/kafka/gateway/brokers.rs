@@ -12,8 +12,10 @@ use crate::base::checksum::{crc32, hash64};
 use crate::kafka::wire::response::Broker;
 
 pub struct Brokers {
+    /// All gateways, sorted by address. `addresses` and `is_up` have the same order.
     pub all: Vec<Broker>,
     pub addresses: Vec<String>,
+    /// The results of the checks in `server/checks.rs`. A gateway counts as up until a check fails.
     is_up: Vec<AtomicBool>,
     /// The place of this gateway in the three lists.
     own: usize,

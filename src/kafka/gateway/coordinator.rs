@@ -22,7 +22,7 @@ use crate::client::Cluster;
 use crate::kafka::wire::response::{GroupDescription, Joined, Member};
 use crate::kafka::wire::{Caller, Code, Join};
 
-/// The members of all groups, and the bytes of their subscriptions and assignments.
+/// The limits for all groups together: their members, and the bytes of their subscriptions and assignments.
 const MEMBERS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
 /// A new member joins with its id within this time.
@@ -37,9 +37,10 @@ pub type SharedPositions = Arc<Mutex<Positions>>;
 
 struct Entry {
     group: Group,
-    /// The account of the member that has joined last.
+    /// The account of the member that has joined last. `offsets.rs` uses this account to move the group's positions on.
     account: Arc<Account>,
     positions: SharedPositions,
+    /// Wakes the requests that wait for this group in `wait_for`.
     changed: Arc<Condvar>,
 }
 
@@ -117,6 +118,7 @@ impl Coordinator {
         entry.account = Arc::clone(account);
         let joined = entry.group.join(&join, newcomer, self.cluster.now());
         entry.changed.notify_all();
+        // A refused first member must not leave an empty group behind.
         if entry.group.is_empty() {
             groups.remove(name);
         }
@@ -126,6 +128,7 @@ impl Coordinator {
         self.wait_for(name, |group, _| group.poll_join(&Caller { member_id, ..join.caller }))
     }
 
+    /// Gives a new member its id, without adding the member to the group.
     fn promise(&self, name: &GroupName, member_id: String) -> Result<Joined, Code> {
         let mut promised = self.promised.lock();
         if promised.len() >= MEMBERS_MAX {
@@ -136,6 +139,7 @@ impl Coordinator {
         Ok(Joined { generation: -1, member_id, ..Joined::default() })
     }
 
+    /// Returns the caller's assignment. It waits until the group's leader has sent the `assignments` of all members.
     pub fn sync(
         &self,
         name: &GroupName,
@@ -159,6 +163,7 @@ impl Coordinator {
         let now = self.cluster.now();
         match self.groups.lock().get_mut(name) {
             Some(entry) => entry.group.check_commit(caller, now),
+            // An unknown group counts as empty, so only a caller that is no member may commit.
             None => Group::default().check_commit(caller, now),
         }
     }
@@ -176,6 +181,7 @@ impl Coordinator {
             let mut has_changed = entry.group.tick(now);
             let result = step(&mut entry.group, now).transpose();
             let changed = Arc::clone(&entry.changed);
+            // `step` may have marked the last missing member as joined, which starts the next generation.
             has_changed |= entry.group.tick(now);
             if has_changed || result.is_some() {
                 changed.notify_all();
@@ -186,6 +192,7 @@ impl Coordinator {
 
             match result {
                 Some(result) => return result,
+                // The change may have produced the result, so retry without waiting.
                 None if has_changed => {}
                 None if self.cluster.has_threads() => drop(changed.wait_for(&mut groups, TICK_INTERVAL)),
                 // The simulator has no other threads, and its time passes in `wait`.
@@ -200,7 +207,7 @@ impl Coordinator {
         self.groups.lock().get(name).map(|entry| Arc::clone(&entry.positions))
     }
 
-    /// Makes the members rebalance and read the positions. False: the group has no members.
+    /// Forgets the group, so its members must rebalance and read their offsets again. False: the group had no members.
     pub fn remove_members(&self, name: &GroupName) -> bool {
         self.groups.lock().remove(name).is_some()
     }

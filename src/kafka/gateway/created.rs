@@ -19,6 +19,7 @@ const TABLE: &str = "kafka/topics";
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests get the last error for this time. Otherwise each request would wait for the timeouts of all earlier requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Replaces `RETRY_INTERVAL` after an error that only an operator can end (`is_lasting`).
 const LASTING_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const WRITTEN_MAX: usize = 100_000;
 
@@ -45,13 +46,15 @@ pub struct CreatedTopics {
     /// A full table can still be read, so reads and writes remember their errors separately.
     reader: Mutex<Access>,
     writer: Mutex<Access>,
-    /// The topics that this gateway has seen in the table.
+    /// The topics that this gateway has seen in the table. A Metadata request for such a topic needn't try to add its row.
     seen: Mutex<BTreeSet<String>>,
     /// The topics that clients have written since the last check of their retention.
     pub written: Mutex<BTreeSet<String>>,
+    /// The created topics that have no row yet. `topics/create.rs` adds them, and retries their rows.
     pub unstored: Mutex<BTreeMap<String, Unstored>>,
 }
 
+/// A client of the table, which is opened at its first use, and the client's last error.
 #[derive(Default)]
 struct Access {
     table: Option<Table>,
@@ -146,7 +149,7 @@ impl CreatedTopics {
         Ok(is_new)
     }
 
-    /// False: the row has another version.
+    /// Writes the topic's row if the row has this `version`, or is missing for `None`. False: the row has another version.
     pub fn replace(
         &self,
         topic: &str,
@@ -196,6 +199,7 @@ fn parse_settings(topic: &str, value: &[u8]) -> TopicSettings {
     })
 }
 
+/// Converts the result of a compare-and-set. False: the row had another version, so nothing was written.
 pub fn has_no_conflict(written: Result<u64, Error>) -> Result<bool, Error> {
     match written {
         Err(Error::Conflict { .. }) => Ok(false),

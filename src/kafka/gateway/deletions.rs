@@ -26,6 +26,7 @@ pub struct Deletion {
 pub struct Deletions(HashMap<String, Deletion>);
 
 impl Deletion {
+    /// `None`: the value is no number, or is beyond the row's own offset. Such a start would hide records from after the deletion.
     fn of_row(row: &Row) -> Option<Self> {
         let start = str::from_utf8(&row.value).ok()?.trim().parse().ok()?;
         (start <= row.offset).then_some(Self { start, offset: row.offset })

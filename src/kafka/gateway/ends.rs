@@ -35,12 +35,14 @@ const LOG_START_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause between two attempts to count the rest of the archive.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The table of one login, and its connections.
+/// The table of high watermarks of one account, and the connections that update the table.
 pub struct Ends {
     cluster: Cluster,
+    /// Ends the gateway if a count finds another cluster or a shorter log.
     guard: Arc<ResetGuard>,
     watermarks: RwLock<HighWatermarks>,
-    /// The table leaves out what the login may not read, so other topics can look quiet although they are not.
+    /// The topics that have passed `check_readable`. The table leaves out what the login may not read, so any other topic can look quiet
+    /// although it has events.
     readable: AllowedTopics,
     /// One thread at a time updates. The others can read meanwhile.
     updater: Mutex<Updater>,
@@ -49,6 +51,7 @@ pub struct Ends {
     of_gateway: Option<Arc<Self>>,
 }
 
+/// The result of the last update. It has its own lock, so that threads can read it during the next update.
 #[derive(Default)]
 struct LastUpdate {
     began: Option<Duration>,
@@ -58,11 +61,13 @@ struct LastUpdate {
 
 #[derive(Default)]
 struct Updater {
+    /// The client that asks the nodes for counts. `None` before its first use, and after an error.
     counter: Option<TopicCounter>,
     /// When the last update ended.
     ended: Option<Duration>,
     /// When the last update began that has read the start of the log.
     log_start_read: Option<Duration>,
+    /// This account may not read the table of deleted topics (`deletions.rs`).
     are_deletions_refused: bool,
     has_warned_of_deletions: bool,
 }
@@ -87,11 +92,12 @@ impl Ends {
     /// Fails unless this account may read the topic, and the table includes the topic. A success is cached.
     pub fn check_readable(&self, topic: &str) -> Result<(), Error> {
         if !self.readable.contains(topic) {
+            // The subscription only tests the permission, and closes at once.
             self.cluster.open_read(&Read::new(&[topic], ReadFrom::At(StartAt::Latest)))?;
-            // The permission may be new.
+            // The permission may be new. The nodes have then closed the connections, so this update counts all events again.
             self.update(&[])?;
-            // With this lock, no other node counts before the topic is added. The inner `Result` prevents `with_counter` from
-            // dropping the counter after a refusal.
+            // The lock prevents an update, which could switch to a node with other permissions, until the topic is added. The inner
+            // `Result` prevents `with_counter` from dropping the counter after a refusal.
             let mut updater = self.updater.lock();
             self.with_counter(&mut updater, |counter| Ok(counter.check_counted(&self.cluster, topic)))??;
             self.readable.add(topic);
@@ -105,7 +111,7 @@ impl Ends {
         watermarks.skip_quiet(topic, offset).filter(|_| self.readable.contains(topic))
     }
 
-    /// Whether it is proven that the topic has no event at these offsets, and never had one. Those of a deleted topic don't count.
+    /// Whether it is proven that the topic never had an event at these offsets. Events from before the topic's deletion don't count.
     pub fn is_gap(&self, topic: &str, offsets: Range<u64>) -> Result<bool, Error> {
         let offsets = offsets.start.max(self.watermarks().deletions.start(topic))..offsets.end;
         if offsets.is_empty() || self.skip_quiet(topic, offsets.start).is_some_and(|end| end >= offsets.end) {
@@ -125,7 +131,8 @@ impl Ends {
         };
         match search() {
             Err(Error::Trimmed { .. }) => Ok(false),
-            // A list of all offsets can have a topic that the login may not read any more. For its reader, a refusal proves no loss.
+            // A group can have an offset in a topic that the login may no longer read, which must not fail the list of all offsets. For a
+            // readable topic, a refusal stays an error, because `false` would suggest lost events.
             Err(Error::Refused { .. }) if !self.readable.contains(topic) => Ok(false),
             found => found,
         }
@@ -136,8 +143,9 @@ impl Ends {
         let called = self.cluster.now();
         let mut updater = self.updater.lock();
         match self.check_last_update() {
+            // Another thread has begun and finished a whole update while this call waited for the lock.
             Ok(()) if updater.log_start_read > Some(called) && self.knows(topics) => Ok(()),
-            // Otherwise each thread would wait for the timeouts of all before it.
+            // An update has failed meanwhile. If each thread retried, it would wait for the timeouts of all threads before it.
             Err(error) if updater.ended > Some(called) => Err(error),
             _ => self.run(&mut updater, topics, Duration::ZERO),
         }
@@ -153,7 +161,7 @@ impl Ends {
     fn run_if_due(&self, updater: &mut Updater, topics: &[&str]) {
         let is_due = updater.ended.is_none_or(|ended| self.cluster.now() >= ended + UPDATE_INTERVAL);
         if is_due || !self.knows(topics) {
-            // Callers that can't use an older table call `keep_recent`.
+            // `run` stores a failure in `last_update`. Callers that can't use an older table get the failure from `keep_recent`.
             let _ = self.run(updater, topics, LOG_START_INTERVAL);
         }
     }
@@ -170,7 +178,7 @@ impl Ends {
 
     /// Whether this account itself may read the table of deleted topics. If so, its watermarks are recent afterwards.
     pub fn follow_deletions(&self, topic: &str) -> Result<bool, Error> {
-        // Each batch asks this, and each refused update opens new connections.
+        // Each produced batch calls this function. A refused update is not retried here, because each attempt opens new connections.
         if matches!(self.check_last_update(), Err(Error::Refused { .. })) {
             return Ok(false);
         }
@@ -184,7 +192,8 @@ impl Ends {
         self.last_update.lock().failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Whether the topic has counted events that are still stored. The table doesn't notice erasures and losses by itself.
+    /// Whether the topic has counted events that are still stored. The table doesn't notice erasures and losses by itself. So this asks
+    /// the archive if the topic's last event may be gone, and notes the last remaining event in the table.
     pub fn has_counted_events(&self, topic: &str) -> Result<bool, Error> {
         let watermarks = self.watermarks();
         let first = Offset(watermarks.start(topic));
@@ -214,7 +223,7 @@ impl Ends {
         })
     }
 
-    /// The first event of any topic that was written at this time or later, or the next one.
+    /// The offset of the log's first event that was written at this time or later. Without such an event, it is the log's end.
     pub fn offset_at(&self, unix_ns: u64) -> Result<u64, Error> {
         self.with_counter(&mut self.updater.lock(), |counter| counter.offset_at(unix_ns))
     }
@@ -230,14 +239,16 @@ impl Ends {
         let began = self.cluster.now();
         let reads_log_start = updater.log_start_read.is_none_or(|read| began >= read + log_start_age_max);
         let result = self.with_counter(updater, |counter| {
-            // The count comes first: it confirms the leader, and a new one may not have applied the last trim before that.
+            // The count comes first, because it confirms the leader. An unconfirmed new leader may not have applied the last trim.
             self.count(counter, topics)?;
             if reads_log_start {
                 // The first event at time 0 or later is the start of the log.
                 let log_start = counter.offset_at(0)?.max(self.watermarks().log_start);
+                // Retention has passed the counted end meanwhile, but the table's start must not be beyond its end.
                 if log_start > self.watermarks().log_end {
                     self.count(counter, topics)?;
                 }
+                // While the log starts at offset 1, it has all events, and the archive doesn't matter.
                 let rules =
                     Arc::new(if log_start > 1 { counter.read_rules()? } else { ArchiveRules::default() });
                 let mut watermarks = self.watermarks.write();
@@ -284,6 +295,7 @@ impl Ends {
             updater.has_warned_of_deletions = false;
             return Ok(());
         }
+        // This account may not read the deleted topics, so it takes them from the gateway's account.
         let log_end = self.watermarks().log_end;
         match self.of_gateway.as_ref().map(|ends| ends.share_deletions(log_end)) {
             Some(Ok(deletions)) => {
@@ -342,6 +354,7 @@ impl Ends {
                 watermarks.add(counter.count(watermarks.log_end)?);
             }
             watermarks.add_archived(count_archived(&self.cluster, counter, watermarks.uncounted.clone()));
+            // The permissions may have changed, so each topic must pass `check_readable` again.
             self.readable.forget();
             *self.watermarks.write() = watermarks;
         }

@@ -40,6 +40,7 @@ impl Facts {
     /// If the nodes have different retention limits, the lowest limits count: they apply when the other nodes are down.
     fn of(all: &[NodeStatus]) -> Option<Self> {
         let newest = all.iter().filter(|it| it.leader_id.is_some()).max_by_key(|it| it.commit_index)?;
+        // `u64::MAX` stands for no limit.
         let lowest = |name: &str| {
             let values = all.iter().flat_map(|it| &it.counters).filter(|(known, _)| known == name);
             values.map(|(_, value)| *value).min().filter(|value| *value != u64::MAX)
@@ -80,6 +81,7 @@ struct State {
     known: Option<Facts>,
     /// When the nodes have answered with `known`.
     read_at: Duration,
+    /// After a failure, `get` doesn't ask the nodes before this time.
     retry_at: Duration,
 }
 

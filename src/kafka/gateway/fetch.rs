@@ -25,13 +25,14 @@ use crate::kafka::wire::{BatchWriter, Code, Fetch, FetchFrom, Partition, Partiti
 
 /// Only a single record makes a response larger.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// A response can have this size whatever other connections use.
+/// This much of each response needs no share of the gateway's memory budget, so readers continue when the budget is used up.
 const RESPONSE_BYTES_FREE: usize = 64 << 10;
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// A request for this few topics has subscribers also for the quiet ones, and gets their events at once.
+/// A request for at most this many topics has subscribers also for its quiet topics, and so gets new events at once.
 const FEW_TOPICS: usize = 16;
+/// A topic keeps its subscriber for this long after its last event.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
-/// A request opens this number of subscribers, and then reads.
+/// A request opens at most this many subscribers before it reads again, because each opening waits for a node.
 const OPENED_MAX: usize = 16;
 const CURSORS_MAX: usize = 100_000;
 
@@ -40,8 +41,9 @@ const CURSORS_MAX: usize = 100_000;
 struct Cursor {
     /// The offset that the client will ask for next.
     expected: u64,
-    /// The topic has no event from `expected` up to this offset.
+    /// The offset at which a subscriber continues. The topic has no event from `expected` up to this offset.
     position: u64,
+    /// When the cursor has last passed an event, or was created.
     last_event: Duration,
     /// The log index of the archive's rules when the subscriber was opened. A new cursor has zero until `adjust_subscribers` sets it.
     rules_index: LogIndex,
@@ -60,6 +62,7 @@ struct Reading<'a, 'r> {
     id: PartitionId,
     topic: &'r str,
     bytes_max: usize,
+    /// An error becomes the answer for this partition.
     cursor: Result<Cursor, Code>,
     subscriber: Option<ActiveSubscriber<'a>>,
     batches: BatchWriter,
@@ -69,9 +72,10 @@ struct Reading<'a, 'r> {
 
 pub struct Fetching<'a> {
     gateway: &'a Gateway,
+    /// The number of the connection, which identifies its subscribers in the pool.
     connection: u64,
     cursors: BTreeMap<PartitionId, Cursor>,
-    /// Each request begins with another topic, so that a busy one can't hold up the others.
+    /// Counts the requests. Each request begins with another topic, so that a busy topic can't fill every response.
     turn: usize,
 }
 
@@ -125,11 +129,13 @@ impl<'a> Fetching<'a> {
             let subscribers = all.iter_mut().filter_map(|reading| reading.subscriber.as_mut());
             let mut clients: Vec<_> =
                 subscribers.map(|active| &mut active.subscriber as &mut dyn Client).collect();
+            // If the wait fails, the client gets the records so far, and fetches again.
             if cluster.wait(&mut clients, left.min(UPDATE_INTERVAL)).is_err() {
                 break;
             }
         }
 
+        // Closing the subscribers frees their buffers, which the budget doesn't count.
         if response.has_overdrawn() {
             all.iter_mut().for_each(|reading| reading.subscriber = None);
         }
@@ -155,6 +161,7 @@ impl<'a> Fetching<'a> {
             let key = SubscriberKey { connection: self.connection, partition: asked.id() };
             let offset = asked.check().map_err(|refusal| refusal.code).and_then(|()| {
                 account.check_readable(topic)?;
+                // Kafka clients can ask for offset 0, but Tercet's offsets begin at 1.
                 u64::try_from(asked.value.offset)
                     .map(|offset| offset.max(1))
                     .map_err(|_| Code::OffsetOutOfRange)
@@ -203,7 +210,8 @@ impl<'a> Fetching<'a> {
         let mut opened = 0;
         while let Some(reading) = all.split_off_first_mut() {
             let Ok(cursor) = &mut reading.cursor else { continue };
-            // After OFFSET_OUT_OF_RANGE, most clients would skip the first records of the new topic.
+            // A cursor from before the topic's deletion jumps to the new start without an error. After `OFFSET_OUT_OF_RANGE`, most
+            // clients would skip the first records of the new topic.
             let start = account.ends.watermarks().deletions.start(reading.topic);
             if cursor.position < start {
                 cursor.position = start;
@@ -221,6 +229,8 @@ impl<'a> Fetching<'a> {
             if reading.subscriber.is_some() {
                 let is_needed =
                     quiet_until.is_none() || account.cluster.now() < cursor.last_event + QUIET_AFTER;
+                // A quiet topic gets a subscriber while the pool is less than half full, and loses it above three quarters. The distance
+                // keeps subscribers from opening and closing all the time.
                 let stays_open = is_needed || (has_few && pool.open_count() <= pool.open_max * 3 / 4);
                 if !stays_open {
                     reading.subscriber = None;
@@ -247,7 +257,7 @@ impl<'a> Fetching<'a> {
                 }
                 Err(error) => {
                     reading.cursor = Err(read_error(&error));
-                    // Each further subscriber could wait as long.
+                    // Open no more subscribers in this round, because each could wait for the same timeout.
                     opened = if error.is_temporary() { OPENED_MAX } else { opened };
                 }
             }
@@ -268,7 +278,7 @@ impl<'a> Fetching<'a> {
         assert!(cursor.expected <= cursor.position, "a subscriber is never behind its client");
         let quiet_until = account.ends.skip_quiet(reading.topic, cursor.position);
         let watermarks = account.ends.watermarks();
-        // The topic was deleted while this request waited for more records.
+        // The topic was deleted while this request waited. Its records are dropped, and `NotLeader` makes the client retry.
         if reading.first_offset.is_some_and(|first| first < watermarks.deletions.start(reading.topic)) {
             return Err(Code::NotLeader);
         }
@@ -281,9 +291,10 @@ impl<'a> Fetching<'a> {
         watermarks.log_passed_losses(reading.topic, asked.unsigned_abs()..passed_end);
         drop(watermarks);
 
-        // Retention has moved the end, but has deleted nothing that this client has not read.
+        // The client is before the topic's end, but has no record left to read. Retention causes this when it moves a quiet topic's end.
         let is_in_gap = asked < end.cast_signed() && reached >= end;
-        // A client is at the end only if its own offset equals the high watermark, and only batches move that on.
+        // A client is at the end only if its offset equals the high watermark, and only a batch moves that offset. So a client in a gap
+        // gets a control batch, which its program doesn't see.
         let high_watermark = match quiet_until {
             _ if is_in_gap && batches.is_empty() && takes_empty_batches => {
                 cursor.expected = end;
@@ -293,10 +304,12 @@ impl<'a> Fetching<'a> {
             }
             // Tercet's offsets begin at 1, but a client of an empty topic can wait at offset 0.
             Some(_) if asked == 0 && cursor.expected == 1 => 0,
+            // This client would take a control batch for a record, so it gets its own offset as the high watermark.
             Some(_) if !takes_empty_batches => cursor.expected,
             _ => end.max(cursor.expected),
         };
 
+        // Forgetting cursors is safe, because each request names its offsets.
         if self.cursors.len() >= CURSORS_MAX {
             self.cursors.clear();
         }
@@ -315,7 +328,7 @@ impl Drop for Fetching<'_> {
     }
 }
 
-/// The size of all records so far.
+/// The size of the records collected so far, and their share of the gateway's memory budget.
 struct Response {
     share: Share,
     records: u64,
@@ -324,12 +337,14 @@ struct Response {
 }
 
 impl Response {
-    /// Whether a large event has exceeded the budget. The subscriber's buffer then holds a second copy of that size.
+    /// Tries to grow the share to the response's size. True: a large first record still exceeds the share by far. The subscriber's buffer
+    /// then holds a second copy of that record.
     fn has_overdrawn(&mut self) -> bool {
         self.share.grow_to(self.bytes.saturating_sub(RESPONSE_BYTES_FREE));
         self.bytes > self.share.bytes() + 4 * RESPONSE_BYTES_FREE
     }
 
+    /// Whether `added` more bytes fit into the request's limit and the budget. It grows the share if necessary.
     fn has_space(&mut self, added: usize) -> bool {
         let bytes = self.bytes + added;
         if bytes <= self.bytes_max && bytes > RESPONSE_BYTES_FREE + self.share.bytes() {
@@ -370,6 +385,7 @@ impl Reading<'_, '_> {
         let mut take = |event: StoredEvent<'_>| {
             assert!(event.offset >= cursor.position, "the topic has no event before the position");
             let mut record = Record::of_event(event.timestamp_unix_ns, event.body, event.attributes());
+            // The deletion of a table's row becomes a Kafka tombstone.
             if event.body.is_empty() && matches!(event.change(), Some(Change::Delete { .. })) {
                 record.value = None;
             }
@@ -394,6 +410,7 @@ impl Reading<'_, '_> {
                 offered => break offered.is_some(),
             }
         };
+        // The subscriber also passes the events of other topics.
         cursor.position = cursor.position.max(subscriber.position().offset);
         Ok(is_full)
     }

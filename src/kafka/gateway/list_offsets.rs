@@ -67,6 +67,7 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
     let start = watermarks.start(topic);
     let is_deleted = |offset| offset < watermarks.deletions.start(topic);
     let reads_from_start = match &found {
+        // The event is from before the topic's deletion, so the search must restart from the new start.
         Ok(found) => found.offset.is_some_and(is_deleted),
         // The nodes can't search by time across a gap of the archive, but a reader passes it if the topic had no event there.
         Err(error) => error.is_temporary() && !watermarks.uncounted.is_empty(),
@@ -82,6 +83,7 @@ fn find_time(account: &Account, topic: &str, time_ms: u64) -> Result<Found, Erro
 struct Search<'a> {
     account: &'a Account,
     topic: &'a str,
+    /// The search stops before this offset.
     end: u64,
 }
 
@@ -93,6 +95,7 @@ impl Search<'_> {
         let Reading { mut subscriber, first_lost, .. } =
             cluster.open_read(&Read::new(&[self.topic], from))?;
         subscriber.end_before(self.end);
+        // If the search passes lost archived events after this offset, the wanted event may be among them, so they are logged.
         let mut passed_from = match from {
             ReadFrom::Passing(StartAt::Offset(start), _) => Some(start),
             _ => first_lost,

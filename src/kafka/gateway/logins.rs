@@ -103,6 +103,7 @@ impl Logins {
     pub fn check(&self, token: &[u8]) -> Result<Arc<Account>, String> {
         let parts: Vec<&[u8]> = token.splitn(3, |byte| *byte == 0).collect();
         let [acts_as, name, password] = parts[..] else { return Err(String::new()) };
+        // SASL PLAIN lets a client ask to act as another user, which the gateway refuses.
         let is_own = acts_as.is_empty() || acts_as == name;
         let name = String::from_utf8_lossy(name);
         let given = Sha256::digest(password);
@@ -121,7 +122,7 @@ impl Logins {
     }
 }
 
-/// No error contains a value, because that can be a password.
+/// Parses the file, whose paths are relative to `dir`. No error contains a value, because a value can be a password.
 fn parse(text: &str, dir: &Path) -> Result<BTreeMap<String, Login>, String> {
     let tables: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         let before = text.as_bytes().iter().take(error.span().map_or(0, |span| span.start));

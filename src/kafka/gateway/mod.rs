@@ -134,13 +134,13 @@ pub struct Gateway {
     producers: Producers,
     /// The subscriber of each connection and partition.
     subscribers: Pool<SubscriberKey, Subscriber>,
-    /// For large requests, until they are answered.
+    /// The memory budget for large requests, which hold their share until they are answered.
     requests: Budget,
-    /// For the records of Fetch, until the client has taken them.
+    /// The memory budget for the records of Fetch, until the client has taken them.
     responses: Budget,
     /// One connection at a time may hold a batch that has expanded to many megabytes.
     large_batch: Mutex<()>,
-    /// Produce requests that have no response yet.
+    /// The number of Produce requests that have no response yet. `stop` waits for them.
     unanswered: AtomicUsize,
     is_stopping: AtomicBool,
     pauses: Pauses,
@@ -203,7 +203,8 @@ impl Gateway {
         self.pauses.note_running(now);
     }
 
-    /// Whether a connection that was accepted at this time can have requests that its client has given up.
+    /// Whether a connection was accepted before the end of the last pause, so that its client may have given up its requests. If this
+    /// call is the first to notice the pause, it also removes all members of groups.
     fn predates_pause(&self, accepted: Duration) -> bool {
         self.notice_pause(self.cluster.now());
         self.pauses.is_before_end(accepted)
@@ -256,6 +257,7 @@ impl Gateway {
         self.is_stopping.store(true, Ordering::SeqCst);
         let deadline = self.cluster.now() + STOP_TIMEOUT;
         while self.unanswered.load(Ordering::SeqCst) > 0 && self.cluster.now() < deadline {
+            // This only sleeps. After a failure, the loop just checks again sooner.
             let _ = self.cluster.wait(&mut [], STOP_CHECK);
         }
         self.producers.pool.close_idle(|_, _| true);

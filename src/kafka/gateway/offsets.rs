@@ -49,6 +49,7 @@ impl Groups<'_> {
         if self.gateway.brokers.is_own(id) { Ok(name) } else { Err(Code::NotCoordinator) }
     }
 
+    /// Answers OffsetCommit. Each partition is checked alone. The valid offsets are then stored together, and share one result.
     pub fn commit<'r>(
         self,
         caller: &Caller<'_>,
@@ -63,6 +64,7 @@ impl Groups<'_> {
             if is_deleted.map_err(|error| group_error(&error))? {
                 return Err(Code::UnknownTopicOrPartition);
             }
+            // An offset beyond the log's end is refused, but only after an update, because the cached end can be old.
             let is_known = || offset.value <= self.account.ends.watermarks().log_end.cast_signed();
             if !is_known() {
                 self.account.ends.update(&[]).map_err(|error| group_error(&error))?;
@@ -88,6 +90,7 @@ impl Groups<'_> {
             ));
         })?;
         let readable = self.account.check_readable(partition.topic);
+        // Both codes mean 'retry', but a request to a coordinator needs the second.
         readable.map_err(|code| if code == Code::NotLeader { Code::CoordinatorLoadInProgress } else { code })
     }
 
@@ -98,6 +101,7 @@ impl Groups<'_> {
         offsets: BTreeMap<PartitionId, i64>,
         received: Duration,
     ) -> Result<(), Code> {
+        // A group without members gets new `Positions`, which last only for this request.
         let shared = self.gateway.coordinator.positions(name).unwrap_or_default();
         let mut positions = lock(&shared)?;
         // This check follows the lock, so that a member of the next generation reads what this request has stored.
@@ -105,7 +109,8 @@ impl Groups<'_> {
         self.account.ends.update_if_due(&offsets.keys().map(|it| &*it.topic).collect::<Vec<_>>());
         positions.forget_deleted(&self.account.ends);
 
-        // The client may have committed a later offset at another gateway meanwhile.
+        // After a long wait, the client may have committed a later offset at another gateway. So an old request must not move a position
+        // back, or delete it.
         let check_age = || match self.account.cluster.now() - received {
             waited if waited >= CLIENT_TIMEOUT_MIN => Err(Error::NoProgress { waiting: 1, waited }),
             _ => Ok(()),
@@ -124,7 +129,8 @@ impl Groups<'_> {
         })
     }
 
-    /// `work` returns false if another program has changed a position. Then the members must rebalance.
+    /// Runs `work` with the group's store. `work` returns false if another program has changed a position. Then this function removes all
+    /// members, so that they rebalance and read their offsets again.
     fn change(
         self,
         name: &GroupName,
@@ -187,12 +193,14 @@ impl Groups<'_> {
         let asked = asked.unwrap_or_else(|| listed.keys().cloned().collect());
         let existing = || asked.iter().filter(|it| listed.contains_key(it));
 
+        // The members will continue at these offsets. Opening their consumers now lets the next commit notice a change in between.
         if let Some(positions) = &mut positions {
             ends.update_if_due(&[]);
             positions.forget_deleted(ends);
             let is_current = asked.iter().all(|it| positions.is_current(it, listed.get(it)));
             let changed =
                 self.change(name, |store| Ok(is_current && positions.open(store, name, existing())?));
+            // OffsetFetch names no member, so the client gets a code that makes it retry.
             changed.map_err(|code| {
                 if code == Code::UnknownMemberId { Code::CoordinatorLoadInProgress } else { code }
             })?;
@@ -274,7 +282,8 @@ fn skip_quiet(account: &Account, topic: &str, offset: u64) -> Option<u64> {
     let ends = &account.ends;
     let log_start = account.ends.watermarks().log_start;
     ends.skip_quiet(topic, offset).or_else(|| {
-        // This gateway has not counted the deleted events, or the topic has new ones.
+        // The high watermarks prove nothing: retention has deleted uncounted events, or the topic has new events. The nodes may still
+        // know that the topic had no event up to the log's start.
         let is_gap = offset < log_start && ends.is_gap(topic, offset..log_start) == Ok(true);
         is_gap.then(|| ends.skip_quiet(topic, log_start).unwrap_or(log_start))
     })
@@ -287,6 +296,7 @@ pub fn advance_members(gateway: &Gateway) {
         let Ok(mut positions) = lock(&shared) else { continue };
         account.ends.update_if_due(&positions.topics());
         positions.forget_deleted(&account.ends);
+        // `change` logs its errors, and the next periodic call retries.
         let _ = Groups { gateway, account: &account }.change(&name, |store| {
             positions.advance_quiet(store, &name, |topic, offset| skip_quiet(&account, topic, offset))
         });
@@ -299,7 +309,7 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
     let Some(facts) = account.facts.get(SETTINGS_AGE_MAX).filter(|facts| !facts.keeps_everything()) else {
         return;
     };
-    // A login without groups keeps no connections.
+    // This store is temporary, unlike the account's stores, so that a login without groups keeps no connections open.
     let listed = PositionStore::new(&account.cluster).and_then(|mut store| store.list(&account.prefix));
     let consumers = match listed {
         Ok(consumers) => consumers,
@@ -339,6 +349,7 @@ pub fn advance_empty_groups(gateway: &Gateway, account: &Account) {
             positions.without_position().iter().try_for_each(|it| positions.delete(store, &name, it))?;
             positions.advance_quiet(store, &name, |topic, offset| skip_quiet(account, topic, offset))
         };
+        // `with_positions` logs an error. The remaining groups then wait for the next periodic call.
         if !partitions.is_empty() && account.with_positions(name.id(), advance).is_err() {
             return;
         }

@@ -19,6 +19,7 @@ const BACKLOG_TIME: Duration = Duration::from_millis(250);
 pub struct Pauses(Mutex<Times>);
 
 struct Times {
+    /// The last time at which the process is known to have run.
     running: Duration,
     /// Connections that were accepted before this time must close.
     trusted_from: Duration,

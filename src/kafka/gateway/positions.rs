@@ -25,7 +25,7 @@ use crate::kafka::wire::{Code, PartitionId};
 const NAME_BYTES_MAX: usize = 243;
 const MISSING_MAX: usize = 100_000;
 
-/// Logins with different certificates have different groups.
+/// A group's id within one account. Logins with different certificates have different groups, even with the same id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct GroupName {
     id: String,
@@ -34,6 +34,7 @@ pub struct GroupName {
 }
 
 impl GroupName {
+    /// Percent-encodes spaces, control characters, `*` and `%` for the names of the consumers. `of_consumer` reverses the encoding.
     pub fn new(account_prefix: &str, id: &str) -> Result<Self, Code> {
         let mut prefix = account_prefix.to_owned();
         for character in id.chars() {
@@ -97,8 +98,9 @@ impl GroupName {
 
 #[derive(Clone, Copy)]
 struct Stored {
+    /// The consumer after this gateway's last change. The position 0 means that the group has no offset yet.
     consumer: OpenedConsumer,
-    /// The topic has no event from this offset up to the position.
+    /// The offset that the group has committed or received. The topic has no event from this offset up to the position.
     committed: u64,
 }
 
@@ -110,8 +112,8 @@ struct Change<'a> {
     committed: Option<u64>,
 }
 
-/// The consumers of a group that this gateway has opened. Each call returns false if another program has opened, reset or deleted
-/// one of them.
+/// The consumers of a group that this gateway has opened. `open`, `commit` and `advance_quiet` return false if another program has
+/// opened, reset or deleted one of these consumers.
 #[derive(Default)]
 pub struct Positions {
     opened: BTreeMap<PartitionId, Stored>,
@@ -151,6 +153,7 @@ impl Positions {
         }
         let stored = self.opened.get_mut(partition).filter(|stored| stored.consumer.position() > 0)?;
         let offset = stored.consumer.position().min(topic_end);
+        // The members may commit this offset again, which must not count as a step back.
         stored.committed = stored.committed.min(offset);
         Some(offset)
     }
@@ -173,6 +176,7 @@ impl Positions {
 
         for partition in new {
             let was_missing = self.missing.remove(partition);
+            // The members have started without an offset, but another program has stored a position since.
             if was_missing && self.opened[partition].consumer.position() > 0 {
                 return Ok(false);
             }
@@ -180,7 +184,7 @@ impl Positions {
         Ok(true)
     }
 
-    /// `check_age` fails if the client may have given up this request.
+    /// Stores the offsets as positions. `check_age` fails if the client may have given up this request, which then resets no position.
     pub fn commit(
         &mut self,
         store: &mut PositionStore,
@@ -263,6 +267,8 @@ impl Positions {
         store.delete(&name.consumer_of(partition))
     }
 
+    /// Sends the changes to the cluster, waits for their commit, and notes the results in `opened`. False: another program has changed a
+    /// consumer. The other changes may be stored even then.
     fn apply(&mut self, store: &mut PositionStore, all: Vec<Change<'_>>) -> Result<bool, Error> {
         let requests: Vec<_> = all.iter().map(|change| change.request.clone()).collect();
         let results = store.change(&requests)?;

@@ -52,6 +52,7 @@ struct Pending {
     batches: Vec<Partition<String, Produced>>,
     /// Number of batches in flight.
     in_flight: usize,
+    /// The client keeps the timestamps when it repeats a batch. `repeats.rs` needs this to recognize a repetition.
     repeats_timestamps: bool,
     /// The request's part of the memory budget. It stays reserved because the publishers hold the events until the commit.
     _share: Option<Share>,
@@ -62,8 +63,9 @@ struct Active<'a> {
     key: ProducerKey,
     producer: Producer,
     permit: Permit<'a, ProducerKey, Producer>,
-    /// The producer was opened for the current batch, so its sequence is the cluster's.
+    /// The producer was opened for the current batch, so its next sequence has just come from the cluster, and is not outdated.
     is_new: bool,
+    /// The producer's batches in flight, oldest first.
     sent: VecDeque<Sent>,
 }
 
@@ -80,13 +82,14 @@ struct Sent {
 pub struct Publishing<'a> {
     gateway: &'a Gateway,
     connection: u64,
-    /// When the connection was accepted.
+    /// When the connection was accepted. If the process pauses after this time, the connection must close (`pauses.rs`).
     accepted: Duration,
     pending: VecDeque<Pending>,
     /// The number of the first pending request.
     first_number: usize,
     active: Vec<Active<'a>>,
-    /// The producers that have begun at sequence 0 again, and were refused. Their next batches can be on their way already.
+    /// The producers whose batch with sequence 0 was refused. Their next batches can be on their way already, and must be refused too.
+    /// Otherwise these batches could be taken for repetitions, or be stored without the first batch.
     restarted: BTreeSet<ProducerKey>,
 }
 
@@ -155,6 +158,7 @@ impl<'a> Publishing<'a> {
         self.pending[last].in_flight -= 1;
 
         if !request.wants_response && self.pending[last].batches.iter().any(|batch| batch.value.is_err()) {
+            // Closing the connection abandons the batches in flight, so wait for the valid batches first.
             return self.finish_all().and(Err(PublishError::Refused));
         }
         Ok(())
@@ -178,6 +182,7 @@ impl<'a> Publishing<'a> {
         batch.check().and_then(|()| Batch::decode(batch.value))
     }
 
+    /// Decompresses the batch, and passes its records to a publisher. `at` is the place of the batch in the newest pending request.
     fn expand_and_publish(
         &mut self,
         account: &Account,
@@ -317,7 +322,8 @@ impl<'a> Publishing<'a> {
                 // An unexpected sequence is judged only when no batch is in flight.
                 self.finish_all()?;
             } else if sequence != expected && !*is_new {
-                // Another gateway may have used the name, or deleted it with its topic.
+                // Another gateway may have used the producer's name, or deleted the name with its topic. So drop the producer: the next
+                // round opens it again, and gets the cluster's current sequence.
                 self.active.swap_remove(place);
             } else if sequence > expected {
                 return refuse(self, "the cluster lacks earlier records of this producer; send them first");
@@ -331,13 +337,14 @@ impl<'a> Publishing<'a> {
                 if sequence < expected && !batch.is_repeated(gateway, account, producer)? {
                     return refuse(self, "other records are stored under these sequences; use a new epoch");
                 }
+                // A repeated batch is sent again under its old sequences. The cluster acknowledges duplicates without storing them.
                 producer.publisher.set_next_sequence(sequence);
                 return Ok(Ok(place));
             }
         }
     }
 
-    /// Takes a producer out of the pool, or opens it. Returns its place.
+    /// Takes a producer out of the pool, or opens it. Returns the producer's place in `active`.
     fn activate(
         &mut self,
         key: ProducerKey,
@@ -350,7 +357,7 @@ impl<'a> Publishing<'a> {
         let active = match self.gateway.producers.pool.take(&key) {
             Some((producer, permit)) => Active { key, producer, permit, is_new: false, sent },
             None => {
-                // A new epoch fences the batches that are in flight.
+                // Opening a later epoch fences the earlier epochs, so their batches in flight must finish first.
                 if matches!(key, ProducerKey::Idempotent { epoch: 1.., .. }) {
                     self.finish_all()?;
                 }
@@ -365,12 +372,14 @@ impl<'a> Publishing<'a> {
         Ok(Ok(self.active.len() - 1))
     }
 
+    /// Gets a place for one more producer within the pool's limit. The pool closes its longest idle producer if necessary.
     fn wait_for_permit(&mut self) -> Result<Permit<'a, ProducerKey, Producer>, PublishError> {
         let cluster = &self.gateway.cluster;
         let deadline = self.gateway.cluster.now() + TIMEOUT;
         loop {
             match self.gateway.producers.pool.permit_new() {
                 Some(permit) => return Ok(permit),
+                // This connection holds places itself, which become free when its batches are acknowledged.
                 None if !self.active.is_empty() => self.finish_all()?,
                 None if cluster.now() >= deadline => return Err(PublishError::NoPublisher),
                 None => cluster.wait(&mut [], PERMIT_PAUSE)?,
@@ -441,6 +450,7 @@ impl<'a> Publishing<'a> {
         Ok(())
     }
 
+    /// Closes the active publishers without waiting. Their batches in flight may or may not be stored.
     fn abandon(&mut self) {
         self.active.drain(..).for_each(|active| active.producer.publisher.abandon());
     }

@@ -37,7 +37,7 @@ const CLOSE_AFTER: Duration = Duration::from_secs(60);
 const USUAL_DELETION: Threshold = Threshold { percent: 80, idle_min: Duration::from_secs(60) };
 /// The cluster will soon refuse new producers.
 const URGENT_DELETION: Threshold = Threshold { percent: 90, idle_min: Duration::from_secs(1) };
-/// Each round deletes this percentage more than it must.
+/// Each round deletes down to this many percentage points below the threshold, so that the next round is not due at once.
 const DELETED_EXTRA: u64 = 10;
 const DELETING_MAX: Duration = Duration::from_secs(5);
 
@@ -67,6 +67,7 @@ pub struct Producer {
     base: u32,
     /// The sequence after all events that are stored or in flight.
     pub next_sequence: u64,
+    /// The checksums of the last batches, with which `repeats.rs` recognizes a repeated batch.
     pub recent: Recent,
 }
 
@@ -86,6 +87,7 @@ struct ParsedStart<'a> {
 /// A name that the cluster knows.
 #[derive(Clone, Copy, Debug)]
 struct Known {
+    /// The cluster's producer id for this name, not Kafka's producer id.
     id: u64,
     start: Start,
     has_events: bool,
@@ -101,6 +103,7 @@ struct Names<'a> {
 
 impl Producer {
     fn new(publisher: Publisher, name: String, base: u32) -> Self {
+        // The connection's thread polls the publisher, so the publisher needs no thread of its own.
         publisher.end_thread();
         Self { next_sequence: publisher.next_sequence(), publisher, name, base, recent: Recent::default() }
     }
@@ -126,6 +129,7 @@ impl Producer {
             if producer.next_sequence > 1 {
                 return;
             }
+            // A name without events counts as new. This changes only the cached number that `delete_idle` looks at.
             account.facts.add_producers(1);
             if producer.base > 0 {
                 count(&gateway.counts.unverified_batches, 1);
@@ -164,7 +168,8 @@ impl Names<'_> {
         Ok(Producer::new(self.account.cluster_for_publishers().expiring_publisher(&name)?, name, start.base))
     }
 
-    /// Each gateway opens its name first, and then reads the list. So of two that race, at least one sees the other's name.
+    /// Opens the name that `choose` selects, and then lists the names again, until the choice stays the same. So of two gateways that
+    /// race, at least one sees the other's name.
     fn open_chosen(
         &self,
         stamp: ProducerStamp,
@@ -175,6 +180,7 @@ impl Names<'_> {
         let deadline = cluster.now() + EARLIER_WAIT_MAX;
         loop {
             let known = self.list(opened.is_some())?;
+            // A name with a lower base and no events suggests that another gateway is about to store an earlier batch.
             let is_earlier = |it: &Known| it.start.epoch == stamp.epoch && it.start.base < stamp.sequence;
             let expects_earlier_batch = known.iter().any(is_earlier) && !known.iter().any(|it| it.has_events);
             if expects_earlier_batch && cluster.now() < deadline {
@@ -205,6 +211,7 @@ impl Names<'_> {
         }
     }
 
+    /// Opens the name with base 0. If that name has no events, the batch's sequence becomes the base. This fences no earlier epoch.
     fn open_without_list(
         &self,
         ProducerStamp { epoch, sequence, .. }: ProducerStamp,
@@ -222,6 +229,7 @@ impl Names<'_> {
         let mut known = Vec::new();
         let mut after = self.prefix.clone();
         while after.starts_with(&self.prefix) {
+            // Confirming the leader once, before the first page, is enough.
             let is_first = std::mem::take(&mut is_confirmed);
             let page =
                 self.account.with_store(&self.prefix, |store| store.list_producers(&after, is_first))?;
@@ -240,6 +248,7 @@ impl Names<'_> {
         let Some(ParsedStart { start, text }) = self.parse(last) else { return last.to_owned() };
         let own = self.name(start);
         if own.as_str() > last {
+            // A page begins after the given name, so a text just before the wanted name is needed.
             let before_own = &own[..own.len() - 1];
             last.max(before_own).to_owned()
         } else {
@@ -269,6 +278,7 @@ fn choose(ProducerStamp { epoch, sequence, .. }: ProducerStamp, known: &[Known])
             return Err(Code::OutOfOrderSequenceNumber
                 .because("a new epoch starts at sequence 0; send that batch first"));
         }
+        // This is the epoch's first batch, or the cluster has forgotten the producer.
         None => sequence,
     };
     Ok(Start { epoch, base })
@@ -299,6 +309,7 @@ fn unwrap_sequence(sequence: u32, next: u64) -> u64 {
 
 pub struct Producers {
     pub pool: Pool<ProducerKey, Producer>,
+    /// The checksums of the last batches of closed producers, for the case that they are opened again.
     closed: Arc<Mutex<ClosedProducers>>,
     /// There is no search for idle names before this time.
     next_search: Mutex<Duration>,
@@ -344,13 +355,14 @@ fn list_own(account: &Account) -> Result<Vec<ProducerRow>, Error> {
     while after.starts_with(&account.prefix) {
         let page = account.with_store("", |store| store.list_producers(&after, false))?;
         after = page.last().map(|last| last.name.clone()).unwrap_or_default();
+        // Gateways open their names with the flag `is_anonymous`, so that the names expire. Other names belong to other programs.
         all.extend(page.into_iter().filter(|it| it.is_anonymous && it.name.starts_with(&account.prefix)));
     }
     Ok(all)
 }
 
 fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
-    // Other programs add names too.
+    // Other programs add names too, so the cached number can be too low. From half of the limit on, a more recent status is used.
     let is_half_full =
         account.facts.get(SETTINGS_AGE_MAX).is_some_and(|it| it.producers * 2 >= it.producers_max);
     if !is_half_full {
@@ -368,7 +380,8 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
     let mut idle = list_own(account)?;
     let is_urgent = percent == URGENT_DELETION.percent;
     if is_urgent && !idle.is_empty() && idle.iter().all(|it| it.idle < idle_min) {
-        // The log's time stands still while nothing is written, for example because all new producers are refused.
+        // Idle times come from the log, whose time stands still while nothing is written, for example because new producers are refused.
+        // So wait here, and take the producers whose sequence has not moved.
         account.cluster.wait(&mut [], idle_min)?;
         let later: BTreeSet<_> = list_own(account)?.into_iter().map(|it| (it.id, it.next_sequence)).collect();
         idle.retain(|it| later.contains(&(it.id, it.next_sequence)));
@@ -382,7 +395,7 @@ fn delete_idle(account: &Account, deleted: &mut usize) -> Result<(), Error> {
     for producer in idle.iter().take(surplus as usize).take_while(|_| account.cluster.now() < deadline) {
         assert!(producer.name.starts_with(&account.prefix), "a gateway deletes only producers of gateways");
         match account.cluster.delete_producer(&producer.name) {
-            // Another gateway was faster.
+            // An unknown producer is gone too, for example because another gateway was faster.
             Ok(_) | Err(Error::UnknownProducer { .. }) => account.facts.add_producers(-1),
             Err(error) => return Err(error),
         }

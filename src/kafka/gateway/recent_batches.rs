@@ -37,6 +37,7 @@ pub struct ClosedProducers {
 #[derive(Default)]
 pub struct Recent {
     history: History,
+    /// The cluster's producer id, under which `drop` moves the history to `closed`.
     id: u64,
     /// The sequence after the batches that are certainly stored.
     stored_end: u64,

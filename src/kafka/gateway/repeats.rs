@@ -52,16 +52,19 @@ impl KnownSequences<'_> {
         let found = unless_refused(
             account.with_rights(self.topic, Needs::Publish, |it| search.compare(&it.cluster)),
         )?;
+        // `found` is `None` if no account may read the topic, and `Some(None)` if the search has not found all records.
         let is_first = self.sequences.start == 1;
         let (is_repeated, reason) = match found.flatten().or(remembered) {
             Some(Difference::None) => return Ok(true),
             Some(Difference::Records) => return Ok(false),
+            // This client gives a repeated batch new timestamps, so the difference is expected.
             Some(Difference::Timestamps) if !is_first && !self.repeats_timestamps => return Ok(true),
             // New records can have the values of old ones, for example those of a heartbeat.
             Some(Difference::Timestamps) if is_first && self.repeats_timestamps => return Ok(false),
             Some(Difference::Timestamps) => (true, "differ only in their timestamps"),
             None if found.is_some() => (!is_first, "are deleted, or too old to find"),
-            // Such a login can never compare, and must still be able to repeat its first batch.
+            // No account may read the topic, so a comparison is never possible. The login must still be able to repeat its first batch,
+            // so that batch counts as repeated while the log has the original.
             None => {
                 let is_in_log = offset >= Some(account.ends.offset_at(0)?);
                 (!is_first || is_in_log, "can't be read with this login or with --tls-cert")
@@ -119,6 +122,7 @@ impl Search<'_> {
         while missing > 0 && largest < Difference::Records && cluster.now() < deadline {
             let before = subscriber.position().offset;
             let Some(event) = subscriber.next(SEARCH_MAX)? else {
+                // A search that has ended or is only slow gives an incomplete result. Without any progress, the client must retry.
                 if subscriber.has_ended() || subscriber.position().offset > before {
                     break;
                 }

@@ -68,6 +68,7 @@ impl<'a> Session<'a> {
     /// All requests are in flight together. If responses are missing, the connection must close.
     pub fn produce(&mut self, requests: &[Produce<'_>]) -> Vec<Produced> {
         let start = |request| self.publishing.start(&self.account, "a client", request, Writer::new(0), None);
+        // The caller notices an error by the missing responses.
         let _ = requests.iter().try_for_each(start).and_then(|()| self.publishing.finish_all());
         let mut all = Vec::new();
         let Ok(()) = self.publishing.respond(|_, batches| {

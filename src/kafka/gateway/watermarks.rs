@@ -26,25 +26,27 @@ const TOPICS_MAX: usize = if cfg!(test) { 3 } else { 100_000 };
 
 #[derive(Default, Debug)]
 pub struct HighWatermarks {
-    /// Zero: the topic has no event.
+    /// The offset of each topic's last counted event. Zero: the topic has no event.
     last_offsets: HashMap<Box<str>, u64>,
     /// The topics whose last event was erased or given up. That must not lower `last_offsets`, which proves that a topic was quiet.
     shortened: HashMap<Box<str>, Shortened>,
-    /// Topics with events were left out.
+    /// The table has reached `TOPICS_MAX`, so a missing topic may still have events.
     is_partial: bool,
     /// The table includes every event from this offset on.
     first_counted: u64,
     /// The offset after the last counted event. Zero: nothing is counted.
     pub log_end: u64,
+    /// The first offset that retention has kept in the log.
     pub log_start: u64,
     /// The rules of the archive, read together with `log_start`.
     pub rules: Arc<ArchiveRules>,
     /// The table lacks the archived events of these spans. They are in order.
     pub uncounted: Vec<Span>,
-    /// The next attempt to count them waits until this time.
+    /// The next attempt to count the `uncounted` spans waits until this time.
     pub archive_due: Duration,
     /// Why the last count of the archive has failed. A known gap is no failure.
     archive_failure: Option<Error>,
+    /// The start offsets of the topics that Kafka clients have deleted.
     pub deletions: Arc<Deletions>,
     /// The counted events may have changed `deletions`.
     pub has_stale_deletions: bool,
@@ -52,8 +54,9 @@ pub struct HighWatermarks {
 
 #[derive(Clone, Copy, Debug)]
 struct Shortened {
+    /// The topic's last offset when this note was made. The note no longer applies once the topic has a later event.
     last_counted: u64,
-    /// Zero: no event is left.
+    /// The offset of the topic's last remaining event. Zero: no event is left.
     last_stored: u64,
 }
 
@@ -76,6 +79,7 @@ impl HighWatermarks {
     pub fn end(&self, topic: &str) -> u64 {
         let is_counted = self.uncounted_span(topic).is_none() && self.knows(topic);
         let known_end = self.start(topic).max(self.last_offset(topic) + 1);
+        // Uncounted events can be anywhere before the log's start, and a client must not stop before them.
         if is_counted { known_end } else { known_end.max(self.log_start) }
     }
 
@@ -84,7 +88,7 @@ impl HighWatermarks {
         self.first_stored(topic).max(self.deletions.start(topic))
     }
 
-    /// The same for Tercet's own readers, which also get the events of a deleted topic.
+    /// The first offset that Tercet's own readers can read. Unlike Kafka clients, they also get the events of a deleted topic.
     pub fn first_stored(&self, topic: &str) -> u64 {
         self.log_start.min(self.rules.keeps_topic_from(topic).0)
     }
@@ -210,8 +214,10 @@ impl HighWatermarks {
         self.log_start = log_start;
     }
 
+    /// Adds the count of the next part of the log.
     pub fn add(&mut self, part: CountedPart) {
         assert!(part.next_offset > self.log_end, "the count moves on");
+        // This is the first count, or retention has overtaken the count. Only the archive can still have the skipped events.
         if part.first_offset != self.log_end {
             let skipped = Span::new(Offset(self.log_end.max(1)), Offset(part.first_offset));
             self.uncounted.extend((!skipped.is_empty()).then_some(skipped));

@@ -82,6 +82,7 @@ impl<'a> Batch<'a> {
         }
 
         let producer = match u32::try_from(sequence) {
+            // A negative id means that the producer is not idempotent.
             _ if id < 0 => None,
             Ok(sequence) => Some(ProducerStamp { id, epoch, sequence }),
             Err(_) => return Err(Malformed::Negative.into()),
@@ -108,11 +109,13 @@ fn wrong_count() -> Refusal {
 #[derive(Default, Debug)]
 pub struct BatchWriter {
     bytes: Vec<u8>,
+    /// The last batch in `bytes`, whose header `close_batch` has yet to fill in.
     open: Option<OpenBatch>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct OpenBatch {
+    /// Where the batch begins in the writer's `bytes`.
     start: usize,
     base_offset: u64,
     last_offset_delta: i32,
@@ -149,6 +152,7 @@ impl BatchWriter {
 
     /// Offsets must ascend, and can have gaps.
     pub fn push(&mut self, offset: u64, record: &Record<'_>) {
+        // A record stores its distance from the batch's first offset in 32 bits, so a larger distance needs a new batch.
         if self.open.is_some_and(|open| i32::try_from(offset - open.base_offset).is_err()) {
             self.close_batch(0);
         }

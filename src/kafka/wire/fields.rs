@@ -25,6 +25,7 @@ pub enum Malformed {
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
+    /// How many more array items this request may have (`ITEMS_MAX`).
     items_left: usize,
 }
 
@@ -139,6 +140,7 @@ impl<'a> Reader<'a> {
 #[derive(Debug)]
 pub struct Writer {
     pub(super) version: i16,
+    /// The finished parts, which precede `bytes`. The first four bytes of the message are reserved for its length.
     done: Vec<Vec<u8>>,
     bytes: Vec<u8>,
 }

@@ -21,7 +21,7 @@ const NS_PER_MS: u64 = crate::base::clock::NS_PER_MS;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Record<'a> {
-    /// `None`: now.
+    /// `None`: the record has no timestamp (-1 in Kafka), so its event gets the current time.
     pub timestamp_unix_ns: Option<u64>,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,

@@ -98,7 +98,7 @@ pub struct Fetch<'a> {
     pub wait_ms: i32,
     pub bytes_min: i32,
     pub bytes_max: i32,
-    /// kafka-python 2.0 and kafka-go take a control batch for a record. They use versions below 11.
+    /// The client hides control batches from its program. kafka-python 2.0 and kafka-go don't, and they use versions below 11.
     pub takes_empty_batches: bool,
     pub partitions: Partitions<'a, FetchFrom>,
 }
@@ -113,9 +113,10 @@ pub struct FetchFrom {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller<'a> {
     pub group: &'a str,
-    /// Negative: it is no member, or it joins.
+    /// Negative: the caller is no member, or its request (JoinGroup, LeaveGroup) has no generation.
     pub generation: i32,
     pub member_id: &'a str,
+    /// The `group.instance.id` of a static member, which stays the same when the member restarts.
     pub instance_id: Option<&'a str>,
 }
 
@@ -263,6 +264,7 @@ impl<'a> Request<'a> {
             Api::SaslHandshake => Self::SaslHandshake { mechanism: r.string()? },
             Api::SaslAuthenticate => Self::SaslAuthenticate { token: r.bytes()? },
             Api::Metadata => Self::Metadata {
+                // In version 0, an empty list asks for all topics.
                 topics: r.nullable_array(Reader::string)?.filter(|all| version > 0 || !all.is_empty()),
                 creates_topics: version < 4 || r.i8()? != 0,
             },

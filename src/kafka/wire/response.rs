@@ -108,6 +108,7 @@ impl Writer {
 
 pub fn api_versions(w: &mut Writer) {
     let is_offered = Api::ApiVersions.versions().contains(&w.version);
+    // A client with an unknown version gets the error in the format of version 0, which every client can read.
     w.version = if is_offered { w.version } else { 0 };
     w.code((!is_offered).then_some(Code::UnsupportedVersion));
     // Version 3 has a short count, and the number of tagged fields after each item and at the end.
@@ -210,6 +211,7 @@ pub fn alter_configs(w: &mut Writer, results: &[(&ConfigChanges<'_>, Result<(), 
 }
 
 pub fn init_producer_id(w: &mut Writer, id: Result<i64, Code>) {
+    // The last field is the epoch, which is 0 for a new producer id.
     w.throttle_since(0).code(id.err()).i64(id.unwrap_or(-1)).i16(id.map_or(-1, |_| 0));
 }
 
@@ -274,6 +276,7 @@ pub fn heartbeat(w: &mut Writer, result: Result<(), Code>) {
 }
 
 pub fn leave_group(w: &mut Writer, members: &[(Caller<'_>, Result<(), Code>)]) {
+    // From version 3 on, each member has its own code, and only `NotCoordinator` fails the whole request.
     let is_single = w.version < 3;
     let mut errors = members.iter().filter_map(|(_, result)| result.err());
     w.throttle_since(1).code(errors.find(|code| is_single || *code == Code::NotCoordinator));

@@ -22,6 +22,7 @@ pub(in super::super) struct Channel {
     mapping: Mapping,
     positions: Positions,
     doorbell: Socket,
+    /// How often this side has asked for a bell. Each request causes at most one bell, so this count says when to empty the socket.
     bell_requests: PrivateNumber,
     is_closed: AtomicBool,
 }
@@ -102,7 +103,7 @@ impl Channel {
         self.mapping.sides().request_bell(|| {
             self.bell_requests.set(self.bell_requests.get() + 1);
             if self.bell_requests.get().is_multiple_of(UNREAD_BELLS_MAX) {
-                // There may be no bell, and the poll reports a closed socket.
+                // Errors don't matter here: there may be no bell to discard, and the poll reports a closed socket.
                 let _ = recv(&self.doorbell, &mut [0; 2 * UNREAD_BELLS_MAX as usize], RecvFlags::empty());
             }
         });

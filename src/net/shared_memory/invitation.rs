@@ -49,6 +49,7 @@ pub(in super::super) struct Exchange {
     stage: Stage,
     /// The node's listener, and then the connected socket.
     socket: Socket,
+    /// The node has the mapping from the start, and the client once the memory has arrived.
     mapping: Option<Mapping>,
     /// The node's memory, until it is sent.
     file: Option<OwnedFd>,

@@ -17,7 +17,9 @@ pub struct SharedNumber(pub AtomicU64);
 #[derive(Default)]
 #[repr(C)]
 pub struct Side {
+    /// How many bytes this side has written into its own ring.
     pub written: SharedNumber,
+    /// How many bytes this side has read from the other side's ring.
     pub read: SharedNumber,
     /// This side may sleep. The other side clears the flag when it sends a bell.
     pub wants_bell: SharedNumber,
@@ -109,6 +111,7 @@ impl Positions {
             self.update_freed(sides)?;
         }
         if self.space() < wanted {
+            // The other side may free space just before it can see the flag, so its position is read again after the fence.
             sides.own.wants_space.0.store(1, Ordering::Relaxed);
             fence(Ordering::SeqCst);
             self.update_freed(sides)?;

@@ -27,7 +27,7 @@ enum Phase {
     Stable,
     /// Members that have not joined at this time are removed.
     Joining(Duration),
-    /// At this time, those that have not asked for their assignment are removed.
+    /// The group waits for the leader's assignments. At this time, members that have not sent SyncGroup are removed.
     Syncing(Duration),
 }
 
@@ -40,9 +40,9 @@ struct Member {
     session_timeout: Duration,
     rebalance_timeout: Duration,
     last_seen: Duration,
-    /// Its request waits for the end of this phase, so it can't send heartbeats.
+    /// The member's request waits for the end of this phase. The member can't send heartbeats meanwhile, so it doesn't time out.
     is_waiting: bool,
-    /// Its id before a restart that has caused no rebalance.
+    /// The member's id before a restart that has caused no rebalance. `poll_join` names this id as the leader.
     earlier_id: Option<String>,
 }
 
@@ -80,7 +80,9 @@ pub struct GroupSize {
 pub struct Group {
     phase: Phase,
     generation: i32,
+    /// The kind of group, for example `consumer`. All members must name the same kind.
     pub protocol_type: String,
+    /// The assignment strategy of this generation: the leader's first protocol that all members support.
     protocol: String,
     /// The first member is the leader.
     members: Vec<Member>,
@@ -99,7 +101,7 @@ impl Group {
         GroupSize { members: self.members.len(), bytes: self.members.iter().map(bytes).sum() }
     }
 
-    /// Begins to join, and returns the member's id. A new member gets that of `newcomer`.
+    /// Adds or replaces a member, and starts a rebalance if necessary. Returns the member's id, which for a new member is `newcomer.id`.
     pub fn join(
         &mut self,
         join: &Join<'_>,
@@ -111,6 +113,7 @@ impl Group {
         }
         let caller = &join.caller;
         let (place, id) = match caller.member_id {
+            // A static member keeps its instance id across a restart. It gets its old place, but a new member id.
             "" => (caller.instance_id.and_then(|id| self.find_instance(id)), newcomer.id.clone()),
             id => (Some(self.find(caller)?), id.to_owned()),
         };
@@ -172,6 +175,7 @@ impl Group {
         if earlier.shown.id == member.shown.id {
             return place > 0 && is_same;
         }
+        // A static member has restarted. Only the subscriptions of the type `consumer` have a known format.
         let topics = member.topics(protocol).filter(|_| protocol_type == "consumer");
         is_same || (topics.is_some() && topics == earlier.topics(protocol))
     }
@@ -215,6 +219,7 @@ impl Group {
                 self.members[place].is_waiting = true;
                 return Ok(None);
             }
+            // The caller is the leader, whose assignments end the rebalance.
             Phase::Syncing(_) => {
                 for member in &mut self.members {
                     let found = assignments.iter().find(|(id, _)| *id == member.shown.id);
@@ -239,6 +244,7 @@ impl Group {
             return Ok(());
         }
         self.note_request(caller, now)?;
+        // During `Joining`, members still have their old assignments, and may commit what they have read.
         if let Phase::Syncing(_) = self.phase { Err(Code::RebalanceInProgress) } else { Ok(()) }
     }
 
@@ -289,6 +295,7 @@ impl Group {
         self.members.iter().position(|member| member.shown.instance_id.as_deref() == Some(id))
     }
 
+    /// The caller's place among the members. The caller is fenced if another member has taken over its instance id.
     fn find(&self, caller: &Caller<'_>) -> Result<usize, Code> {
         let place = self.members.iter().position(|member| member.shown.id == caller.member_id);
         match caller.instance_id.and_then(|id| self.find_instance(id)) {
@@ -323,10 +330,12 @@ impl Group {
         let is_common = |name: &&String| self.members.iter().all(|member| member.metadata(name).is_some());
         self.protocol =
             leader.protocols.iter().map(|(name, _)| name).find(is_common).cloned().unwrap_or_default();
+        // An overflow restarts from 1, because a negative generation stands for a caller that is no member.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.begin(Phase::Syncing(self.deadline(now)), now);
     }
 
+    /// Enters `phase`, and renews the sessions of the members that have waited, because they could send no heartbeats.
     fn begin(&mut self, phase: Phase, now: Duration) {
         self.phase = phase;
         for member in self.members.iter_mut().filter(|member| member.is_waiting) {

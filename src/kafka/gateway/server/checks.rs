@@ -23,8 +23,9 @@ pub fn watch(brokers: &Brokers, place: usize) {
     let mut open = None;
     loop {
         let checked = match open.take().map(check) {
+            // `WouldBlock` is the timeout of the read: the gateway is silent.
             Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
-            // A gateway closes connections without a login.
+            // A healthy gateway also closes connections that don't log in, so only a new connection shows whether it is down.
             None | Some(Err(_)) => connect(address).and_then(check),
             Some(Ok(stream)) => Ok(stream),
         };

@@ -88,8 +88,10 @@ enum Login {
 struct Connection<'a> {
     gateway: &'a Gateway,
     socket: Socket,
+    /// The gateway has `--listen-cert`. Then only the checks of other gateways (`checks.rs`) may come without TLS.
     needs_tls: bool,
     host: IpAddr,
+    /// When the connection was accepted. If the process pauses after this time, the connection must close (`pauses.rs`).
     accepted: Duration,
     /// The client's name in log messages.
     client: String,
@@ -120,7 +122,7 @@ pub fn serve(
         Connection { gateway, socket, needs_tls, host, accepted, client, login, publishing, fetching };
 
     let Err(mut end) = connection.run();
-    // A client with `acks=0` doesn't wait for its batches.
+    // A client with `acks=0` can close its connection right after sending, and its batches must still be stored.
     if !matches!(end, End::Publish(_))
         && let Err(error) = connection.publishing.finish_all()
     {
@@ -131,7 +133,8 @@ pub fn serve(
     if let (End::Publish(PublishError::Cluster(Error::Refused { .. })), Login::Done(account)) =
         (&end, &connection.login)
     {
-        // The permissions have changed. Each topic is tried alone again, and then the client gets its error.
+        // The permissions have changed, so clear the cache of writable topics. `produce.rs` then sends the next batch of each topic
+        // alone, and can report which topic is refused.
         account.writable.forget();
     }
     // `Gateway` logs a pause of the process once, for all connections.
@@ -157,6 +160,7 @@ impl Connection<'_> {
             if is_over || self.gateway.is_stopping.load(Ordering::SeqCst) {
                 return Err(End::Normal);
             }
+            // Backpressure: no more requests are read until the oldest Produce request is answered.
             if self.publishing.is_full() {
                 self.publishing.wait(None, CHECK_INTERVAL)?;
                 continue;
@@ -194,12 +198,14 @@ impl Connection<'_> {
     fn handle(&mut self, bytes: &[u8], share: Option<Share>) -> Result<(), End> {
         if let Login::Begun { is_raw: true } = self.login {
             self.log_in(bytes)?;
+            // A token without a header gets an empty response without a header.
             return Ok(send(&mut self.socket, Writer::new(0))?);
         }
 
         count(&self.gateway.counts.requests, 1);
         let mut reader = Reader::new(bytes);
         let header = Header::decode(&mut reader).map_err(RequestError::from)?;
+        // The first request replaces the placeholder from `serve` with the client's id.
         if self.client.starts_with("a client") {
             self.client = format!("client '{}' at {}", shown(header.client_id), self.host);
         }
@@ -215,6 +221,7 @@ impl Connection<'_> {
         }
 
         self.finish_batches()?;
+        // A failed login closes the connection, but only after the client has got its response.
         let mut result = Ok(());
         // The memory of a response counts until the client has taken it.
         let mut _share = None;

@@ -45,7 +45,9 @@ pub struct Inbox {
     bytes: Vec<u8>,
     /// The bytes received so far, including those of the length.
     received: usize,
+    /// The request's part of the memory budget. `None` while `SMALL_BYTES` are enough.
     share: Option<Share>,
+    /// When `TIMEOUT` began: at the first wait for more bytes of this request, or at the last wait for memory.
     started: Option<Instant>,
 }
 
@@ -110,6 +112,7 @@ impl Inbox {
         }
     }
 
+    /// Returns the request's length. The first bytes of TLS and HTTP look like a huge length, so they get a more helpful error.
     fn check_length(&self, limit: usize) -> Result<usize, InboxError> {
         let bytes = u32::from_be_bytes(self.length) as usize;
         match self.length {

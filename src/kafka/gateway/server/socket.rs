@@ -117,6 +117,7 @@ impl Read for Socket {
             if tls.read_tls(&mut WithoutWaiting(&self.stream))? == 0 {
                 return Ok(0);
             }
+            // The flush comes before the error, so that the client gets the TLS alert.
             let processed = tls.process_new_packets();
             flush(tls, &self.stream)?;
             processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;

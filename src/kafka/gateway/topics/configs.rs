@@ -69,7 +69,7 @@ fn describe_topic(gateway: &Gateway, account: &Account, topic: &str) -> Configs 
 
 fn list_configs(settings: &TopicSettings, retention: Retention) -> Vec<Config> {
     let retention = retention.now();
-    // An operator can have stopped its rule, or turned on retention.
+    // The stored policy is shown only while it applies: an operator can have stopped the topic's rule, or turned on retention.
     let applies = settings::check(settings).is_ok() && (retention.meets(settings) || !retention.is_known);
     let mut all = vec![fixed(
         CLEANUP_POLICY,
@@ -135,6 +135,7 @@ fn alter_topic(
     let wanted_ns = settings::wanted_age_ns(&new);
     match wanted_ns {
         Some(age_ns) if !is_repartition(topic) => {
+            // This adds or extends the topic's rule in the cluster, unless the request only validates.
             Keep { topic, age_ns, is_creation: false, only_validates }.apply(account)?;
         }
         Some(age_ns) if !retention.keeps_for(age_ns) => {
@@ -170,7 +171,7 @@ fn has_effect(name: &str, value: &str, retention: Retention) -> bool {
     CHANGEABLE.contains(&name) || list_configs(&TopicSettings::new(), retention).iter().any(is_same)
 }
 
-/// `retention` is the retention after the request.
+/// Warns of settings without effect, and if records can outlive their `retention.ms`. `retention` is the state after the request.
 pub(super) fn warn_of_unmet_settings(topic: &str, settings: &TopicSettings, retention: Retention) {
     if let Some(age_ns) = settings::wanted_age_ns(settings) {
         retention.warn_if_longer(topic, age_ns);
@@ -182,7 +183,7 @@ pub(super) fn warn_of_unmet_settings(topic: &str, settings: &TopicSettings, rete
     }
 }
 
-/// Tools send all settings back, so those that the topic was created with are accepted.
+/// Refuses a new value for a setting that has no effect. An unchanged value is accepted, because tools send all settings back.
 fn check_ignored(
     request: &ConfigChanges<'_>,
     old: &TopicSettings,
@@ -198,6 +199,7 @@ fn check_ignored(
     Ok(())
 }
 
+/// Refuses a change that would only take effect if the topic's rule were shortened or stopped.
 fn check_not_shortened(
     topic: &str,
     old: &TopicSettings,

@@ -56,7 +56,7 @@ fn create_one(
     let retention = (!settings.is_empty()).then(|| Retention::read(account, topic)).transpose()?;
     let is_kept = retention.is_none_or(|retention| retention.meets(&settings));
     if lookup.exists(topic)? == Some(true) {
-        // Most programs take this error for a success.
+        // Most programs take `TOPIC_ALREADY_EXISTS` for a success, and would never notice that their retention doesn't apply.
         if !is_kept && !is_repartition(topic) {
             warn(format_args!(
                 "the topic '{topic}' exists already, and is not kept as long as a client wants; use `tercet topic keep`"
@@ -81,6 +81,7 @@ fn create_one(
 
     let rule_ns = wanted_ns.filter(|_| gateway.allows_keep && !is_repartition(topic));
     match rule_ns {
+        // This adds or extends the topic's rule in the cluster, unless the request only validates.
         Some(age_ns) => Keep { topic, age_ns, is_creation: true, only_validates }.apply(account)?,
         None if is_kept => {}
         None => check_unkept(topic, &settings)?,
@@ -125,7 +126,8 @@ fn warn_of_layout(account: &Account, new: &NewTopic<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// For a new topic that gets no rule, although the log doesn't keep it for long enough.
+/// Handles a new topic that gets no rule, although the log deletes its records too early. A compacted topic is refused, because it would
+/// lose the last values of its keys. Any other topic causes only a warning.
 fn check_unkept(topic: &str, settings: &TopicSettings) -> Result<(), Refusal> {
     if settings::is_compacted(settings) {
         return Err(Code::InvalidConfig.because(
@@ -143,12 +145,12 @@ fn check_unkept(topic: &str, settings: &TopicSettings) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Returns whether the topic is new. `None`: the table is full or forbidden.
+/// Writes the topic's row unless the row exists, and returns whether the topic is new. `None`: the table is full or forbidden.
 fn store(account: &Account, topic: &str, settings: &TopicSettings) -> Result<Option<bool>, Error> {
     unless_lasting(account.with_rights(topic, Needs::Publish, |acting| acting.created.add(topic, settings)))
 }
 
-/// Returns whether the topic is new.
+/// Writes the topic's row, or else remembers the topic as unstored. Returns whether the topic is new.
 fn add(account: &Account, topic: &str, settings: TopicSettings) -> Result<bool, Refusal> {
     if let Some(is_new) = store(account, topic, &settings)? {
         return Ok(is_new);

@@ -29,7 +29,8 @@ pub fn delete<'r>(
     topics: &[&'r str],
     accepted: Duration,
 ) -> Vec<TopicResult<'r>> {
-    // The client may have repeated its request at another gateway, and filled a new topic.
+    // If this process was suspended (`pauses.rs`), the client may have repeated its request at another gateway, and filled a new topic.
+    // So the steps check for a pause before they delete.
     let check_age = || match gateway.predates_pause(accepted) {
         true => Err(Error::NotReady { text: "this gateway has paused; try again".to_owned() }),
         false => Ok(()),
@@ -49,7 +50,7 @@ pub fn delete<'r>(
     results
 }
 
-/// Afterwards the next request at any gateway notices the deletions. Until then, producers can still write.
+/// Waits until the caches of all gateways are too old to hide the deletions. Warns if producers have written to a topic meanwhile.
 fn wait_for_gateways(account: &Account, deleted: &[&str]) -> Result<(), Error> {
     account.cluster.wait(&mut [], AGE_MAX)?;
     account.ends.update(deleted)?;
@@ -91,6 +92,7 @@ fn delete_one(
         deletion.start
     );
     remaining.into_iter().for_each(|rows| warn(format_args!("the deleted topic '{topic}' still has {rows}")));
+    // A position beyond the deletion's row belongs to a new topic with the same name, and stays.
     for consumer in list_positions(account, topic)?.iter().filter(|it| it.position <= Some(deletion.offset)) {
         check_age()?;
         account.with_store(topic, |store| store.delete(&consumer.name))?;
@@ -135,6 +137,7 @@ fn delete_producers(
 ) -> Result<(), Error> {
     for producer in account.cluster.producers()? {
         let name = &producer.name;
+        // Gateways open their producers with the flag `is_anonymous`, although these producers have names.
         if producer.is_anonymous
             && account_prefixes(name).any(|prefix| producers::is_of_topic(prefix, name, topic))
         {

@@ -20,7 +20,7 @@ use crate::kafka::wire::{Code, Refusal};
 #[derive(Clone, Copy)]
 pub struct Lookup<'a> {
     account: &'a Account,
-    /// The account whose watermarks are used. It is the gateway's if the login may read nothing.
+    /// The account whose watermarks are used: the gateway's if the login may read nothing. `None`: neither account may read.
     counting: Option<&'a Account>,
 }
 
@@ -54,7 +54,7 @@ impl<'a> Lookup<'a> {
     pub fn warn_of_deleted_records(self, topic: &str) {
         let start = self.deletion_start(topic);
         let may_have_some = self.counting.is_some_and(|counting| {
-            // Its watermarks leave out the topics that it may not read.
+            // An account's watermarks leave out the topics that it may not read, so assume that deleted records remain.
             if start > 0 && counting.ends.check_readable(topic).is_err() {
                 return true;
             }
@@ -80,6 +80,7 @@ impl<'a> Lookup<'a> {
             let ends = &self.account.ends;
             let counted = ends.watermarks().list_topics()?;
             let mut uncreated = counted.iter().filter(|topic| !all.contains(*topic));
+            // `has_counted_events` notes in the watermarks which topics have no event left, so the second list leaves these topics out.
             if let Err(error) = uncreated.try_for_each(|topic| ends.has_counted_events(topic).map(drop)) {
                 warn(format_args!("lists can show topics whose events are all erased: {error}"));
             }
@@ -92,6 +93,7 @@ impl<'a> Lookup<'a> {
         Ok(all)
     }
 
+    /// The topics in the table. If only the gateway may read the table, the login gets just the topics that it may read or publish.
     fn list_created(self) -> Result<BTreeSet<String>, Error> {
         let all = match (self.account.created.list(), self.account.of_gateway()) {
             (Err(Error::Refused { .. }), Some(gateway)) => gateway.created.list()?,
@@ -117,12 +119,13 @@ impl<'a> Lookup<'a> {
         Ok(unless_lasting(stored)?.flatten().or_else(unstored))
     }
 
-    /// `None`: the login may not know whether it has events.
+    /// Whether the topic has events, or was created. `None`: the permissions don't allow an answer.
     pub fn exists(self, topic: &str) -> Result<Option<bool>, Error> {
         let has_events = self.may_read_any() && self.account.ends.has_counted_events(topic)?;
         if has_events || self.read_created(topic)?.is_some() {
             return Ok(Some(true));
         }
+        // Finding no events proves nothing yet, because the watermarks leave out unreadable topics and uncounted parts of the archive.
         let exists = unless_refused(self.account.with_rights(topic, Needs::Publish, |acting| {
             acting.ends.check_readable(topic)?;
             if self.counting.is_none_or(|counting| counting.id != acting.id) {

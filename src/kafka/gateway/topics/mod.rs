@@ -50,7 +50,7 @@ impl From<Error> for Refusal {
 struct Answers {
     /// What the request does with a topic.
     verb: &'static str,
-    /// The remaining topics get this error too, because each could wait as long.
+    /// The first timeout of the request. The remaining topics get this error at once, because each could wait as long.
     timeout: Option<Refusal>,
 }
 
@@ -59,7 +59,7 @@ impl Answers {
         Self { verb, timeout: None }
     }
 
-    /// Logs an error, because many clients show only its code.
+    /// Runs `work` for a topic with a valid name. It logs errors, because many clients show only their codes.
     fn answer<T>(&mut self, topic: &str, work: impl FnOnce() -> Result<T, Refusal>) -> Result<T, Refusal> {
         if !is_valid_topic(topic) {
             return Err(Refusal::of_topic_name());
@@ -97,7 +97,7 @@ impl Gateway {
     }
 }
 
-/// `topics` is `None` for all. That list has no field for an error, so its connection must close then.
+/// Answers Metadata. `topics` is `None` for all topics. That list has no field for an error, so an error closes the connection.
 pub fn metadata<'a>(
     gateway: &'a Gateway,
     account: &Account,
@@ -121,9 +121,12 @@ pub fn metadata<'a>(
     };
     Ok(Metadata {
         topics: found.into_iter().map(add_leader).collect(),
+        // The cluster's id doesn't change, so facts of any age will do.
         cluster_id: account.facts.get(Duration::MAX).map(|facts| facts.cluster_id.to_string()),
+        // Any gateway can act as the controller. A fixed name makes all gateways choose the same.
         controller: gateway.brokers.choose("").id,
-        // Tools name no topic, and ask each listed gateway. Some producers and readers never return to one that was left out.
+        // Tools name no topic and ask each listed gateway, so they get only the gateways that are up. Producers and readers get all
+        // gateways, because some never return to a gateway that was left out.
         brokers: match topics {
             Some([_, ..]) => gateway.brokers.all.iter().collect(),
             _ => gateway.brokers.up().collect(),
@@ -144,6 +147,8 @@ fn check_names(
     let mut lookup = None;
     let mut look_up = || lookup.get_or_insert_with(|| Lookup::new(account, topics)).clone();
     let check = |topic: &&str| {
+        // Stream processors ask for compaction only when they create their state topics themselves. So a missing changelog must look
+        // unknown, and Metadata creates no state topic.
         let must_exist = is_changelog(topic) && !creates_topics;
         let can_be_unknown = must_exist || gateway.has_unknown_topics();
         let creates = creates_topics && gateway.allows_publish && !is_state(topic);
@@ -175,6 +180,7 @@ pub fn is_deleted(gateway: &Gateway, account: &Account, topic: &str) -> Result<b
             continue;
         }
         let watermarks = acting.ends.watermarks();
+        // The topic was never deleted (its start is 0), or has had events since its deletion.
         if watermarks.last_offset(topic) >= watermarks.deletions.start(topic) {
             return Ok(false);
         }

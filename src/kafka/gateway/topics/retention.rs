@@ -37,7 +37,7 @@ pub struct Retention {
     log: LogLimits,
     /// The limits that apply now.
     log_now: LogLimits,
-    /// The longest age of its rules.
+    /// The longest age of the rules that keep this topic. `None`: no such rule is known.
     pub rule_ns: Option<u64>,
     /// False: the login may not see its rules.
     pub is_known: bool,
@@ -78,7 +78,7 @@ impl Retention {
         Self { log: self.log_now, ..self }
     }
 
-    /// The size of the log at which records can go earlier.
+    /// The size of the log at which records are deleted whatever their age. `None`: there is no such limit, or a rule keeps the topic.
     pub fn bytes(self) -> Option<u64> {
         self.log.bytes.filter(|_| self.rule_ns.is_none())
     }
@@ -101,7 +101,7 @@ impl Retention {
         }
     }
 
-    /// Whether the log alone could delete records earlier.
+    /// Whether the topic has a rule without which the log could delete its records earlier.
     pub fn needs_rule(self) -> bool {
         self.rule_ns.is_some_and(|rule_ns| !Self { rule_ns: None, ..self }.keeps_for(rule_ns))
     }

@@ -16,7 +16,7 @@ use crate::kafka::gateway::created::has_no_conflict;
 use crate::kafka::gateway::deletions::Deletion;
 use crate::kafka::gateway::warnings::{shown, warn};
 
-/// Unlike the table of topics, no login needs to write it.
+/// The table with a row for each own rule. Only administrators change rules, so ordinary logins need no permission for this table.
 const TABLE: &str = "kafka/rules";
 
 /// The value of the row for the rule with exactly this name.
@@ -36,6 +36,7 @@ fn read_own_row_offset(account: &Account, topic: &str, identity: &str) -> Result
 pub struct Keep<'a> {
     pub topic: &'a str,
     pub age_ns: u64,
+    /// The request is CreateTopics. Only then does a new rule count as own.
     pub is_creation: bool,
     pub only_validates: bool,
 }
@@ -98,6 +99,7 @@ pub fn stop_own_rule(
     check_age: impl Fn() -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut table = account.cluster.table(TABLE)?;
+    // A row from after the deletion belongs to a new topic with the same name.
     let row = table.get(topic)?.filter(|row| row.offset < deletion.offset);
     match identify(&read_rules(account)?, topic) {
         Some(identity) if row.as_ref().is_some_and(|row| row.value == identity.as_bytes()) => {
@@ -117,6 +119,7 @@ pub fn stop_own_rule(
         )),
         None => {}
     }
+    // A conflict is no error: another request has replaced or deleted the row meanwhile.
     row.map_or(Ok(()), |row| has_no_conflict(table.delete_if(topic, row.offset)).map(drop))
 }
 

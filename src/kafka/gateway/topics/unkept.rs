@@ -26,6 +26,7 @@ pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(),
         return Ok(());
     };
     let mut created = BTreeMap::new();
+    // The first account that can read the table of topics supplies the list.
     for acting in account.gateway_and_own() {
         match acting.created.list() {
             Err(error) if is_lasting(&error) => continue,
@@ -44,6 +45,7 @@ pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(),
         warn_of_revived_topics(account, written.iter().filter(has_no_settings))?;
     }
 
+    // The state topics of stream processors must be kept for ever, unless their settings name an age.
     let states = written.iter().filter(|topic| is_state(topic));
     let mut wanted: BTreeMap<_, _> = states.map(|topic| (topic, FOREVER_NS)).collect();
     wanted.extend(created.iter().filter_map(|(topic, it)| Some((topic, settings::wanted_age_ns(it)?))));
