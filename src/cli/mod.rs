@@ -64,6 +64,7 @@ fn parse_and_run<D: Disk + Clone + 'static>(
     })
 }
 
+/// Prints the error or the help. Clap returns a request for help as an error too.
 fn refuse_arguments(error: &clap::Error, words: &[OsString]) -> ExitCode {
     let is_help = error.kind() == clap::error::ErrorKind::DisplayHelp;
     let Some(word) = is_help.then(|| find_text_taken_for_help(words)).flatten() else {
@@ -104,7 +105,7 @@ fn find_text_taken_for_help(words: &[OsString]) -> Option<&OsString> {
     (has_text || !is_flag(&word) || has_several_flags).then_some(word)
 }
 
-/// Containers often get an empty variable for one that is not set.
+/// Treats an empty environment variable as not set, because containers often pass unset variables as empty texts.
 fn ignore_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     let ignore = |argument: clap::Arg| match argument.get_env().is_some_and(is_empty) {

@@ -76,7 +76,8 @@ fn is_time_of_day(before: &str, after: &str) -> bool {
     has_hours && has_minutes && !has_host_name
 }
 
-/// Refuses names of new data directories that come from a mistake.
+/// Refuses a directory name that is probably a mistake. An existing data directory or backup has an identity file, and stays usable under
+/// any name.
 pub fn check_new_dir(dir: &Path) -> Result<(), Failure> {
     match explain_bad_dir_name(dir) {
         Some(mistake) if !dir.join(IDENTITY_NAME).exists() => return Err(Failure::usage(mistake)),

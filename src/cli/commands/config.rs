@@ -66,6 +66,7 @@ pub fn check(options: &ConfigOptions) -> Outcome {
 /// Checks the files of `[security]`. Without a node id, the certificate can belong to any of the nodes.
 fn check_files(nodes: &[Settings]) -> Result<(), Failure> {
     let mut results: Vec<_> = nodes.iter().map(check_security).collect();
+    // If the files fit no node, the first node's problem is reported.
     let usable = results.iter().position(Result::is_ok).unwrap_or(0);
     let problem = match results.swap_remove(usable) {
         Ok(warnings) => {

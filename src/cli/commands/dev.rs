@@ -71,6 +71,7 @@ pub fn run(options: &DevOptions) -> Outcome {
     let certs = options.tls.then(|| dir.join("certs"));
     if let Some(certs) = &certs {
         let nodes: Vec<Holder> = (1..=options.nodes).map(|id| Holder::Node(NodeId(id))).collect();
+        // This creates the CA and the missing certificates. With `false`, the certificates of an earlier run are not renewed.
         create(certs, &nodes, DAY * 3650, false)?;
     }
 
@@ -108,6 +109,7 @@ pub fn run(options: &DevOptions) -> Outcome {
         temporary.map(TempDir::keep);
         return Err(Failure::new(FAILED, format!("a node did not stop cleanly; {kept}")));
     }
+    // All child processes have ended, so a port in use suggests a node that the user has started by hand.
     if check_ports(&ports).is_err() {
         temporary.map(TempDir::keep);
         print_stderr(format_args!("tercet: a node that was started by hand still runs, so {kept}"));
@@ -153,6 +155,7 @@ fn check_ports(ports: &[NodePorts]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Refuses a directory from a run with another number of nodes, because the nodes' data has the members of that run.
 fn check_node_count(dir: &Path, wanted: usize) -> Result<(), Failure> {
     let existing = (1..=NODES_MAX).filter(|node| dir.join(format!("node-{node}")).exists()).count();
     if existing == 0 || existing == wanted {

@@ -30,9 +30,11 @@ pub fn run(options: &FormatOptions) -> Outcome {
     let settings = node::settings(&options.node)?;
     check_new_dir(&settings.data_dir)?;
 
+    // Whether the running cluster has a member with this node's id. The operator then needs `member replace`, and not `member add`.
     let mut is_member = false;
     let formatted = if let Some(found) = find_formatted(&settings)? {
-        // A log with other members belongs to a node that has joined. Then no other node needs to run.
+        // The directory may have been formatted without `--join`, so its cluster id is checked if another node answers. A log with other
+        // members needs no check, because the node has joined already.
         if options.join
             && (found.started_id.is_none() || found.is_alone)
             && let Ok(status) = ask_cluster(&settings)
@@ -97,7 +99,8 @@ pub fn run(options: &FormatOptions) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Without `--join`, a new node is formatted for a cluster of its own.
+/// Refuses a directory of another cluster than the running node's. A directory whose cluster has not started knows only the id from its
+/// formatting, so that id is compared instead.
 fn check_is_same_cluster(found: &Formatted, status: &NodeStatus) -> Result<(), Failure> {
     let other = status.node_id;
     let own = found.started_id.unwrap_or(found.cluster_id);

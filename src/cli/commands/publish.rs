@@ -151,6 +151,7 @@ fn parse_first_sequence(text: &str) -> Result<FirstSequence, String> {
 
 /// From this many lines on, the input may be an import that somebody repeats.
 const IMPORT_LINES_MIN: u64 = 1000;
+/// An import with `--id` gets a warning if the cluster remembers ids for a shorter time.
 const REMEMBERED_MS_MIN: u64 = 3_600_000;
 
 /// The checks that need no connection.
@@ -161,6 +162,7 @@ fn check_options(options: &PublishOptions) -> Result<(), Failure> {
         None => {}
     }
     if options.after.is_some() || options.at.is_some() {
+        // Delayed events wait in a table that is named after their topic. This only checks that the topic gives a valid name.
         options.topic.iter().try_for_each(|topic| later_table(topic).map(drop))?;
         options.name.iter().try_for_each(|name| check_timer_name(name.as_bytes()))?;
     }
@@ -187,6 +189,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     };
     let mut publisher = opened
         .map_err(|error| Failure::new(error.exit_code(), format_args!("{error}; no line was published")))?;
+    // The cluster has all events of this producer before the sequence `expected`.
     let expected = publisher.next_sequence();
     if let Some(window) = options.window {
         publisher = publisher.with_window(window as usize);
@@ -202,6 +205,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let topic = options.topic.as_deref().unwrap_or_default();
     let producer = options.producer.as_deref();
     let name = producer.unwrap_or_default();
+    // The cluster recognizes a duplicate without its contents. `Duplicates` compares such lines with the stored events.
     let mut duplicates = Duplicates::new(cluster.clone(), topic, name, first_sequence, expected)
         .with_input(&options.input, options.is_json());
     duplicates.fields = fields.into();
@@ -209,13 +213,16 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let bar = output::progress_bar("acknowledged");
     let job =
         Job { topic, producer, first_sequence, pace: options.rate.map(Pace::new), interrupt: &interrupt };
+    // If the user has chosen no format, the engine prints a note when plain lines look like the output of `subscribe --json`.
     let notes_format = options.input_format.is_none() && !options.raw;
     let mut engine = Engine::new(&mut publisher, input, duplicates, job);
     if options.is_json() && !options.rows {
+        // A copied row can lose its due time. If the input is a regular file, this counts such rows in advance, for the warning.
         engine.lost_times = LostTimes::count_in(&options.input, rules, topic, producer);
     }
     let (tally, outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
     bar.finish_and_clear();
+    // This closes the publisher without waiting, because the engine has all acknowledgements, or has given up.
     publisher.abandon();
 
     if options.id.is_some() && producer.is_none() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
@@ -244,6 +251,7 @@ fn warn_of_forgotten_ids(cluster: Cluster) {
     let times = answers
         .iter()
         .filter_map(|(_, answer)| Some(counter(answer.as_ref().ok()?, names::IDS_REMEMBERED_MS)));
+    // A node reports zero if it knows of no forgotten id.
     if let Some(ms) = times.filter(|ms| (1..REMEMBERED_MS_MIN).contains(ms)).min() {
         let seconds = if ms < 60_000 { ms.div_ceil(1000) } else { ms / 60_000 * 60 };
         let time = duration_text(seconds * NS_PER_S);
@@ -253,9 +261,10 @@ fn warn_of_forgotten_ids(cluster: Cluster) {
     }
 }
 
-/// With one name, each further line would replace the timer of the line before.
+/// Reads the input for `--name`, and fails unless it has exactly one line. Each further line would replace the timer of the line before.
 fn read_only_line(source: impl Read, rules: Rules) -> Result<Box<dyn Read + Send>, Failure> {
     let mut line = Vec::new();
+    // The 8 further bytes leave room for a byte order mark and the line end.
     let read = source.take(rules.line_bytes_max() as u64 + 8).read_to_end(&mut line);
     read.map_err(|error| Failure::usage(format!("cannot read the input: {error}")))?;
     if line.is_empty() || line[..line.len() - 1].contains(&b'\n') {

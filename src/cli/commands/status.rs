@@ -112,7 +112,7 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
         ));
     }
 
-    // One wrong address must not make the whole check fail.
+    // The address of a node of another cluster must not fail the whole check. `rows` has the same order as `cluster.servers`.
     let mut answers_in_order = rows.iter().map(|(_, answer)| answer);
     cluster.servers.retain(|_| !matches!(answers_in_order.next(), Some(Err(Error::WrongCluster { .. }))));
     // The leader answers this request only after a majority has confirmed its leadership.
@@ -137,6 +137,7 @@ fn check_can_commit(mut cluster: Cluster, rows: &[Row]) -> Result<(), Failure> {
         return Ok(());
     }
 
+    // `--servers` may name only some nodes, so the majority is counted among the leader's voters.
     let members = cluster.members()?.members;
     let can_write =
         |voter: &&&Member| voter.is_connected && waiting.iter().all(|status| status.node_id != voter.node_id);

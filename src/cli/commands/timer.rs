@@ -58,6 +58,7 @@ fn connect(options: &ClusterOptions) -> Result<Timers, Failure> {
 
 fn list(filter: &str, count: usize, options: &ClusterOptions) -> Result<(), Failure> {
     let _interrupt = Interrupt::install(Duration::ZERO)?;
+    // One further timer shows whether `--count` has cut the list.
     let timers = connect(options)?.list(filter, count.saturating_add(1))?;
     if options.json {
         return Ok(output::print_json(&timers_json(&timers, count))?);

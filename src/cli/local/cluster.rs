@@ -49,7 +49,7 @@ pub struct Plan {
 pub struct NodeCores {
     /// No thread of the node leaves these cores.
     pub all: Vec<usize>,
-    /// Its `threads.cores`.
+    /// The node's setting `threads.cores`. It applies only if `all` is not empty.
     pub pinned: Vec<usize>,
 }
 
@@ -59,7 +59,9 @@ pub struct LocalNode {
     pub data_dir: PathBuf,
     pub process: NodeProcess,
     config: PathBuf,
+    /// The file for the node's log messages. `None`: they go to the stderr of this process.
     log: Option<PathBuf>,
+    /// The cores on which the process may run. Empty: it inherits the cores of this process.
     cores: Vec<usize>,
 }
 
@@ -202,6 +204,7 @@ fn overwrite(defaults: &Settings, sources: Sources) -> Result<Settings, Failure>
     Ok(Settings::parse(Some(("defaults", &defaults.render())), &sources.environment, &sources.flags)?)
 }
 
+/// Writes the node's configuration file, and formats its data directory if that is new. It starts no process.
 fn prepare_node(
     plan: &Plan,
     addresses: &[NodeAddresses],

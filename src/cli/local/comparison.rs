@@ -44,7 +44,9 @@ impl Faults {
 pub struct Comparison<'a> {
     /// By sequence, from 1. `None`: not acknowledged. Zero: acknowledged, offset unknown.
     acknowledged: &'a [Option<u64>],
+    /// How often the node has delivered each sequence, in the order of `acknowledged`.
     times_seen: Vec<u8>,
+    /// The highest sequence so far.
     last_sequence: u64,
     size: usize,
     scratch: Vec<u8>,
@@ -68,6 +70,7 @@ impl<'a> Comparison<'a> {
 
     /// Checks the producer's next event.
     pub fn check_event(&mut self, offset: u64, sequence: u64, body: &[u8]) {
+        // Sequence 0 wraps to a place outside of the list, and so counts as never sent.
         let place = (sequence as usize).wrapping_sub(1);
         let Some(times) = self.times_seen.get_mut(place) else {
             self.faults.damaged += 1;

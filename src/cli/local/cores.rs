@@ -100,7 +100,8 @@ impl Division {
     }
 }
 
-/// Only an attempt shows whether the process may use a core, because it doesn't start on isolated ones.
+/// Moves this thread to each core in turn, and then restores its affinity. Reading the affinity is not enough, because it lacks the
+/// isolated cores that the process may use.
 fn check_usable(cores: &[usize]) -> Result<(), CoresError> {
     let own = sched_getaffinity(None).map_err(io::Error::from)?;
     let unusable = cores.iter().find(|core| sched_setaffinity(None, &to_set(&[**core])).is_err());

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use crate::base::prng::Prng;
 use crate::metrics::{LatencyRecorder, LatencySummary};
 
+/// The duration of each of the three measurements.
 const MEASURE: Duration = Duration::from_millis(500);
 /// The measurements write to a file of this size. It is written once before, because overwrites are faster.
 const FILE_BYTES: usize = 32 << 20;

@@ -37,7 +37,9 @@ struct Running {
 /// Dropping this value kills the process. The default has no process.
 #[derive(Default)]
 pub struct NodeProcess {
+    /// `None`: no process was started, or its end has been collected.
     running: Option<Running>,
+    /// The thread that reads the node's stderr updates this value.
     output: Arc<Mutex<Output>>,
 }
 

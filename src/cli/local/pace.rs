@@ -48,7 +48,7 @@ impl Pace {
 /// the start of the load.
 #[derive(Clone, Copy, Debug)]
 pub struct SendTimes {
-    /// A fixed time between two sends.
+    /// A fixed time between two sends. `None`: the load forms natural batches.
     interval: Option<Duration>,
     next: Duration,
 }

@@ -11,7 +11,7 @@ use std::ops::Range;
 use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
 
-/// Below the system's range for outgoing connections. One of those could take the port of a node that restarts.
+/// These ports are below the system's range for outgoing connections. Such a connection could take the port of a node that restarts.
 const PORTS: Range<u16> = 10_000..32_000;
 const BLOCK: u16 = 100;
 
@@ -25,8 +25,9 @@ pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
 }
 
 struct Ports {
+    /// The port at which the next search begins.
     next: u16,
-    /// Without a socket if the system allows no UDP.
+    /// The reserved blocks, by their first port. A block has no socket if the system allows no UDP.
     blocks: BTreeMap<u16, Option<UdpSocket>>,
 }
 

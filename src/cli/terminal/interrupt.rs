@@ -51,6 +51,7 @@ fn read_ignored(process: impl Display) -> u64 {
 
 /// Makes a write beyond the file size limit (`ulimit -f`) fail like one on a full disk. By default, it kills the process.
 pub fn survive_file_size_limit() -> io::Result<()> {
+    // Nobody reads the flag. The handler only replaces the default action.
     signal_hook::flag::register(SIGXFSZ, Arc::default()).map(drop)
 }
 

@@ -33,6 +33,7 @@ const REPEAT_TIME: Duration = Duration::from_secs(10);
 
 enum Message {
     Line(String),
+    /// The thread answers on this channel when it has written all earlier lines.
     Flush(SyncSender<()>),
 }
 
@@ -42,6 +43,7 @@ type Leadership = Box<dyn Fn() -> Option<RaftStatus> + Send>;
 
 /// The node of this process, if its messages are JSON.
 static JSON: OnceLock<NodeId> = OnceLock::new();
+/// The function that returns the node's role and term for JSON lines. `None`: no node has started.
 static LEADERSHIP: Mutex<Option<Leadership>> = Mutex::new(None);
 
 /// The format from now on. JSON lines name the node.
@@ -69,8 +71,9 @@ fn stderr_thread() -> SyncSender<Message> {
     sender
 }
 
-/// Replaces repeated lines by their number.
+/// Writes the queued lines. Repetitions of the last line within `repeat_time` are replaced by one line with their count.
 fn write_lines(lines: &Receiver<Message>, out: &mut impl Write, repeat_time: Duration) {
+    // This is the last written line without its timestamp, and the time of that write.
     let mut last = None::<(String, Instant)>;
     let mut repeated = 0;
     loop {
@@ -106,6 +109,7 @@ fn write_lines(lines: &Receiver<Message>, out: &mut impl Write, repeat_time: Dur
 
 /// The line without its time.
 fn content(line: &str) -> &str {
+    // In text, a timestamp ends with `Z`. A space follows, or on a terminal the escape sequence of a colour.
     let is_dated = line.starts_with("{\"time\"") || line.contains("Z ") || line.contains("Z\u{1b}");
     let end = if line.starts_with('{') { ',' } else { ' ' };
     line.split_once(end).filter(|_| is_dated).map_or(line, |(_, content)| content)
@@ -141,6 +145,7 @@ pub fn init_logging() -> Result<(), String> {
         Ok(text) if !text.is_empty() => parse_filter(&text)?,
         _ => Targets::new().with_default(LevelFilter::INFO),
     };
+    // This fails only if the process has a subscriber already, which then stays. The level `TRACE` leaves all filtering to `filter`.
     let _ = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(|| LogLine(Vec::new()))
@@ -212,6 +217,7 @@ fn to_json(node_id: NodeId, level: &str, message: &str) -> String {
     )
 }
 
+/// Formats a line that doesn't come from `tracing`. For JSON, its prefix `tercet:` or `warning:` gives the level.
 fn to_line(text: &str) -> String {
     match JSON.get() {
         Some(node_id) => {

@@ -24,7 +24,7 @@ pub use super::log_lines::{flush_stderr, init_logging, print_stderr};
 /// The longest pause between two looks at a pipe whose reader is slow.
 const TAKEN_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// Bytes in a socket that its reader has not taken, on x86, ARM and RISC-V.
+/// The `ioctl` request for the bytes in a socket that its reader has not taken. The number is valid on x86, ARM and RISC-V.
 const TIOCOUTQ: Opcode = 0x5411;
 
 /// Stdin without a buffer. Unlike [`io::Stdin`], it waits if another program has made the pipe non-blocking, as Node.js and ssh do.

@@ -24,7 +24,8 @@ use crate::node::{
     ArchiveNeeds, GROUP, NodeFailure, fill_archive, find_damage, open_archive, write_backup_rules,
 };
 
-/// Call this after the log is copied. Returns the number of bytes that the nodes have sent.
+/// Writes the archive and its rules into the new copy. Call this after the log is copied, because `needs` gets the log's start from the
+/// copied entries. Returns the number of bytes that the nodes have sent.
 pub(super) fn copy(
     cluster: &Cluster,
     needs: &mut ArchiveNeeds,
@@ -33,6 +34,7 @@ pub(super) fn copy(
     source: &mut LogSource,
     interrupt: &Interrupt,
 ) -> Result<u64, Failure> {
+    // A cluster that has never had rules for kept topics has no archive.
     if needs.open(RealDisk, dir)?.is_none() {
         return Ok(0);
     }
@@ -56,6 +58,7 @@ pub(super) fn copy(
     }
 
     let mut bytes = 0;
+    // A node of an older release doesn't record the origin of its archive files, so its events get a warning.
     let mut has_old_source = false;
     let mut reported = Instant::now();
     fill_archive(&mut archive, end, |archive, request| {
@@ -71,6 +74,7 @@ pub(super) fn copy(
         has_old_source |= source.has_old_node();
         match &piece {
             Some(piece) => bytes += piece.runs.len() as u64,
+            // The cluster's rules have changed, so the copy continues under the new rules.
             None => archive.set_rules(Arc::new(source.read_rules()?)),
         }
         Ok::<_, Failure>(piece)

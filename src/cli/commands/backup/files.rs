@@ -28,7 +28,7 @@ pub(super) fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
     copy.sync_all()
 }
 
-/// Locks a backup against other commands.
+/// Locks a backup against other commands. Creates the lock file if it is missing.
 pub(super) fn lock(dir: &Path) -> Result<Lock, Failure> {
     RealDisk.lock(&dir.join(LOCK_NAME), true).map_err(|error| match error.kind() {
         DiskErrorKind::Locked => Failure::usage(format!(

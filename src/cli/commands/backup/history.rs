@@ -26,7 +26,7 @@ use crate::log::{self, Checkpoint, Disk, RealDisk};
 use crate::node::{Lineage, NodeFailure, log_options, open_archive, visit_archive};
 use crate::{Cluster, Error};
 
-/// Enough of an event to tell it from one of another history.
+/// Identifies an event. Another history can use the same offset, but has written its event at another time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct EventStamp {
     offset: Offset,
@@ -37,7 +37,7 @@ struct EventStamp {
 struct KeptEnd {
     /// The last event that the rules keep.
     last: Option<EventStamp>,
-    /// The parts from that event on in which the backup has each kept event.
+    /// The offsets from `last` on, without the gaps of the backup. In these spans, the backup has each kept event.
     complete: Vec<Span>,
 }
 
@@ -140,6 +140,7 @@ fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Resul
             return Ok(None);
         };
         let Some(piece) = source.read_archive(PieceRequest { rules_index: newest.index, span })? else {
+            // The cluster's rules have changed. A node sends events only to a request that names its current rules.
             newest = source.read_rules()?;
             continue;
         };
@@ -170,16 +171,18 @@ struct LastEntry {
     chain: u64,
 }
 
+/// The state of the check during one attempt to copy the log.
 pub(super) struct HistoryCheck {
+    /// The directory of the old backup.
     dir: PathBuf,
-    /// `None`: the log of the backup is damaged.
+    /// The last entry of the old backup. `None`: the log of the backup is damaged.
     last: Option<LastEntry>,
-    /// Whether that entry is a part of the cluster's history. `None`: that is not known.
+    /// Whether the entry `last` is a part of the cluster's history. `None`: no comparison has decided this so far.
     is_continued: Option<bool>,
 }
 
 impl HistoryCheck {
-    /// `end` is the cluster's commit index.
+    /// Reads the backup's last entry. Fails if that entry is after `end`, the cluster's commit index.
     pub(super) fn begin(dir: &Path, end: LogIndex) -> Result<Self, Failure> {
         let last = log::read_last_entry(&RealDisk, dir, &log_options()).ok();
         let last = last.map(|log::ChainedId { id, chain }| LastEntry { index: id.index, chain });
@@ -192,6 +195,7 @@ impl HistoryCheck {
 
     /// Call this if the cluster's log is trimmed, and begins with the entry `first`.
     pub(super) fn compare_terms(&mut self, first: &Entry, of_cluster: &Checkpoint) {
+        // If the cluster's log still has the backup's last index, `check_entry` decides.
         let Some(last) = self.last.filter(|last| last.index < first.index()) else { return };
         match Lineage::read(&self.dir, last.index) {
             Ok(of_backup) => self.is_continued = Lineage::of_checkpoint(of_cluster).continues(&of_backup),

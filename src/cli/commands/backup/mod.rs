@@ -110,10 +110,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const ATTEMPTS_MIN: usize = 3;
 const CHECKPOINT_ATTEMPTS_MAX: usize = 20;
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
+/// The timeout for the status and the topic lists of single nodes. It is short, because the backup doesn't need each node's answer.
 const LISTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Copied {
     last: Entry,
+    /// The size of the entries and archived events that the nodes have sent.
     bytes: u64,
 }
 
@@ -129,6 +131,7 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
     let dir = options.output.as_ref().or(options.update.as_ref()).expect("one is required");
     check_new_dir(dir)?;
     update::check_unowned(dir)?;
+    // `open` locks the old backup, and finishes or reverts a killed update.
     let old = options.update.as_deref().map(OldBackup::open).transpose()?;
     let destination =
         Destination { dir: old.as_ref().map_or(dir.as_path(), OldBackup::new_dir), old: old.as_ref() };
@@ -142,6 +145,7 @@ pub fn run_backup(options: &BackupOptions) -> Outcome {
             let mut previous = Vec::new();
             if let Some(old) = &old {
                 old.replace()?;
+                // With `--prune`, `review` deletes the previous backups.
                 previous = previous::review(dir, options.prune)?;
             }
             warn_of_copied_files(dir);
@@ -168,6 +172,7 @@ fn copy_log(
     );
 
     let mut end = source.commit_index()?;
+    // The answer has at least one entry. If the log is trimmed, the answer begins at the log's start.
     let entries = source.read_log(LogIndex(1))?;
     let mut checkpoint = None;
     if entries[0].index() > LogIndex(1) {
@@ -181,6 +186,7 @@ fn copy_log(
     let cluster_id = source.cluster_id().expect("a node has answered");
     let first_offset = entries[0].header().base_offset;
     let topics = read_deleted_topics(cluster, first_offset);
+    // `needs` collects the rules for kept topics and the log's start, which decide what the archive must contain.
     let mut needs = ArchiveNeeds::new(checkpoint.as_slice());
 
     // An update must come from the cluster of the old backup, and continue its history.
@@ -239,7 +245,8 @@ fn warn_of_longer_logs(cluster: &Cluster, first_offset: Offset, end: LogIndex) {
     }
 }
 
-/// The backup knows the topics of the events from `first_known` on.
+/// Warns if a consumer's position is before `first_known`, where the backup's topic lists begin. After a restore, no node could tell
+/// whether the deleted events had topics of that consumer.
 fn warn_of_missing_lists(cluster: &Cluster, first_known: Offset) {
     if first_known <= Offset(1) {
         return;
@@ -259,10 +266,11 @@ fn warn_of_missing_lists(cluster: &Cluster, first_known: Offset) {
     }
 }
 
-/// Reads the topic lists of the events before `end`. With these lists, a consumer of a rare topic continues after a restore.
+/// Reads the topic lists of the events before `end`, each with its first offset. With these lists, a consumer of a rare topic continues
+/// after a restore. Errors are ignored, because `warn_of_missing_lists` reports their effect.
 fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)> {
     let start = |parts: &[(Offset, Vec<u8>)]| parts.first().map_or(end, |(offset, _)| *offset);
-    // A node that has joined later lacks older lists. So does one of an older release.
+    // A node that has joined later, or runs an older release, lacks older lists. So the answer that begins earliest is used.
     let single = cluster.servers.iter().map(|server| {
         let mut single = cluster.clone().with_timeout(LISTS_TIMEOUT);
         single.servers = vec![server.clone()];
@@ -356,6 +364,7 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
         return Err(Failure::usage(mistake));
     }
 
+    // The restore creates these directories, so they must be listed first.
     let new_parents = owner::list_missing_parents(&settings.data_dir);
     let restored = restore(&settings, &options.input, until, policy)?;
     owner::copy_owner(&find_backup(&options.input), &options.node.config, &settings.data_dir, &new_parents)?;
@@ -416,6 +425,7 @@ fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Optio
     let deciding_entry = match until {
         // `explain_unexpected_end` has the warning for this case.
         Until::End => return None,
+        // The next entry has ended the restore, because its time is too late. So that entry must be committed too.
         Until::Time(_) if !restored.is_whole => restored.last.header.index.next(),
         _ => restored.last.header.index,
     };

@@ -50,6 +50,7 @@ fn change_owner(input: &Path, data_dir: &Path, new_parents: &[PathBuf]) -> io::R
     // Root may have made the directory of the input, but not its files.
     let owner = input.join(IDENTITY_NAME).metadata()?;
     let present_uid = data_dir.metadata()?.uid();
+    // User 0 is root. A directory that already belongs to another user keeps its owner.
     if present_uid != 0 || owner.uid() == 0 {
         return Ok(present_uid);
     }

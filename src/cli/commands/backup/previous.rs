@@ -71,12 +71,13 @@ fn find_known_changes(previous: &Path, old: &ArchiveRules) -> Vec<Stop> {
         }
     };
     let mut log_start = None;
-    // An update repairs a damaged log, and warns of it.
+    // If the log is damaged, the entries before the damage still count. The update replaces that log, and warns of the damage.
     let _ = log::read_entries(&RealDisk, previous, &log_options(), &mut |entry, _| {
         log_start.get_or_insert(entry.header().index);
         entry.configuration().into_iter().for_each(|configuration| compare(configuration.archive));
     });
     compare(Arc::new(old.clone()));
+    // A full list may have dropped older stops. Their patterns are unknown, so they count as one stop for all topics.
     let has_dropped_stops = old.stops.len() == STOPS_MAX;
     let dropped = old
         .history
@@ -91,13 +92,13 @@ fn read_last_index(dir: &Path) -> Result<LogIndex, NodeFailure> {
     Ok(last.index)
 }
 
-/// The events up to this entry are in a previous backup. An unreadable backup doesn't count.
+/// The last index of the newest previous backup in `dir`. Zero: there is no previous backup, or the newest is unreadable.
 fn read_end_of_previous(dir: &Path) -> LogIndex {
     let newest = list_numbers(dir).ok().and_then(|mut numbers| numbers.pop());
     newest.and_then(|number| read_last_index(&dir.join(format!("{PREFIX}{number}"))).ok()).unwrap_or_default()
 }
 
-/// With `--prune`, the user has accepted the changes of the rules up to this entry.
+/// The index up to which the user has accepted the changes of the rules, with `--prune`. Zero: no such index is recorded.
 fn read_pruned_index(dir: &Path) -> LogIndex {
     let text = fs::read_to_string(dir.join(PRUNED_NAME)).unwrap_or_default();
     LogIndex(text.trim().parse().unwrap_or(0))
@@ -107,8 +108,9 @@ fn read_pruned_index(dir: &Path) -> LogIndex {
 struct Removals {
     /// A rule was stopped or shortened, even if a later change has restored the rule's earlier age.
     was_shortened: bool,
-    /// The patterns of those rules, as far as they are known.
+    /// The patterns of the stopped or shortened rules, as far as they are known.
     shortened: BTreeSet<String>,
+    /// The removed events. They can include events that have only reached their age.
     events: EventSummary,
     /// Some of the events were given up, or the previous rules would still keep them. If the rules don't record their past changes,
     /// only such events show a shortening.
@@ -146,8 +148,10 @@ impl Removals {
         let mut stops =
             if old.index > LogIndex::ZERO { find_known_changes(previous, &old) } else { Vec::new() };
         let last_shortening = old.history.map_or(LogIndex::ZERO, |history| history.shortened);
+        // This is the last stop or shortening before the previous backup was made, so it is computed before the new stops are added.
         let changed_at = stops.iter().map(|stop| stop.index).fold(last_shortening, LogIndex::max);
         stops.extend(new.stops.iter().filter(|stop| stop.index > old.index).cloned());
+        // Whether a rule that `old` doesn't list may have kept the event: an added rule, or a rule that was stopped after the event.
         let was_kept_later = |topic: &str, index: LogIndex| {
             added.iter().any(|rule| rule.matches(topic))
                 || stops.iter().any(|stop| index < stop.index && stop.matches(topic))
@@ -162,6 +166,7 @@ impl Removals {
 
         let now_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
         let is_given_up = |offset: Offset| new_losses.iter().any(|lost| lost.contains(offset));
+        // Whether the old rules would still keep the event. Then its age doesn't explain its removal.
         let is_young = |kept: &KeptEvent<'_>| {
             let age_ns = old.effective_age_ns(kept.event.topic).unwrap_or(0);
             now_ns.saturating_sub(kept.written_unix_ns) < age_ns - age_ns / AGE_TOLERANCE_PARTS
@@ -190,6 +195,7 @@ impl Removals {
 /// offsets where the previous backup has the right events.
 fn has_new_unknown_files(previous: &Path, dir: &Path) -> bool {
     let list = |dir| Marks::new(&RealDisk, &group_dir(dir, GroupId(0))).find_unmarked();
+    // After an error the answer is true, so that the previous backup stays.
     let Ok(old) = list(previous) else { return true };
     let Ok(new) = list(dir) else { return true };
     // The block directory inside an archive file has the checksums of all blocks, so its checksum changes with the events.
@@ -198,8 +204,8 @@ fn has_new_unknown_files(previous: &Path, dir: &Path) -> bool {
     new.iter().any(|file| !known.contains(&to_content(file)))
 }
 
-/// Whether the backup in `dir` lacks events of the previous one, or will lack them, for another reason than their age or an erasure.
-/// If `--prune` has accepted that, it only shows the events.
+/// Whether the backup in `dir` lacks events of `previous`, or will lack them, for another reason than their age or an erasure. If an
+/// earlier `--prune` has accepted the removal, this prints the events and returns false.
 pub(super) fn must_keep(previous: &Path, dir: &Path) -> bool {
     // If damage hides the answer, the previous backup stays. The warning then names the damage.
     let Ok(removals) = read_rules(dir).and_then(|rules| Removals::find(previous, &rules)) else {
@@ -220,7 +226,7 @@ pub(super) fn must_keep(previous: &Path, dir: &Path) -> bool {
     !is_accepted
 }
 
-/// The erased events that the previous backup has, and the new one lacks.
+/// The erased events that `previous` has, and that the new backup in `dir` lacks.
 fn find_erased(previous: &Path, dir: &Path) -> Result<EventSummary, NodeFailure> {
     let old = read_rules(previous)?;
     let new = read_rules(dir)?;
@@ -271,7 +277,7 @@ pub(super) fn is_name(name: &str) -> bool {
     name.strip_prefix(PREFIX).is_some_and(|digits| digits.parse::<u32>().is_ok())
 }
 
-/// Adds a backup to the previous ones in `dir`.
+/// Renames the backup `previous` to `previous-N` in `dir`, with the next number.
 pub(super) fn keep(previous: &Path, dir: &Path) -> io::Result<()> {
     let number = list_numbers(dir)?.last().map_or(1, |last| last.saturating_add(1));
     move_durably(previous, &dir.join(format!("{PREFIX}{number}")))
@@ -319,7 +325,8 @@ fn describe_with_erased(previous: &Path, dir: &Path, rules: &ArchiveRules) -> St
     format!("{origin}{}{erased}", describe(previous, rules))
 }
 
-/// Warns of each previous backup in `dir`, or deletes them. Returns those that stay.
+/// Warns of each previous backup in `dir`, and returns the whole backups that stay. With `prunes`, it deletes all previous backups instead,
+/// and writes the file `pruned`.
 pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> {
     let explain = |error: io::Error| {
         Failure::new(

@@ -29,7 +29,9 @@ const NEW_NAME: &str = "update";
 /// The locked backup that an update replaces. Dropping this value removes the subdirectory of the new backup.
 pub(super) struct OldBackup {
     dir: PathBuf,
+    /// The subdirectory `update`, in which the new backup is made.
     new_dir: PathBuf,
+    /// The subdirectory `update.old`, into which the old log moves.
     replaced_dir: PathBuf,
     identity: Identity,
     _lock: Lock,
@@ -39,7 +41,8 @@ fn log_of(dir: &Path) -> PathBuf {
     group_dir(dir, GroupId(0))
 }
 
-/// Refuses a directory that the updates of another backup own, because they would delete it. A link can lead there, or from there.
+/// Refuses a directory that an update of another backup would delete. Both the given path and the resolved path are checked, because a
+/// symbolic link can lead into such a directory, or out of it.
 pub(super) fn check_unowned(dir: &Path) -> Result<(), Failure> {
     let find_owner = |path: &Path| {
         let name = path.file_name()?.to_str()?;
@@ -64,6 +67,7 @@ pub(super) fn check_unowned(dir: &Path) -> Result<(), Failure> {
 impl OldBackup {
     /// Locks the backup, and finishes or reverts a killed update. That can move and delete files.
     pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
+        // Only a backup has the node id `NO_NODE`, so an update never replaces the data directory of a node.
         let identity = Identity::read(&RealDisk, dir).ok().filter(|identity| identity.node_id == NO_NODE);
         let identity = identity.ok_or_else(|| {
             Failure::usage(format!("{} contains no backup; make the first one with --output", dir.display()))
@@ -138,6 +142,7 @@ impl OldBackup {
     /// Puts the new backup, which is complete, in the place of the old one.
     pub(super) fn replace(&self) -> Result<(), Failure> {
         let exchanged = self.exchange_logs().map_err(|error| self.explain(&error));
+        // This also runs after a failed exchange, to move the old log back.
         let cleared = self.clear_replaced();
         exchanged.and(cleared)
     }

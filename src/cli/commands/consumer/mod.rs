@@ -180,6 +180,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
 
 fn delete(options: &ConsumerOptions) -> Outcome {
     let cluster = cluster(&options.cluster)?;
+    // The table is looked up while the consumer still exists.
     let state = find_state_table(&cluster, &options.name);
     let deleted = cluster.delete_consumer(&options.name)?;
     if let Some(table) = state {

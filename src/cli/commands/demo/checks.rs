@@ -28,6 +28,7 @@ pub fn read_events(
     let mut last_position = subscriber.position();
     while subscriber.position().offset <= end {
         interrupt.check()?;
+        // Only the first call waits, so that signals and progress are checked as soon as no event is ready.
         let mut wait = READ_WAIT;
         while let Some(event) = subscriber.next(wait)?.filter(|event| event.offset <= end) {
             on_event(&event);

@@ -34,6 +34,7 @@ pub struct LoadResult {
     pub before: LatencyRecorder,
     pub all: LatencyRecorder,
     pub gaps: AckGaps,
+    /// The publisher's error that has ended the load early.
     pub failure: Option<Error>,
 }
 
@@ -68,6 +69,7 @@ pub fn run(
     while !interrupt.is_set() && start.elapsed() < plan.duration + DRAIN {
         let due = pace.due_before(start.elapsed().as_nanos() as u64).min(total);
         let sent = send(publisher, plan, &mut sent_count, due, &mut scratch);
+        // If due events are unsent, the publisher is full, and the load must wait for acknowledgements.
         let wait = if sent_count < due { WAIT } else { pace.until(sent_count, start.elapsed()).min(WAIT) };
         let polled = sent.and_then(|()| {
             let acks = publisher.poll(wait)?;
@@ -90,6 +92,7 @@ pub fn run(
     result
 }
 
+/// Sends events until `sent_count` reaches `due`, or the publisher accepts no more.
 fn send(
     publisher: &mut Publisher,
     plan: &Plan,

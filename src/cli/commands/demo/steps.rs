@@ -31,7 +31,9 @@ const EARTHQUAKES: &[u8] = include_bytes!("../../../../data/earthquakes.ndjson")
 const QUAKES_TOPIC: &str = "quakes";
 const QUAKES_PRODUCER: &str = "usgs";
 const NODES: u16 = 3;
+/// The load's events per second.
 const RATE: f64 = 5_000.0;
+/// The bytes in each body of the load.
 const SIZE: usize = 256;
 /// The longest wait in any step. Normally each takes much less.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,6 +45,7 @@ pub struct Demo<'a> {
     load: load::Plan,
     interrupt: &'a Interrupt,
     report: &'a mut Report,
+    /// The number of the current step, from 1.
     step: usize,
 }
 
@@ -98,6 +101,7 @@ impl<'a> Demo<'a> {
 
     fn publish(&self) -> Result<Tally, Failure> {
         let mut publisher = self.client()?.publisher(QUAKES_PRODUCER)?;
+        // Each call sends the same sequence numbers, so the cluster must recognize the events of the second call as duplicates.
         publisher.set_next_sequence(1);
         let waker = publisher.waker();
         let input = Input::spawn(EARTHQUAKES, false, move || {
@@ -118,6 +122,7 @@ impl<'a> Demo<'a> {
         outcome.map(|()| tally)
     }
 
+    /// Returns the offset of the last earthquake.
     fn publish_earthquakes(&mut self) -> Result<u64, Failure> {
         self.begin_step("publishing a week of real earthquakes")?;
         let lines = EARTHQUAKES.split_inclusive(|byte| *byte == b'\n').count() as u64;
@@ -197,6 +202,8 @@ impl<'a> Demo<'a> {
         Ok((load_result, kill))
     }
 
+    /// Kills the leader after 40 % of the load's duration, and restarts it after 70 %. So the failover and the node's return both happen
+    /// under load.
     fn kill_and_restart(&mut self, start: Instant, killed: &AtomicBool) -> Result<LeaderKill, Failure> {
         let pause = |until: Duration| {
             while start.elapsed() < until {
@@ -338,6 +345,7 @@ impl<'a> Demo<'a> {
             match checked {
                 Ok(report) => {
                     entries = entries.max(report.recovery.entries);
+                    // After a clean stop, the files have no torn tail to cut, and have the checksum that the running node has reported.
                     let whole = report.recovery.cut.is_none() && at_index == Some(checksum);
                     good += u16::from(whole);
                     if !whole {

@@ -15,10 +15,11 @@ use crate::log::layout::LOCK_NAME;
 /// The limits of one process.
 #[derive(Default)]
 pub struct Cores {
+    /// All cores of the machine that are online. Empty: the list is unreadable, so the checks of this file are left out.
     online: Vec<usize>,
-    /// Threads that are not pinned run on these.
+    /// The cores on which threads run that are not pinned.
     affinity: Vec<usize>,
-    /// Threads can be pinned to these. Isolated cores are here, but not in the affinity.
+    /// The cores to which threads can be pinned. Isolated cores are in this list, but not in `affinity`.
     cpuset: Vec<usize>,
     /// The lowest CPU quota of its control groups, in cores.
     quota: Option<f64>,
@@ -31,6 +32,7 @@ pub fn find_node(host: &Host, data_dir: &Path) -> Option<u32> {
     let lock = data_dir.join(LOCK_NAME).metadata().ok()?;
     let major = rustix::fs::major(lock.dev());
     let minor = rustix::fs::minor(lock.dev());
+    // `/proc/locks` names a file by its device and inode.
     let wanted = format!("{major:02x}:{minor:02x}:{}", lock.ino());
     host.read("proc/locks")?.lines().find_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
         [_, "FLOCK", _, "WRITE", pid, file, ..] if file == wanted => pid.parse().ok(),
@@ -54,7 +56,7 @@ fn list_groups(host: &Host, process: &str) -> Vec<String> {
     dirs
 }
 
-/// Control groups of version 1 have two files. A group without a quota has `max` or `-1`.
+/// The CPU quota of one control group, in cores. A group without a quota has `max` or `-1`, which doesn't parse and gives `None`.
 fn read_quota(host: &Host, group: &str) -> Option<f64> {
     let read = |file: &str| host.read(&format!("{group}/{file}"));
     let of_version_1 = || Some(format!("{} {}", read("cpu.cfs_quota_us")?, read("cpu.cfs_period_us")?));

@@ -31,7 +31,7 @@ impl Host {
         Some(text.trim().to_owned()).filter(|text| !text.is_empty())
     }
 
-    /// The checks of everything that this system has.
+    /// Runs all checks of this file. A check is left out if the system lacks its files.
     pub fn checks(&self, data_dir: &Path) -> Vec<Check> {
         let mount = fs::canonicalize(data_dir)
             .ok()
@@ -70,6 +70,7 @@ impl Host {
 
     fn check_huge_pages(&self) -> Option<Check> {
         let choices = self.read("sys/kernel/mm/transparent_hugepage/enabled")?;
+        // The active choice is in brackets, as in `always [madvise] never`.
         let chosen = choices.split(['[', ']']).nth(1)?.to_owned();
         let advice = "the kernel may pause threads to build huge pages: set `madvise`";
         let is_always = chosen == "always";

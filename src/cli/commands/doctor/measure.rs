@@ -22,6 +22,7 @@ const ROUND_TRIP_NS_MAX: u64 = 2_000_000;
 pub struct RoundTrips {
     pub peer: u16,
     pub latency: Result<LatencySummary, String>,
+    /// At least one connection was refused. A refusal still counts as a round trip.
     pub is_refused: bool,
 }
 
@@ -83,7 +84,7 @@ pub struct Gaps {
     pub lost_pct: f64,
 }
 
-/// Reads the clock all the time. Two reads take about 50 ns.
+/// Reads the clock in a busy loop. Two reads take about 50 ns, so a difference above `GAP` shows that the thread did not run.
 pub fn scheduler_gaps(duration: Duration) -> Gaps {
     const GAP: Duration = Duration::from_micros(10);
     let started = Instant::now();

@@ -52,8 +52,9 @@ pub struct DoctorOptions {
 const SPIN_TIME: Duration = Duration::from_secs(1);
 /// A longer pause of a busy thread delays events noticeably.
 const GAP_NS_MAX: u64 = 1_000_000;
-/// A disk with a write cache that survives a power failure is faster.
+/// A slower median flush gets advice. A disk with a write cache that survives a power failure is faster.
 const FLUSH_NS_MAX: u64 = 5_000_000;
+/// Flushes count as uneven if their p99 exceeds both this multiple of the median and `FLUSH_NS_MAX`.
 const SLOWEST_RATIO_MAX: u64 = 20;
 
 pub fn run(options: &DoctorOptions) -> Outcome {
@@ -168,6 +169,7 @@ impl Expected {
         let mut reachable: Vec<&LatencySummary> =
             peers.iter().filter_map(|peer| peer.latency.as_ref().ok()).collect();
         reachable.sort_by_key(|latency| latency.p50_ns);
+        // This is the place, from 0, of the slowest peer that a majority needs. If no peer is reachable, the loopback time is used.
         let needed = peers.len().div_ceil(2).saturating_sub(1);
         let network = reachable.get(needed).or(reachable.last()).copied().unwrap_or(&limits.round_trip);
         let add = |flush_ns: u64, network_ns: u64| flush_ns + 2 * network_ns;

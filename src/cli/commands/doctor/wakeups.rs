@@ -25,6 +25,7 @@ struct SleepState {
 
 /// An interrupt of a device that goes to a pinned core.
 struct DeviceInterrupt {
+    /// How often the interrupt has occurred, on all cores together.
     count: u64,
     text: String,
 }

@@ -11,25 +11,29 @@ use std::ffi::c_int;
 
 use crate::base::clock::NS_PER_MS;
 
-/// A sender needs time to signal several processes.
+/// How long a signal waits for further recipients, because a sender needs time to signal several processes.
 pub const WAIT_NS: u64 = 50 * NS_PER_MS;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Recipient {
     /// `tercet lock`.
     Holder,
+    /// The command's parent, which only waits and reports its signals (`spawn.rs`).
     Parent,
     Guard,
     /// The whole group, because the signal comes from the keyboard.
     Group,
 }
 
+/// One signal, and the processes that have reported it so far.
 struct Arrival {
     number: c_int,
+    /// The boot time at which the wait for further recipients ends.
     due_ns: u64,
     recipients: Vec<Recipient>,
 }
 
+/// A signal whose wait is over, and the conclusion about its target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sent {
     pub number: c_int,
@@ -45,6 +49,7 @@ pub struct Arrivals {
 }
 
 impl Arrivals {
+    /// Adds the recipient to a waiting signal with this number. A second report of the same recipient is a new signal.
     pub fn note(&mut self, number: c_int, recipient: Recipient, now_ns: u64) {
         match self.waiting.iter_mut().find(|it| it.number == number && !it.recipients.contains(&recipient)) {
             Some(same) => same.recipients.push(recipient),
@@ -60,7 +65,8 @@ impl Arrivals {
         self.waiting.front().map(|first| first.due_ns)
     }
 
-    /// The oldest signal, if its wait is over. It waits again unless all recipients `have_reported` what they have got.
+    /// Removes the oldest signal if its wait is over. A signal with only one recipient waits longer while `have_reported` returns false,
+    /// because a busy process may still report it.
     pub fn take_due(&mut self, now_ns: u64, have_reported: impl FnOnce() -> bool) -> Option<Sent> {
         let first = self.waiting.front_mut().filter(|first| first.due_ns <= now_ns)?;
         if first.recipients.len() == 1 && !have_reported() {
@@ -69,7 +75,7 @@ impl Arrivals {
         }
         let Arrival { number, recipients, .. } = self.waiting.pop_front()?;
         let is_typed = recipients.contains(&Recipient::Group);
-        // `kill $(pidof tercet)` reaches all three, but not the command.
+        // A signal for the group reaches the holder and the parent. `kill $(pidof tercet)` reaches the guard too, but not the command.
         let is_for_group = is_typed || (recipients.len() == 2 && !recipients.contains(&Recipient::Guard));
         if is_for_group && number < libc::SIGRTMIN() {
             // `timeout` signals both its child and its group, so the second copy is dropped. For real-time signals, each copy matters.

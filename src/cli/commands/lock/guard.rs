@@ -65,6 +65,7 @@ struct Loss {
 }
 
 struct Guard {
+    /// The socket to `tercet lock`.
     holder: UnixStream,
     notifications: Receiver<Notification>,
     /// The lock is held until this boot time.
@@ -72,24 +73,30 @@ struct Guard {
     grace_ns: u64,
     /// `None`: the command has ended.
     command: Option<Pid>,
-    /// Whether `tercet lock` was asked to end. It says that after the end of the command.
+    /// Whether `tercet lock` has got one of the `STOP_SIGNALS`. `None`: its `Order::Finish`, which follows the command's end, has not
+    /// arrived.
     has_holder_stop: Option<bool>,
-    /// The steps of a script to which the guard has sent SIGINT or SIGQUIT.
+    /// The processes to which the guard has passed `last_stop`, if that is SIGINT or SIGQUIT. They get time to clean up.
     interrupted: Vec<Pid>,
     /// The last signal that asks the command to end.
     last_stop: Option<Sent>,
     /// The signal that has killed the command.
     fatal_signal: Option<c_int>,
+    /// The process between the guard and the command. It only waits, and reports its signals (`spawn.rs`).
     parent: Pid,
+    /// The signals that wait until the guard knows whether the whole process group has got them.
     arrivals: Arrivals,
-    /// The command began after this boot time, in this process group.
+    /// The command began after this boot time.
     started_ns: u64,
+    /// The process group of `tercet lock`, in which the command began.
     group: libc::pid_t,
+    /// At the last signal, the command was in another process group, so a signal for `group` has not reached it.
     has_command_left_group: bool,
 }
 
 pub fn run(options: &GuardOptions) -> Outcome {
     let own_signals = signals::receive_each(signals::list_forwarded())?;
+    // If `tercet lock` is nested, the outer guard recognizes this guard by its name.
     rustix::thread::set_name(GUARD_NAME).map_err(io::Error::from)?;
     let holder = open_socket(options.descriptor)?;
     let (sender, notifications) = channel();
@@ -107,6 +114,7 @@ pub fn run(options: &GuardOptions) -> Outcome {
         }
     };
 
+    // The group is read first, because `start` moves the guard into a new session.
     let group = process_group_of(process::getpid());
     let program = options.command[0].display();
     let started =
@@ -169,6 +177,7 @@ impl Guard {
             }
             self.handle_notification(WAIT_MAX)?;
         };
+        // A command that has ended without any signal may leave background processes running.
         if (status.signaled() || has_stop) && has_children() {
             self.end_leftovers()?;
         }
@@ -185,7 +194,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Waits for one message. Returns the command's status if that is the message.
+    /// Waits for one notification, and applies it. If none arrives, it passes on a signal that is due. Returns the command's status if the
+    /// notification reports its end, and fails if the lock is lost.
     fn handle_notification(&mut self, timeout: Duration) -> Result<Option<WaitStatus>, Loss> {
         let until_due =
             self.arrivals.next_due_ns().map(|due_ns| Duration::from_nanos(due_ns.saturating_sub(boot_ns())));
@@ -195,6 +205,7 @@ impl Guard {
             Ok(Notification::CommandEnded(status)) => return Ok(Some(status)),
             Ok(Notification::Order(Order::HeldUntil(until_ns))) => self.until_ns = until_ns,
             Ok(Notification::Order(Order::Signal { number, typed_ns })) => {
+                // A signal that was typed before the command began has not reached the command, so it must be passed on.
                 let recipient =
                     if typed_ns > Some(self.started_ns) { Recipient::Group } else { Recipient::Holder };
                 self.note_signal(number, recipient);
@@ -211,6 +222,7 @@ impl Guard {
         Ok(None)
     }
 
+    /// Waits for at most `limit`. Meanwhile, it handles renewals and signals, and fails if the lock is lost.
     fn wait_while(&mut self, limit: Duration, is_waiting: impl Fn() -> bool) -> Result<(), Loss> {
         let started = Instant::now();
         while is_waiting() && started.elapsed() < limit {
@@ -226,7 +238,7 @@ impl Guard {
     fn pass_on_if_due(&mut self) {
         let parent = self.command.map(|_| self.parent);
         let have_reported = || {
-            // Somebody may have stopped only the parent.
+            // A process that is not idle may still report a signal. The parent gets SIGCONT, because somebody may have stopped it alone.
             let busy_parent = parent.filter(|parent| !is_idle(*parent));
             send_to_all(busy_parent.iter(), libc::SIGCONT);
             busy_parent.is_none() && process::getppid().is_none_or(is_idle)
@@ -276,6 +288,7 @@ impl Guard {
 
         // Shells and `make` expect that their children get the signals of the keyboard too.
         let is_of_keyboard = KEYBOARD_SIGNALS.contains(&number);
+        // `stop_job` sends SIGSTOP, so that all receivers have the signal before any of them runs again. SIGCONT follows below.
         let receivers = if is_of_keyboard { stop_job(command) } else { vec![command] };
         if is_of_keyboard {
             self.interrupted.clone_from(&receivers);
@@ -293,8 +306,8 @@ impl Guard {
         self.wake_after(number);
     }
 
-    /// A suspended command would never act on this signal, and keep the lock for ever. A running command gets no SIGCONT,
-    /// because it may have paused its workers.
+    /// Continues a suspended command after a signal that asks it to end. Otherwise the command would keep the lock for ever. A running
+    /// command gets no SIGCONT, because it may have paused its workers.
     fn wake_after(&self, number: c_int) {
         if STOP_SIGNALS.contains(&number) && self.command.is_some_and(is_stopped) {
             let job = find_descendants()
@@ -305,7 +318,8 @@ impl Guard {
         }
     }
 
-    /// A shell that a signal ends leaves its current step running. The lock stays while that step cleans up.
+    /// Ends the processes that the command has left, as a killed shell leaves its current step. They get time to clean up, then SIGTERM,
+    /// and at last SIGKILL. The lock stays held meanwhile.
     fn end_leftovers(&mut self) -> Result<(), Loss> {
         assert!(
             self.command.is_none(),
@@ -369,11 +383,13 @@ fn warn_of_children(command: Pid, number: c_int) {
 }
 
 fn open_socket(descriptor: RawFd) -> Result<UnixStream, Failure> {
+    // The descriptors 0 to 2 are the standard streams.
     if descriptor <= 2 || fs::read_link(format!("/proc/self/fd/{descriptor}")).is_err() {
         return Err(Failure::usage("only `tercet lock` runs this command"));
     }
     // SAFETY: the descriptor is open, and nothing else in this process uses it.
     let socket = unsafe { UnixStream::from_raw_fd(descriptor) };
+    // The command must not inherit the socket.
     fcntl_setfd(&socket, FdFlags::CLOEXEC).map_err(io::Error::from)?;
     Ok(socket)
 }

@@ -84,6 +84,7 @@ enum Ending {
 
 pub fn run(options: &LockOptions) -> Outcome {
     let (socket, socket_of_guard) = UnixStream::pair()?;
+    // This installs the signal handlers. Their orders wait in the socket until the guard runs.
     let received = Received::pass_on(socket.try_clone()?)?;
     let lock = Arc::new(acquire(options, &received.interrupt).inspect_err(|_| received.end_if_fatal())?);
 
@@ -93,6 +94,7 @@ pub fn run(options: &LockOptions) -> Outcome {
         .map_err(|error| Failure::usage(format!("cannot start the guard of the command: {error}")))
         .inspect(|guard| report_renewals(Arc::clone(&lock), socket_for_renewals, Pid::from_child(guard)))
         .and_then(|guard| {
+            // This blocks until the command ends. `None`: the guard has ended without that report.
             let ended = receive(&socket).next();
             let has_stop = received.has_stop();
             had_sigint_while_running = received.take_sigint();
@@ -115,6 +117,8 @@ pub fn run(options: &LockOptions) -> Outcome {
         print_stderr(format_args!("tercet: {error}"));
     }
 
+    // A calling shell stops its script only if this process dies of SIGINT. So the process does that if SIGINT has killed the command, or
+    // has arrived after the command's end.
     let has_killed_command = had_sigint_while_running && status.signal() == Some(libc::SIGINT);
     if has_killed_command || received.take_sigint() {
         signals::end_by(libc::SIGINT);
@@ -162,10 +166,12 @@ fn report_renewals(lock: Arc<Lock>, guard: UnixStream, guard_id: Pid) {
 fn start_guard(options: &LockOptions, token: u64, socket: UnixStream) -> io::Result<Child> {
     // If the caller ignores this signal, the kernel drops the exit codes of children.
     signals::restore_default(libc::SIGCHLD);
+    // If the guard is killed, the command's processes stay descendants of this process, so that `wait_for_guard` can kill them.
     adopt_orphans()?;
     // Clears close-on-exec, so that the guard inherits the socket.
     fcntl_setfd(&socket, FdFlags::empty())?;
     let descriptor = socket.as_raw_fd().to_string();
+    // The guard's deadline is a tenth of the expiry before the cluster can delete the lock. SIGKILL comes after half of that margin.
     let grace_ns = (options.expire / 20).as_nanos().to_string();
     inherited::pass_to(&mut Command::new("/proc/self/exe"))
         .args(["lock-guard", &descriptor, &grace_ns, "--"])

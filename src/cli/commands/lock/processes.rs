@@ -19,7 +19,8 @@ pub const GUARD_NAME: &CStr = c"lock-guard";
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A killed process needs time to free its memory.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
-/// A search can miss a process whose parent ends meanwhile.
+/// `kill_descendants` gives up after this many searches that have killed nothing. One search is not enough, because it can miss a process
+/// whose parent ends meanwhile.
 const SEARCHES_WITHOUT_KILL_MAX: usize = 20;
 
 pub struct Process {
@@ -115,7 +116,7 @@ pub fn is_zombie(pid: Pid) -> bool {
     read_states(pid) == b"Z"
 }
 
-/// A signal wakes a process. So one that sleeps, or has ended, has handled its signals.
+/// Whether all threads sleep (`S`) or have ended (`Z`). A signal wakes a process, so an idle process has handled its signals.
 pub fn is_idle(pid: Pid) -> bool {
     read_states(pid).iter().all(|state| b"SZ".contains(state))
 }
@@ -149,7 +150,7 @@ fn stop_descendants() -> Vec<Process> {
     find_descendants()
 }
 
-/// Returns the processes to which it has sent SIGTERM.
+/// Sends SIGTERM to the descendants, except nested guards and their commands. Returns the processes that have got it.
 pub fn terminate_descendants() -> Vec<Process> {
     let mut descendants = stop_descendants();
     let stopped = Vec::from_iter(descendants.iter().map(|it| it.pid));
@@ -166,9 +167,9 @@ pub fn terminate_descendants() -> Vec<Process> {
     descendants
 }
 
-/// Sends SIGTERM, and SIGKILL at this boot time.
+/// Sends SIGTERM to all descendants, and waits for their end. At the boot time `kill_ns`, the remaining processes get SIGKILL.
 pub fn end_descendants(kill_ns: u64) -> Result<(), Survivors> {
-    // A nested `tercet lock` may have no time to pass the signal on.
+    // The command of a nested `tercet lock` is included, because its own guard may have no time to pass the signal on.
     let all = Vec::from_iter(stop_descendants().iter().map(|it| it.pid));
     send_to_all(all.iter(), libc::SIGTERM);
     send_to_all(all.iter().rev(), libc::SIGCONT);
@@ -196,7 +197,7 @@ pub fn kill_descendants() -> Result<(), Survivors> {
     Ok(())
 }
 
-/// Also reaps the children that have ended.
+/// Whether this process has a child that has not ended. It reaps the ended children, and discards their exit statuses.
 pub fn has_children() -> bool {
     loop {
         match process::wait(WaitOptions::NOHANG) {
@@ -214,7 +215,7 @@ pub fn stop_job(command: Pid) -> Vec<Pid> {
     [vec![command], stop_below(command, |pid| process_group_of(pid) == group)].concat()
 }
 
-/// Zero: the process group belongs to another PID namespace.
+/// Zero: the process group belongs to another PID namespace. Negative: the process no longer exists.
 pub fn process_group_of(pid: Pid) -> libc::pid_t {
     // SAFETY: the call takes no memory.
     unsafe { libc::getpgid(pid.as_raw_nonzero().get()) }

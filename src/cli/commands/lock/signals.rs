@@ -70,7 +70,9 @@ fn warn_of_write_signals() -> io::Result<()> {
 pub struct Received {
     /// Any signal ends the wait for the lock.
     pub interrupt: Interrupt,
+    /// SIGHUP, SIGQUIT or SIGTERM has arrived.
     has_stop: Arc<AtomicBool>,
+    /// SIGINT has arrived since the last call of `take_sigint`.
     has_sigint: Arc<AtomicBool>,
     /// The first signal that must end this process if the command has not begun.
     fatal: Arc<OnceLock<c_int>>,
@@ -105,6 +107,7 @@ impl Received {
         Ok(received)
     }
 
+    /// Records a signal, and sends it to the guard. `is_typed`: the signal comes from the keyboard, so its sender is the kernel.
     fn report(&self, number: c_int, is_typed: bool, guard: &UnixStream) {
         if is_typed || !matches!(number, SIGHUP | SIGINT | SIGTERM) {
             self.fatal.get_or_init(|| number);
@@ -131,7 +134,8 @@ impl Received {
     }
 }
 
-/// After Ctrl-C, a shell continues its script unless the program has died of SIGINT. This returns only in process 1 of a container.
+/// Lets this signal kill the process. An exit code is not enough: after Ctrl-C, a shell continues its script unless the program has died of
+/// SIGINT. This returns only in process 1 of a container.
 pub fn end_by(number: c_int) {
     flush_stderr();
     restore_default(number);

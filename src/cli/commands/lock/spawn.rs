@@ -48,7 +48,7 @@ pub fn start(words: &[OsString]) -> io::Result<Started> {
     // SAFETY: the closure only makes system calls, and allocates nothing.
     unsafe { command.pre_exec(move || fork_command(&to_guard, signals_out.as_raw_fd(), &handled)) };
     let parent = Pid::from_child(&inherited::pass_to(&mut command).args(&words[1..]).spawn()?);
-    // This closes the other end, in case the parent was killed.
+    // This closes `to_guard`, which the closure owns. Otherwise the thread would wait for ever if the parent was killed before its fork.
     drop(command);
     let Forked { command, since_ns } = leaving.join().expect("the thread doesn't panic")?;
     Ok(Started { parent, command, since_ns, parent_signals })
@@ -119,6 +119,7 @@ fn wait_as_parent(command: Pid, blocked: &libc::sigset_t, signals_out: RawFd, ha
             }
         }
     }
+    // With `NOWAIT`, the command stays a zombie. The guard adopts it when this process ends, and reads its status.
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
     while matches!(process::waitid(WaitId::Pid(command), options), Ok(None)) {
         // SAFETY: zeros are a valid value, which the call fills. The written array has one byte.

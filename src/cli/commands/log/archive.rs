@@ -74,7 +74,8 @@ impl Checked {
         json!({ "files": self.files, "bytes": self.bytes, "damage": self.damage, "gaps": gaps.collect::<Value>() })
     }
 
-    /// The report of the log, with that of the archive after its second line.
+    /// Inserts the archive's report after the second line of `text`, the log's report. If the archive has damage or gaps, it also corrects
+    /// the verdict in the first line.
     pub(super) fn add_to(&self, text: &str) -> String {
         let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
         if self.check().is_err() {

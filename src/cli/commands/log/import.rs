@@ -38,6 +38,7 @@ pub struct ImportOptions {
 pub fn import_archive(options: &ImportOptions) -> Outcome {
     let input = &find_backup(&options.input);
     let data_dir = &options.data_dir;
+    // `check` locks each directory only while it reads, so the lock for the import is taken afterwards.
     let of_input = check(input, &mut |_, _| {}).map_err(|error| error.into_failure(input))?;
     let of_node = check(data_dir, &mut |_, _| {}).map_err(|error| error.into_failure(data_dir))?;
     if of_node.identity.node_id == NO_NODE {

@@ -68,9 +68,10 @@ pub struct ExportOptions {
 pub fn verify(options: &LogOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
     warn_of_copied_files(data_dir);
-    // The check reports what is wrong with these files.
+    // An error is ignored here, because `check` reports damaged checkpoints.
     let checkpoints = read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default();
     let mut needs = ArchiveNeeds::new(&checkpoints);
+    // While `check` reads the log, `search` finds the oldest point for a restore, and `needs` finds what the archive must contain.
     let mut search = PointSearch::new(Until::End, checkpoints);
     let checked = check(data_dir, &mut |entry, _| {
         search.note(entry);
@@ -112,7 +113,8 @@ pub fn verify(options: &LogOptions) -> Outcome {
     }
 }
 
-/// The hard state is always written before the entries of its term, except by `tercet backup` and `tercet restore`.
+/// Fails if the term of the hard state is older than the log's. A node writes its hard state before the entries of a term. A backup or a
+/// restore writes it last, so an older term can show an interruption.
 fn check_hard_state(data_dir: &Path, report: VerifyReport) -> Result<VerifyReport, CheckError> {
     if report.hard_state.term >= report.last.term {
         return check_backup_has_entries(data_dir, report);
@@ -155,6 +157,7 @@ pub fn export(options: &ExportOptions) -> Outcome {
     warn_of_copied_files(data_dir);
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone());
+    // An error of the archive is returned last, so that the events of the log are still printed.
     let archived = archive::export(data_dir, &offsets, |archived| export.print(archived));
 
     let mut log_start = None;

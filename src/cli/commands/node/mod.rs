@@ -67,7 +67,7 @@ pub fn run<D: Disk + Clone + 'static>(
         if is_ready && !was_ready {
             print_stderr("node is ready");
         }
-        // A repair waits for other nodes, and the service manager must not.
+        // A repair counts as a completed start, because it waits for other nodes, and could exceed the service manager's timeout.
         if !has_started && (is_ready || node.monitor().is_repairing()) {
             has_started = true;
             service_manager.ready();

@@ -38,7 +38,8 @@ pub struct Confirmations {
 }
 
 impl Confirmations {
-    /// The event at this offset is printed next. A line that is there before would confirm it too early, and each later one too.
+    /// Records that the event at this offset is printed next. Fails if stdin has input already, because then each line would confirm an
+    /// event too early.
     pub fn expect(&mut self, offset: u64) -> Result<(), Failure> {
         // Not every kind of file can report its unread bytes.
         if ioctl_fionread(io::stdin()).unwrap_or(0) > 0 {
@@ -48,7 +49,7 @@ impl Confirmations {
         Ok(())
     }
 
-    /// Waits for the line of the event that was `written`. False: no event was printed.
+    /// Waits for the line that confirms the printed event. `written` is the result of printing it. False: no event was printed.
     pub fn wait(&mut self, written: io::Result<()>, interrupt: &Interrupt) -> Result<bool, Failure> {
         let Some(offset) = self.unconfirmed.take() else { return Ok(false) };
         let end = |reason| {
@@ -71,8 +72,10 @@ impl Confirmations {
             let mut polled = [PollFd::new(&stdin, PollFlags::IN), PollFd::new(&stdout, PollFlags::empty())];
             retry_on_intr(|| poll(&mut polled, Some(&WAIT))).map_err(io::Error::from)?;
             let [has_input, is_closed] = polled.map(|polled| !polled.revents().is_empty());
+            // Only one byte is read, so that a further line stays in stdin, where `expect` finds it. Without input, `Ok(1)` means that
+            // stdin has not ended.
             let read = if has_input { Stdin.read(&mut byte) } else { Ok(1) };
-            // A socket for both directions returns an error, because the event is unread.
+            // If stdin and stdout are one socket, a reader that ends with an unread event causes an error, and not the end of the input.
             if matches!(read, Ok(0)) || read.as_ref().is_err_and(is_broken_pipe) {
                 return Err(end("stdin has ended"));
             }

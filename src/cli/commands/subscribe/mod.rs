@@ -151,6 +151,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     let (mut source, end) = Source::open(options, &cluster, from)?;
     interrupt.add_waker(source.waker());
     let waker = source.waker();
+    // This thread wakes the poll when the reader closes stdout, so that the command also ends if no further event arrives.
     std::thread::spawn(move || {
         wait_until_stdout_closes(None);
         // If this fails, the next poll ends at its timeout.
@@ -169,7 +170,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
         next_offset: 0,
     };
     let outcome = match output.run(&cluster, &mut source, &interrupt) {
-        // Events after the end may be missing.
+        // Missing events are no error if they are after the requested end.
         Err(failure)
             if failure.kind == Some(ErrorKind::NotFound) && output.end.is_reached(source.position()) =>
         {
@@ -179,7 +180,7 @@ pub fn run(options: &SubscribeOptions) -> Outcome {
     };
 
     if options.confirm {
-        // Exactly the confirmed events are done, whatever has ended.
+        // Exactly the confirmed events are done, also after an error or a signal.
         source.finish_before(output.next_offset);
         return close(&mut source, outcome, &interrupt);
     }
@@ -237,11 +238,13 @@ fn explain_several_lines(offset: u64) -> Failure {
 struct Output {
     out: BufWriter<Stdout>,
     printer: Printer,
+    /// The topics of `--topic`. The source filters the events; this field only shows whether the user has asked for the rows of timers.
     filter: Filter,
     /// Each event is done when a line on stdin has confirmed it.
     confirmations: Option<Confirmations>,
-    /// Events still to print.
+    /// The number of events that `--count` still allows. `None`: there is no limit.
     remaining: Option<u64>,
+    /// Where the read stops, from `--until-end`, `--until-time` and `--until-offset`.
     end: End,
     /// The error of the last write to stdout.
     failure: Option<io::Error>,
@@ -257,6 +260,7 @@ impl Output {
     /// Prints events until the count or the end is reached, a write fails, or a signal comes.
     fn run(&mut self, cluster: &Cluster, source: &mut Source, interrupt: &Interrupt) -> Result<(), Failure> {
         loop {
+            // Once `--until-time` has passed, this gets the offset of that time from the leader, and stores it in `self.end`.
             self.end.ask_leader(cluster)?;
             if let Some(warning) = self.end.check_clocks(cluster) {
                 print_stderr(format_args!("warning: {warning}"));
@@ -268,7 +272,7 @@ impl Output {
                 return Err(Failure::new(INTERRUPTED, "interrupted"));
             }
             if matches!(source, Source::Consumer(_)) {
-                // Only what the reader has taken can be done.
+                // The printed events are marked as done before the next burst, as soon as the reader has taken them.
                 if let Err(error) = self.finish(source, interrupt, Duration::ZERO) {
                     self.failure = Some(error);
                     continue;
@@ -285,6 +289,7 @@ impl Output {
                 if wait_until_stdout_closes(Some(Duration::ZERO)) {
                     return Ok(());
                 }
+                // `committed_last` is set if the last offset to read is known to be committed. The wait also ends when `ask_leader` is due.
                 let wait = if self.end.committed_last().is_some() { END_WAIT } else { WAIT };
                 self.print_next(source, self.end.until_question().map_or(wait, |pause| pause.min(wait)))?;
             }
@@ -327,7 +332,8 @@ impl Output {
         Ok(())
     }
 
-    /// Writes everything to stdout. Once the reader has taken it, a consumer's events are done.
+    /// Flushes stdout. For a consumer, it waits until the reader has taken the output, and stdout has stayed open for `settle`. Then it
+    /// marks the printed events as done.
     fn finish(&mut self, source: &mut Source, interrupt: &Interrupt, settle: Duration) -> io::Result<()> {
         match self.failure.take() {
             Some(error) => return Err(error),
@@ -341,7 +347,7 @@ impl Output {
         Ok(())
     }
 
-    /// With `--confirm`, waits until the event that was printed last is done.
+    /// With `--confirm`, waits for the confirmation of the printed event, and moves the consumer's position past that event.
     fn confirm(&mut self, source: &mut Source, interrupt: &Interrupt) -> Result<(), Failure> {
         let Some(confirmations) = &mut self.confirmations else { return Ok(()) };
         let written = self.failure.take().map_or_else(|| self.out.flush(), Err);
@@ -358,6 +364,7 @@ impl Output {
         for printed in 0..BURST {
             let Some(event) = source.next(wait)? else { return Ok(printed > 0) };
             self.next_offset = event.offset;
+            // An event that was written at `--until-time` or later becomes the end of the read.
             self.end.note_event(event.offset, event.written_unix_ns);
             if self.end.is_reached(event.offset) {
                 return Ok(true);
@@ -378,6 +385,7 @@ impl Output {
                 return Ok(true);
             }
             self.remaining = self.remaining.map(|remaining| remaining - 1);
+            // The event is not done yet. `confirm` raises `next_offset` when the line has arrived.
             if self.confirmations.is_some() {
                 return Ok(true);
             }

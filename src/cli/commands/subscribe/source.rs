@@ -31,10 +31,12 @@ impl Source {
         let Some(name) = &options.consumer else {
             let Reading { mut subscriber, warnings, .. } = cluster.open_read(&read)?;
             print_warnings(&warnings);
+            // The read gets every event from this offset on. Above 1, earlier events may be missing.
             let first_complete = subscriber.position().offset.max(subscriber.passing().before.0);
             if options.json && from == ReadFrom::At(StartAt::Earliest) && first_complete > 1 {
                 warn_of_deleted_rows(cluster, &filters);
             }
+            // The subscriber no longer stops by itself. The caller checks the end, in the same way as for a consumer.
             let end = subscriber.take_end();
             return Ok((Self::Subscriber(Box::new(subscriber)), end));
         };
@@ -42,6 +44,7 @@ impl Source {
         let mut warnings = Vec::new();
         let end = cluster.resolve_read_end(&until, &mut warnings)?;
         print_warnings(&warnings);
+        // This check must come first, because `open_consumer` creates an unknown consumer.
         let ignored = options.from.as_ref().filter(|_| cluster.consumer_status(name).is_ok());
         let consumer = cluster.open_consumer(name, options.share, &read)?;
         if let Some((from, position)) = ignored.zip(consumer.position()) {

@@ -66,6 +66,7 @@ pub fn export(mut table: Table, prefix: &[u8]) -> Result<(), Failure> {
         let line = format!("the table '{name}' has no such rows; `tercet table list` shows all tables");
         return Err(Failure::new(FAILED, line));
     }
+    // Only a table of timers, `tercet.later.TOPIC`, has a target topic.
     if target_topic(name).is_some() {
         sort_timers(&mut rows);
         output::print_stderr(MOVING_TIMERS);
@@ -122,6 +123,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job)
         .run_for_program(&mut |done| bar.set_position(done));
     bar.finish_and_clear();
+    // This closes the publisher without waiting, because the engine has all acknowledgements, or has given up.
     publisher.abandon();
 
     let lines = tally.acknowledged;
@@ -147,6 +149,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     })
 }
 
+/// Prints the result and the warnings. Only timers count as duplicates; other rows are put again.
 fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> Result<(), Failure> {
     if options.cluster.json {
         output::print_json(&json!({
@@ -202,7 +205,7 @@ fn explain_stop(stop: Stop) -> Failure {
     }
 }
 
-/// An empty prefix stands for all rows.
+/// Deletes the rows whose keys begin with `prefix`; an empty prefix stands for all rows. `is_confirmed`: the user has given `--yes`.
 pub fn delete(table: &Table, prefix: &[u8], is_confirmed: bool, is_json: bool) -> Result<(), Failure> {
     let name = table.name();
     if !is_confirmed {

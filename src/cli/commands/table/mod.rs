@@ -30,7 +30,7 @@ use crate::cli::terminal::json::write_json_line;
 use crate::cli::terminal::output;
 use crate::{Change, Cluster, DueTime};
 
-/// `watch` prints when it has this much, or no further change.
+/// `watch` prints its buffer when the buffer has this size, or when no further change is ready.
 const STDOUT_BYTES: usize = 64 << 10;
 /// Without `--timeout`, `watch` waits this long for its rows, and warns of an outage after this time.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -173,6 +173,7 @@ pub struct RowOptions {
 
 pub fn run(command: &TableCommand) -> Outcome {
     use TableCommand::{Delete, Drop, Export, Get, Import, List, Put, Watch};
+    // After a signal, single writes, imports and watches get time to print their results. The other commands end at once.
     let interrupt = match command {
         Put { .. } | Delete { key: Some(_), .. } => {
             Interrupt::install_with(GRACE, "interrupted; the row may be stored or not, so read it again")?
@@ -198,6 +199,7 @@ pub fn run(command: &TableCommand) -> Outcome {
             let value = if value == "-" && !literal { read_value()? } else { value.as_bytes().to_vec() };
             interrupt.check()?;
             let key = key.as_bytes();
+            // With `--if-absent`, `if_offset` is `None`, which `put_if` takes as the condition that the key has no row.
             let has_condition = if_offset.is_some() || *if_absent;
             let expiry = expire.map(DueTime::from).or(expire_at.map(DueTime::from));
             let written = write(table, cluster, |it| match (expiry, has_condition) {
@@ -334,6 +336,7 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
     let mut watcher = cluster.table(&options.table)?.watch(bytes_of(&options.prefix))?;
     interrupt.add_waker(watcher.waker());
     let waker = watcher.waker();
+    // This thread wakes the watcher when the reader closes stdout, so that the command also ends if no further change arrives.
     std::thread::spawn(move || {
         output::wait_until_stdout_closes(None);
         // If this fails, the next change ends the wait.
@@ -360,7 +363,8 @@ fn watch(options: &WatchOptions, interrupt: &Interrupt) -> Result<(), Failure> {
 
         match change {
             Err(error) if error.is_temporary() && options.timeout.is_none() => {
-                // In one outage, the errors follow each other without a pause.
+                // During an outage, an error arrives after each `timeout`. A clearly longer pause shows a new outage, which gets its own
+                // warning.
                 let previous_error = last_error.replace(Instant::now());
                 let is_new_outage =
                     previous_error.is_none_or(|previous| previous.elapsed() > timeout * 3 / 2);

@@ -197,7 +197,7 @@ fn time_or_dash(ns: f64) -> String {
 fn stages(history: &History) -> Text<'static> {
     let Some(stages) = measured_stages(history) else { return Text::default() };
     let mut table = stages.to_table();
-    // The shortest time that is recorded is 1 ns.
+    // The shortest time that is recorded is 1 ns. So 1 ns also stands for a stage that took no time, and becomes a dash.
     let nothing = [show::time(0.0), show::time(1.0)];
     table.iter_mut().flatten().filter(|cell| nothing.contains(cell)).for_each(|cell| "-".clone_into(cell));
     to_text(&table)

@@ -55,7 +55,7 @@ pub fn run(options: &TopOptions) -> Outcome {
     }
     let samples = start_sampling(cluster, options.interval);
     let interrupt = Interrupt::install(GRACE)?;
-    // Restores the terminal, also after a panic.
+    // This switches the terminal to raw mode, in which Ctrl-C is a key and no signal. A panic hook restores the terminal.
     let mut terminal = ratatui::try_init()?;
     let code = show_until_key(&mut terminal, &samples, &interrupt);
     ratatui::try_restore()?;
@@ -106,6 +106,7 @@ fn show_until_key(
     }
 }
 
+/// Prints one frame. It takes two samples, because the rates come from their difference.
 fn print_once(cluster: &Cluster, interval: Duration) -> Outcome {
     let mut history = History::default();
     history.add(Sample::take(cluster)?);

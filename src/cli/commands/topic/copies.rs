@@ -44,7 +44,8 @@ pub fn list_all(offsets: &[u64]) -> String {
     Vec::from_iter(offsets.iter().map(u64::to_string)).join(", ")
 }
 
-/// Whether a member may still run release 0.4, or the cluster can't store all that later releases do.
+/// Whether the cluster version may be below 9, so that a member may still run release 0.4. Rules with a history show version 9. Otherwise
+/// the leader is asked, and an error counts as an old cluster.
 pub fn is_cluster_old(cluster: &Cluster, state: &ArchiveState) -> bool {
     let is_new = |status: &NodeStatus| counter(status, names::CLUSTER_VERSION) >= HISTORY_SINCE.into();
     state.rules.history.is_none() && !cluster.leader_status().as_ref().is_ok_and(is_new)
@@ -81,6 +82,7 @@ fn visit_stored(
     if span.first.0 > cluster.last_offset()?.unwrap_or(0) {
         return Ok(());
     }
+    // This first read only finds the first stored offset, and the missing events that the real read may skip.
     let earliest = cluster.open_read(&Read::new(&[filter], ReadFrom::At(StartAt::Earliest)))?.subscriber;
     let first = earliest.position().offset.max(span.first.0);
     let from = ReadFrom::Passing(StartAt::Offset(first), earliest.passing());
@@ -166,8 +168,9 @@ pub struct EventsToErase {
     pub fired_at: Option<u64>,
     /// If the user has named a table of timers: the events that these timers have published, as far as their deletes show.
     published: Vec<u64>,
-    /// The body of a delayed event whose row is not known any more, and the rows of timers with the same body.
+    /// The body of the named event, if a timer has published it and the timer's row is not known any more.
     unlinked_body: Option<Vec<u8>>,
+    /// The offsets of earlier rows of timers that have `unlinked_body`. They only get a warning, and are not erased.
     pub similar_rows: Vec<u64>,
     /// The error that has ended the count early, so that there can be more events.
     pub unreadable: Option<Error>,
@@ -184,6 +187,7 @@ fn find_timer_of_offset(
     let mut rows = BTreeSet::new();
     let mut wanted_row = offset;
     visit_stored(cluster, table, WHOLE_LOG, |row| {
+        // `TIMERS_PRODUCER` writes only the deletes of timers that have fired. All other events here come from clients.
         if row.producer != TIMERS_PRODUCER {
             rows.insert(row.offset);
             return;
@@ -200,7 +204,8 @@ fn find_timer_of_offset(
     Ok(())
 }
 
-/// A timer gets a further row each time that it is moved. Adds those with the name and the body of this row.
+/// A timer gets a further row each time that it is moved. This adds the rows with the name and the body of `own_row` to `timer_rows`, and
+/// sets `fired_at` if such a row has fired.
 fn add_moved_rows(
     cluster: &Cluster,
     table: &str,
@@ -222,6 +227,7 @@ fn add_moved_rows(
             // An earlier timer of that name has ended.
             None if row.offset < own_row => moved.clear(),
             None => {
+                // The timer has fired or was cancelled. Later rows with its name belong to another timer.
                 has_ended = true;
                 let fired_row = row.attributes.get(EXPIRED_ATTRIBUTE).and_then(parse_offset);
                 if fired_row.is_some_and(|fired| moved.contains(&fired)) {
@@ -251,7 +257,7 @@ pub struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// `offset` is that of the event, if it has one yet.
+    /// Whether an event with this key and offset belongs to the target. With `None` as the offset, no erasure by offset matches.
     fn matches(&self, key: Option<&[u8]>, offset: Option<u64>) -> bool {
         match self.erased {
             Erased::All => true,
@@ -302,7 +308,8 @@ impl Target<'_> {
         Some(format!("{LATER_PREFIX}{}", self.topic)).filter(|table| validate_topic(table).is_ok())
     }
 
-    /// Counts the target's stored events from the offset `first` on.
+    /// Counts the target's stored events from the offset `first` on, and finds their rows of timers. Unreadable events don't prevent an
+    /// erasure, so their error is a part of the result.
     pub fn find_events(&self, cluster: &Cluster, first: Offset) -> Result<EventsToErase, Error> {
         let mut to_erase = EventsToErase::default();
         match self.count_events(cluster, first, &mut to_erase) {
@@ -372,6 +379,7 @@ impl Target<'_> {
         late: Span,
         to_erase: &mut EventsToErase,
     ) -> Result<u64, Error> {
+        // The first count may have read into `late`, and its events must not count twice.
         let first = to_erase.last_offsets.values().map(|last| last + 1).fold(late.first.0, u64::max);
         let counted = to_erase.count;
         if first < late.next.0 {
@@ -384,7 +392,7 @@ impl Target<'_> {
         Ok(to_erase.count - counted)
     }
 
-    /// The names of the timers that will publish such an event.
+    /// The names of the waiting timers that will publish an event of the target.
     pub fn find_timers(&self, cluster: &Cluster, to_erase: &EventsToErase) -> Result<Vec<String>, Error> {
         let can_have_timers = self.timer_table().is_some() && !self.topic.starts_with(LATER_PREFIX);
         if !can_have_timers {
@@ -397,7 +405,7 @@ impl Target<'_> {
         Ok(matching.map(|timer| String::from_utf8_lossy(&timer.name).into_owned()).collect())
     }
 
-    /// The offsets of the dead letters with such an event, by their topics.
+    /// The offsets of the dead letters that contain an event of the target, by the letters' topics.
     pub fn find_dead_letters(
         &self,
         cluster: &Cluster,
@@ -429,7 +437,8 @@ impl Target<'_> {
             })?;
         }
 
-        // Retention may have deleted the copy between two letters. The target can be the earlier letter itself.
+        // A retried event can fail again, so letters form chains. One pass in the order of offsets follows them, even if retention has
+        // deleted the retried events. The target itself can be the first letter.
         let mut linked = BTreeSet::from_iter(self.erased_offset());
         let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         for (offset, CandidateLetter { topic, earlier }) in candidates {
@@ -461,8 +470,8 @@ impl Target<'_> {
         })
     }
 
-    /// The offsets of the other copies, if `consumer retry` has repeated the event. An erasure by offset leaves them. So does one
-    /// by a key that their letters have dropped.
+    /// Finds the copies that `consumer retry` has published, and that the erasure leaves. An erasure by key reaches the copies too, unless
+    /// their dead letters have dropped a long key.
     pub fn find_retried(
         &self,
         cluster: &Cluster,
@@ -472,7 +481,7 @@ impl Target<'_> {
         if self.erased_offset().is_none() && self.long_key().is_none() {
             return Ok(retried);
         }
-        // The event or its dead letter may be gone. So either one shows the copies.
+        // The event or its dead letter may be gone. So a copy is recognized by equal contents, or by its link to a dead letter.
         let erased = self.find_event(cluster, |event| NamedEvent {
             content: to_content(event),
             is_copy: source_letter_of(event).is_some(),
@@ -496,7 +505,7 @@ impl Target<'_> {
         Ok(retried)
     }
 
-    /// Whether a table has such an event as a row. An erasure doesn't reach it there.
+    /// Whether an event of the target is a current row of a table. An erasure doesn't delete rows.
     pub fn has_table_row(&self, cluster: &Cluster) -> Result<bool, Error> {
         if !cluster.tables()?.iter().any(|table| table.name == self.topic && table.rows > 0) {
             return Ok(false);
@@ -525,6 +534,7 @@ impl EventsToErase {
             self.first_unix_ns = event.written_unix_ns;
         }
         if event.producer == TIMERS_PRODUCER && event.topic.starts_with(LATER_PREFIX) {
+            // This event is the delete of a fired timer, and the delayed event has the next offset.
             self.published.push(event.offset + 1);
         }
         self.count += 1;

@@ -74,21 +74,30 @@ fn parse_base64(text: &str) -> Result<OsString, String> {
 /// The consumers that an erasure affects, and the copies that it leaves. Each gives a warning.
 #[derive(Default)]
 struct Affected {
+    /// The consumers that may not have read all erased events.
     unread_by: BTreeSet<String>,
     rows: Rows,
+    /// The offsets of the dead letters that contain an erased event, by the letters' topics.
     dead_letters: BTreeMap<String, Vec<u64>>,
+    /// The copies that `tercet consumer retry` has published.
     retried: Retried,
+    /// The cluster's service has a snapshot, so its state may have data of the events.
     has_service: bool,
+    /// If the user has named the offset of a timer: the offset of the event that this timer has published.
     fired_at: Option<u64>,
+    /// If the row of a delayed event is unknown: the offsets of the rows of timers with the same body.
     similar_rows: Vec<u64>,
+    /// The warning for a topic of timers or dead letters, whose events also exist in other topics.
     other_topics: Option<String>,
 }
 
-/// The rows and timers with such an event. The nodes write them into each further snapshot.
+/// The current rows and waiting timers that contain an event to erase. The nodes write them into each further snapshot.
 #[derive(Default)]
 struct Rows {
+    /// The names of the waiting timers.
     timers: Vec<String>,
     has_table_row: bool,
+    /// A search has failed, so the command must assume that a row or a timer exists.
     has_search_failed: bool,
 }
 
@@ -238,6 +247,7 @@ impl Affected {
 }
 
 impl Target<'_> {
+    /// The cluster's stored erasure for this target. It covers the matching events before its offset `before`.
     fn find_erasure(&self, state: &ArchiveState) -> Option<Erasure> {
         let selector = self.erased.hash(self.topic).selector;
         let erasure = state.rules.erasures.iter().find(|erasure| erasure.selector == selector).copied();
@@ -255,7 +265,7 @@ impl Target<'_> {
         }
     }
 
-    /// Stores the erasure in the cluster, and returns the state afterwards.
+    /// Stores the erasure in the cluster, and returns the state afterwards. It can update `affected.rows` with a second search.
     fn erase(
         &self,
         cluster: &Cluster,
@@ -269,6 +279,7 @@ impl Target<'_> {
             }
         }
         let hash = self.erased.hash(self.topic);
+        // Whether a snapshot of the tables may keep an erased event. If a row may exist, waiting for a snapshot would not help.
         let may_be_saved = affected.rows.may_exist() || !wait_for_snapshot(cluster)?;
         cluster.change_archive(ArchiveChange::erase(hash))?;
         if !affected.rows.may_exist() {
@@ -286,7 +297,8 @@ impl Target<'_> {
         cluster.archive_state()
     }
 
-    /// A timer publishes its event at another offset, and retention soon deletes the only trace of which one that is.
+    /// Refuses to erase the offset of a waiting timer. Its event would get another offset, and retention soon deletes the only link between
+    /// both offsets.
     fn refuse_waiting_timer(&self, rows: &Rows) -> Result<(), Failure> {
         let Erased::Offset(offset) = self.erased else { return Ok(()) };
         let Some(timer) = rows.timers.first() else { return Ok(()) };
@@ -334,9 +346,11 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
 
     // Events before the end of an earlier erasure are not counted again.
     let earlier = target.find_erasure(&state);
+    // Events from this offset on are written while the command runs, and the count can miss them.
     let counted_end = Offset(cluster.last_offset()?.unwrap_or(0) + 1);
     let mut to_erase = target.find_events(cluster, earlier.map_or(Offset::ZERO, |erasure| erasure.before))?;
     let mut affected = Affected::find(cluster, target, &to_erase);
+    // Rows that are erased already are dropped only now, because the search for their dead letters and timers needs them.
     to_erase.timer_rows.retain(|row| !target.is_timer_row_erased(Offset(*row), &state));
     target.refuse_waiting_timer(&affected.rows)?;
     if let Some(earlier) = earlier {
@@ -365,6 +379,7 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         affected.add_late_events(cluster, target, late, &mut to_erase);
     }
 
+    // Without `--yes`, a first erasure is refused here. After an earlier erasure, the command reports its progress instead.
     match (earlier, to_erase.may_exist(), yes) {
         (_, true, true) => output::print_stderr(format_args!("erasing {}", to_erase.describe(topic))),
         (Some(_), false, true) => {
@@ -405,6 +420,7 @@ fn is_incomplete(cluster: &Cluster, state: &ArchiveState, erasure: &Erasure) -> 
     if erasure.since > state.rules.history_or_worst_case().unchecked || is_cluster_old(cluster, state) {
         return Ok(false);
     }
+    // Without a note, any finished or running snapshot of the tables may have an erased event.
     let status = cluster.leader_status()?;
     Ok(counter(&status, names::TABLES_SAVED_OFFSET) > 0 || counter(&status, names::TABLES_HAS_LATE_PARTS) > 0)
 }
@@ -418,11 +434,14 @@ fn report(
     affected: &Affected,
 ) -> Result<(), Failure> {
     let topic = &options.topic;
+    // Without `--yes`, counted events get here only if an earlier erasure exists, and doesn't cover them.
     let has_later_events = to_erase.may_exist() && !options.yes;
     let erasure = target.find_erasure(state);
+    // An erasure by offset is incomplete while the row in which its event has waited as a timer is not erased.
     let has_earlier_row = has_later_events && options.offset.is_some() && !to_erase.timer_rows.is_empty();
     let is_incomplete =
         has_earlier_row || erasure.map_or(Ok(false), |erasure| is_incomplete(cluster, state, &erasure))?;
+    // Snapshots are stored in the log, so each member has a copy of an event that a snapshot contains.
     let holders = match is_incomplete || affected.rows.may_exist() {
         true => Vec::from_iter(state.members.iter().map(|member| member.node.0)),
         false => list_nodes_with_copies(state, erasure),

@@ -102,6 +102,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
 
     let counting = &cluster.clone().with_timeout(COUNT_TIMEOUT.min(cluster.timeout));
     let shortened = old.filter(|old| age_ns < old.keeping.age_ns);
+    // This only counts, and deletes nothing. `None`: the change shortens no rule.
     let deleted = shortened.map(|old| Deleted::find(counting, &state, old, age_ns));
     let younger = deleted.iter().flatten().find_map(Deleted::describe_younger);
     let description = deleted.as_ref().map(|deleted| match deleted {
@@ -119,6 +120,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     }
 
     assert!(options.yes || shortened.is_none(), "a rule is shortened only with --yes");
+    // The error is returned only after the events are printed, because a change without a reply may still be committed.
     let changed = cluster.change_archive(ArchiveChange::Keep { pattern, age_ns, may_delete: options.yes });
     let deletes_nothing = matches!(&deleted, Some(Ok(deleted)) if deleted.is_empty());
     if let Some(events) = description.filter(|_| !deletes_nothing) {
@@ -165,7 +167,8 @@ fn check_pattern(pattern: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The rule is the operator's now, so a Kafka client that deletes the topic must no longer stop the rule.
+/// Deletes the topic's row in `kafka/rules`. The rule is the operator's now, so a Kafka client that deletes the topic must no longer stop
+/// the rule. An error gives only a warning, because the rule is changed already.
 fn take_from_gateways(cluster: &Cluster, pattern: &str) {
     if is_valid_topic(pattern)
         && let Err(error) = disown_rule(cluster, pattern)
@@ -191,6 +194,7 @@ fn describe_change(pattern: &str, age_ns: u64, first_offset: Option<u64>, topics
     }
 }
 
+/// The active rule with exactly this pattern. A remnant doesn't count, because it was stopped.
 fn find_rule<'a>(state: &'a ArchiveState, pattern: &str) -> Option<&'a KeepRule> {
     state.rules.rules.iter().find(|rule| rule.pattern == pattern && !rule.is_remnant())
 }
@@ -233,7 +237,7 @@ fn guess_patterns(pattern: &str) -> String {
     format!(". You probably mean '{}'", guesses.join("' and '"))
 }
 
-/// Gives up what no member has, and says what that was.
+/// Lets the cluster give up the archived events that no member has. Prints the given-up offsets, also if a later request fails.
 fn accept_loss(cluster: &Cluster) -> Result<(), Failure> {
     let before = cluster.archive_state()?;
     let mut state = before.clone();
@@ -264,7 +268,7 @@ fn accept_loss(cluster: &Cluster) -> Result<(), Failure> {
     Ok(outcome.map(drop)?)
 }
 
-/// Why events stay longer than this rule says.
+/// Explains why events stay longer than `age_ns`: another rule or the log keeps them. The age 0 stands for `--stop`.
 fn explain_longer_retention(
     state: &ArchiveState,
     pattern: &str,

@@ -68,6 +68,7 @@ fn list(
     let head = ["TOPIC", "EVENTS", "FIRST OFFSET", "LAST OFFSET", "IDLE"].map(str::to_owned).to_vec();
     let mut rows: Vec<Vec<String>> = std::iter::once(head).chain(topics.iter().map(to_cells)).collect();
     let state = match cluster.archive_state() {
+        // A cluster that is too old for this request has no kept topics.
         Err(Error::NeedsUpgrade { .. }) => ArchiveState::default(),
         state => state?,
     };

@@ -18,7 +18,7 @@ use crate::client::ArchiveState;
 use crate::entry::{ArchivedTopics, KeepRule, Span, TopicRow};
 use crate::{Cluster, Error, Read, ReadFrom, StartAt, TopicStatus};
 
-/// Events by their topics.
+/// The events that a change deletes or gives up, counted by topic.
 #[derive(Default)]
 pub struct Deleted {
     topics: BTreeMap<String, TopicRow>,
@@ -26,7 +26,7 @@ pub struct Deleted {
     first_unix_ns: Option<u64>,
     /// Other rules may take over some of the events.
     may_be_fewer: bool,
-    /// The number of given-up offsets. The topics' counts can include events outside of these offsets.
+    /// The number of given-up offsets, or `None` for a shorter rule. The topics' counts can include events outside of these offsets.
     offset_count: Option<u64>,
     /// The number of stored events that have not reached their shorter age yet.
     younger_count: u64,
@@ -58,6 +58,7 @@ fn find_end_of_aged(
     state: &ArchiveState,
 ) -> Result<Offset, Error> {
     let log_start = state.log_start;
+    // `None` means that the leader's release can't answer. Then this machine's clock decides for the archive too.
     let in_archive = cluster.find_aged(age_ns)?;
     if let Some(end) = in_archive.filter(|end| (*end).max(state.rules.first_offset()) < log_start) {
         return Ok(end);
@@ -87,6 +88,7 @@ fn count_before(
                 last_offset: offset,
                 last_written_unix_ns: event.written_unix_ns,
             };
+            // The last argument is the size in bytes, which this count doesn't use.
             topics.add(event.topic, row, 0);
         })?;
     }
@@ -105,6 +107,7 @@ impl Deleted {
         let takes_over = !is_cluster_old(cluster, state);
         let has_events =
             |other: &&KeepRule| takes_over || other.keeping.first_offset <= rule.keeping.first_offset;
+        // After the change, a topic has the longest age of all rules that match it.
         let new_age_ns_of = |topic: &str| {
             let others =
                 state.rules.rules.iter().filter(|other| other.pattern != rule.pattern && !other.is_remnant());
@@ -159,6 +162,7 @@ impl Deleted {
         for span in spans {
             for (topic, row) in cluster.list_deleted("", *span)? {
                 if row.first_offset < span.next && state.rules.keeps_topic_from(&topic) < span.next {
+                    // A topic list can cover more than the span, but the span has at most one event for each offset.
                     let events = row.events.min(span.count());
                     let known = deleted.topics.entry(topic.into()).or_insert(TopicRow { events: 0, ..row });
                     *known = TopicRow { events: known.events + events, ..row };

@@ -118,6 +118,7 @@ fn params(name: &str, now: Duration, end: Duration) -> CertificateParams {
 fn ca_params(key: &KeyPair, now: Duration) -> CertificateParams {
     let hash = HEXLOWER.encode(&Sha256::digest(key.public_key_raw()));
     let mut params = params(&format!("Tercet CA {}", &hash[..8]), now, now + DAY * CA_DAYS);
+    // With the path length 0, the CA allows no intermediate CAs.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

@@ -28,6 +28,7 @@ const UNFINISHED: &str = ".tercet-certs.new";
 /// A file with a certificate.
 pub struct CertificateFile {
     pub path: PathBuf,
+    /// The contents of the file, as PEM.
     text: String,
     pub certificate: Certificate,
     /// `created`, `renewed` or `kept`.
@@ -66,6 +67,7 @@ pub fn create(
         let file = match found {
             Some(found) if !renew => found,
             found => {
+                // A certificate must not outlive its CA.
                 let end = ca.certificate.end.min(now + lifetime);
                 let text = issue(holder, &read_ca_key(dir)?, now, end)? + &ca.text;
                 let result = if found.is_some() { "renewed" } else { "created" };
@@ -81,8 +83,8 @@ pub fn create(
     Ok(files)
 }
 
-/// Waits until no other run uses the directory, and removes the key that a killed one may have left. Some network file systems
-/// have no locks for directories.
+/// Waits until no other run uses the directory, and removes the unfinished file of a killed run, which can contain a key. A failed lock is
+/// ignored, because some network file systems have no locks for directories.
 fn lock(dir: &Path) -> io::Result<File> {
     let lock = File::open(dir)?;
     let _ = lock.lock();
@@ -175,7 +177,7 @@ fn read_certificate(path: &Path, holder: Option<&Holder>) -> Result<Option<Certi
     }
 }
 
-/// Writes the whole file or nothing, also if it is interrupted or the disk is full.
+/// Writes the whole file or nothing, also if it is interrupted or the disk is full. Without `replace`, an existing file is an error.
 fn write_file(path: &Path, text: &str, mode: u32, replace: bool) -> Result<(), Failure> {
     let write = || {
         let dir = path.parent().unwrap_or(Path::new("."));
