@@ -6,6 +6,7 @@ use crate::cli::terminal::show;
 
 const WIDTH: f64 = 800.0;
 const PLOT_HEIGHT: f64 = 230.0;
+// The margins around the plot, in pixels.
 const LEFT: f64 = 64.0;
 const RIGHT: f64 = 34.0;
 const TOP: f64 = 12.0;
@@ -27,7 +28,7 @@ pub struct Label {
     pub text: String,
 }
 
-/// An axis. Values are placed on it from 0 to 1.
+/// An axis that shows the values from `from` to `to`.
 pub struct Axis {
     title: &'static str,
     from: f64,
@@ -40,6 +41,7 @@ impl Axis {
     /// Latencies in nanoseconds, on a logarithmic scale that contains these values.
     pub fn latency(values: impl Iterator<Item = f64> + Clone) -> Self {
         let is_shown = |value: &f64| value.is_finite() && *value > 0.0;
+        // Without values, the axis begins at one second. The factor 1.01 gives it a length even if all values are equal.
         let from = values.clone().filter(is_shown).fold(f64::MAX, f64::min).min(1e9);
         let to = values.filter(is_shown).fold(from * 1.01, f64::max);
 
@@ -66,6 +68,7 @@ impl Axis {
                 step *= factor;
             }
         }
+        // Adding 1e-9 keeps a rounding error from dropping the last tick.
         let ticks = (0..=(to / step + 1e-9) as u32).map(|n| f64::from(n) * step);
         let decimals = -step.log10().floor().min(0.0) as usize;
         let text = |value: f64| if step < 1.0 { format!("{value:.decimals$}") } else { show::count(value) };
@@ -87,6 +90,7 @@ impl Axis {
         }
     }
 
+    /// The place of a value on the axis, from 0 at its start to 1 at its end.
     fn place(&self, value: f64) -> f64 {
         let place = if self.is_log {
             (value / self.from).ln() / (self.to / self.from).ln()
@@ -198,12 +202,14 @@ impl Chart {
 /// An SVG path. Points whose y is not a number interrupt it.
 fn path(points: impl Iterator<Item = Point>) -> String {
     let mut path = String::new();
+    // In SVG, `M` moves to a point without drawing, and `L` draws a line to it.
     let mut command = 'M';
     for Point { x, y } in points {
         if y.is_nan() {
             command = 'M';
             continue;
         }
+        // Writing to a String cannot fail.
         let _ = write!(path, "{command}{x:.1} {y:.1}");
         command = 'L';
     }

@@ -18,7 +18,7 @@ use crate::cli::terminal::{output, show};
 
 /// A measurement with fewer seconds has too few values for a standard deviation.
 const SECONDS_MIN: usize = 3;
-/// Smaller differences are noise. At a fixed rate, the events per second hardly vary.
+/// A difference up to this share of the first value is always noise. At a fixed rate, the events per second have almost no spread.
 const DIFFERENCE_MIN: f64 = 0.01;
 
 pub fn run(options: &CompareOptions) -> Outcome {
@@ -121,13 +121,15 @@ struct Figure {
 
 /// One figure in both results.
 struct Difference {
+    /// The step of `--rate ladder`, for example `10%`. Empty for a single measurement.
     step: String,
     figure: &'static str,
+    /// The values are microseconds, and lower is better. Otherwise they are events per second, and higher is better.
     is_latency: bool,
     before: f64,
     after: f64,
-    /// The standard deviation of the figure from second to second, in the less steady result. At least
-    /// [`DIFFERENCE_MIN`].
+    /// The standard deviation of the figure from second to second, in the less steady result. It is at least [`DIFFERENCE_MIN`] of
+    /// `before`. `None`: a measurement is too short.
     spread: Option<f64>,
 }
 
@@ -140,6 +142,7 @@ fn compare(before: &Value, after: &Value) -> Vec<Difference> {
     let mut differences = Vec::new();
     let after = steps(after);
     for old in steps(before) {
+        // A single measurement has no `step`, so two single measurements match each other.
         let Some(new) = after.iter().find(|new| new["step"] == old["step"]) else { continue };
         let rate = Figure {
             name: "events/s",

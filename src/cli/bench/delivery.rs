@@ -19,6 +19,7 @@ const WAIT: Duration = Duration::from_millis(20);
 const POLL_EVENTS_MAX: usize = 1024;
 
 pub struct Delivery {
+    /// The node from which the subscriber reads. Zero if no node answered the request for its status.
     pub node_id: u16,
     pub latency: Timeline,
 }
@@ -51,7 +52,7 @@ impl Reader {
         Ok(Self { subscriber, delivery, wants_shared_memory: options.shared_memory })
     }
 
-    /// Reads until `last_offset`, which is set when all events are acknowledged.
+    /// Reads up to `last_offset`. That value is `u64::MAX` until the load has ended, and then the highest acknowledged offset.
     pub fn run(
         mut self,
         plan: Plan,
@@ -79,7 +80,7 @@ impl Reader {
         Ok(())
     }
 
-    /// False: no event arrived in time.
+    /// Reads one event, and records its latency. Returns false if no event arrived in time.
     fn read(&mut self, plan: &Plan, wait: Duration) -> Result<bool, Error> {
         let Some(event) = self.subscriber.next(wait)? else { return Ok(false) };
         let intended_ns = event.timestamp_unix_ns.saturating_sub(plan.start_unix_ns);

@@ -23,10 +23,11 @@ const BURST: usize = 256;
 /// The longest poll. Signals end it early.
 const WAIT: Duration = Duration::from_millis(100);
 
+/// The schedule of one connection. Points in time that are a `Duration` count from `start`.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub start: Instant,
-    /// The same time, in nanoseconds since 1970. Events have their intended send time as their timestamp.
+    /// `start` in nanoseconds since 1970. Events have their intended send time as their timestamp.
     pub start_unix_ns: u64,
     /// When the first event of this connection is due. Connections take turns, instead of sending at the same time.
     pub shift: Duration,
@@ -57,10 +58,12 @@ impl Plan {
         }
     }
 
+    /// When event `n` is due. Events count from 0.
     fn due(&self, pace: Pace, n: u64) -> Duration {
         self.shift + Duration::from_nanos(pace.due_ns(n))
     }
 
+    /// The number of events that are due before `elapsed`.
     fn due_before(&self, pace: Pace, elapsed: Duration) -> u64 {
         pace.due_before(elapsed.saturating_sub(self.shift).as_nanos() as u64)
     }
@@ -72,16 +75,21 @@ pub struct Measured {
     pub latency: Timeline,
     /// Time from the planned to the actual send, for measured events that did not wait for a full window.
     pub lateness: LatencyRecorder,
+    /// The number of measured events, whether they were sent or not.
     pub scheduled: u64,
-    /// Measured events that were sent in time.
+    /// Measured events that were sent before the load ended.
     pub sent: u64,
+    /// Events that were still in flight when the generator ended.
     pub unacknowledged: u64,
     /// Events acknowledged during the measurement.
     pub acknowledged: u64,
+    /// The offset of the last acknowledged event, or zero. The subscriber of `--end-to-end` reads up to there.
     pub last_offset: u64,
+    /// The pauses between acknowledgements, which show the outage after `--kill-leader`.
     pub gaps: AckGaps,
     /// Whether the connection used shared memory at the end of the load.
     pub uses_shared_memory: bool,
+    /// The error that has ended this connection early.
     pub failure: Option<Error>,
 }
 
@@ -98,10 +106,14 @@ pub struct Generator<'a> {
     events: EventSource,
     plan: Plan,
     interrupt: &'a Interrupt,
+    /// All events sent, including the warm-up. This is also the number of the next event.
     sent_count: u64,
+    /// The earliest time of the next send, according to [`Plan::send_interval`].
     send_times: SendTimes,
-    /// The publisher has its maximum of events in flight, and more are due. Their delay doesn't count as lateness of the generator.
+    /// Set when the publisher has its maximum of events in flight (its *window*), until all due events are sent. The cluster causes that
+    /// delay, so it doesn't count as lateness of the generator.
     is_window_full: bool,
+    /// The load is over, or has failed. Further turns do nothing, because a spinning thread calls `turn` until all generators have ended.
     has_ended: bool,
     /// Closed loop: the bursts whose events can still be acknowledged.
     bursts: VecDeque<Burst>,
@@ -165,6 +177,7 @@ impl<'a> Generator<'a> {
         }
         self.measured.unacknowledged = self.publisher.in_flight() as u64;
         self.measured.uses_shared_memory = self.publisher.uses_shared_memory();
+        // This closes the publisher without waiting. The events in flight count as missed.
         self.publisher.abandon();
         self.measured
     }
@@ -182,6 +195,7 @@ impl<'a> Generator<'a> {
             }
             WAIT.min(deadline - elapsed)
         } else {
+            // Events that were due before the end are still sent after the end, but no later events.
             self.send(elapsed.min(self.plan.end()))?
         };
         self.poll(wait.min(wait_max))?;
@@ -228,12 +242,14 @@ impl<'a> Generator<'a> {
             self.bursts.push_back(Burst { end: self.sent_count, started: elapsed });
         }
 
+        // Only an acknowledgement makes space in the window, and it ends the poll early.
         if is_full {
             return Ok(WAIT.min(until_end));
         }
         // If more events are due, the poll must not wait. In a closed loop, more events are always due.
         let Some(pace) = self.plan.pace.filter(|_| self.sent_count >= due) else { return Ok(Duration::ZERO) };
         if self.sent_count > sent_before {
+            // This starts the pause before the next send.
             self.send_times.note_send(elapsed);
         }
         let next = self.plan.due(pace, self.sent_count).max(self.send_times.next());
@@ -246,6 +262,7 @@ impl<'a> Generator<'a> {
             if self.plan.is_measured(due) {
                 self.measured.sent += 1;
                 if !self.is_window_full {
+                    // The planned pause between two sends is no lateness.
                     let late = now.saturating_sub(due.max(self.send_times.next()));
                     self.measured.lateness.record_ns(late.as_nanos() as u64);
                 }
@@ -263,6 +280,7 @@ impl<'a> Generator<'a> {
         for ack in acks {
             self.measured.acknowledged += u64::from(is_measured);
             self.measured.last_offset = ack.offset.unwrap_or(0);
+            // Without a fixed interval, this ends the pause before the next send.
             self.send_times.note_ack(now);
             // A new producer's first sequence is 1.
             let n = ack.sequence - 1;

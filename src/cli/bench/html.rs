@@ -75,6 +75,7 @@ fn figures(run: &Run) -> String {
         figures.push(("outage after leader kill", show::time(kill.outage.as_nanos() as f64)));
     }
     let figure = |(name, value): &(&str, String)| format!("<div><b>{value}</b>{name}</div>");
+    // Six figures are shown in two rows, and fewer in one row.
     let columns = if figures.len() == 6 { 3 } else { figures.len() };
     let cells: String = figures.iter().map(figure).collect();
     format!("<section class=\"figures\" style=\"--columns:{columns}\">{cells}</section>")
@@ -82,6 +83,7 @@ fn figures(run: &Run) -> String {
 
 /// Latency at each step of the ladder.
 fn load_chart(runs: &[Run]) -> String {
+    // The first run has measured the maximum rate. It is no point of the lines, and only sets the end of the axis.
     let steps: Vec<_> = runs.iter().skip(1).map(|run| (run.offered(), run.latency.total.summary())).collect();
     let line = |name: &str, class, of: fn(&LatencySummary) -> u64| {
         Line::new(
@@ -103,6 +105,7 @@ fn quantile_chart(report: &Report) -> String {
     let mut lines = Vec::new();
     if report.is_ladder() {
         for (run, step) in report.runs.iter().skip(1).zip(1_u8..) {
+            // Higher rates get stronger lines, up to the opacity 1 at the ninth step.
             let opacity = 0.19 + 0.09 * f64::from(step);
             lines.push(Line { opacity, ..Line::new(&run.label, "first", quantiles(&run.latency.total)) });
         }
@@ -118,6 +121,7 @@ fn quantile_chart(report: &Report) -> String {
 
 /// The points of a percentile curve. It ends where the events are too few, for example at 99.9 % for 1,000 events.
 fn quantiles(latency: &LatencyRecorder) -> Vec<Point> {
+    // The axis counts nines, and ends at five: 99.999 %.
     let end = nines(1.0 - 1.0 / latency.count().max(1) as f64).min(5.0);
     let places = (0..=5 * POINTS_PER_NINE).map(|point| f64::from(point) / f64::from(POINTS_PER_NINE));
     let points = places.filter(|place| *place <= end);

@@ -28,13 +28,14 @@ use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::{Cluster, Publisher};
 
+/// The load begins this long after it is planned, so that its threads have time to start.
 const START_DELAY: Duration = Duration::from_millis(50);
-/// A killed leader is restarted after this part of the measurement.
+/// A killed leader stays down for this share of the measurement's duration.
 const RESTART_AFTER: f64 = 0.2;
 /// The time in which the last acknowledgements of a dead leader arrive.
 const LAST_ACKS: Duration = Duration::from_millis(2);
 
-/// Measures with this many events per second, or with as many as possible.
+/// Does one measurement at `rate` events per second. `None`: as many as possible.
 pub fn measure(
     target: &mut Target,
     options: &BenchOptions,
@@ -59,6 +60,7 @@ pub fn measure(
         duration: options.duration,
         drain: NO_PROGRESS_TIMEOUT,
         pace: rate.map(|rate| Pace::new(rate / f64::from(options.connections))),
+        // By default, a spinning load makes no pause between sends, so each event leaves at its scheduled time.
         send_interval: options.send_interval.or(options.spin.then_some(Duration::ZERO)),
     };
     let generators = generators(publishers, options, plan, interrupt).collect();
@@ -80,6 +82,7 @@ pub fn measure(
         (loaded, watched, consumer.map(|consumer| consumer.join()))
     });
 
+    // A panic or an error of the consumer fails the measurement.
     consumed.transpose().map_err(panicked)?.transpose()?;
     if interrupt.is_set() {
         return Err(Failure::new(INTERRUPTED, "interrupted before the end of the measurement"));
@@ -90,6 +93,7 @@ pub fn measure(
         output::print_stderr(format_args!("tercet: a connection failed: {error}"));
     }
 
+    // The outage is the longest pause between acknowledgements that overlaps the kill. The generators' times include the warm-up.
     let kill = kill.map(|kill| {
         let from = plan.warmup + kill.at;
         let to = plan.warmup + kill.ended + LAST_ACKS;
@@ -125,6 +129,7 @@ fn run_sleeping(
     // The subscriber learns where to stop only when all connections have finished.
     let last_offset = AtomicU64::new(u64::MAX);
     std::thread::scope(|scope| {
+        // `false`: the subscriber sleeps between events.
         let reader = reader.map(|reader| scope.spawn(|| reader.run(plan, false, &last_offset, interrupt)));
         let threads: Vec<_> =
             generators.into_iter().map(|generator| scope.spawn(|| generator.run())).collect();
@@ -148,6 +153,7 @@ fn run_spinning(
     }
 
     let mut is_running = true;
+    // An error of the subscriber is returned only after `finish` has closed the publishers.
     let mut polled = Ok(());
     while is_running {
         is_running = false;
@@ -162,6 +168,7 @@ fn run_spinning(
     let measured: Vec<Measured> = generators.into_iter().map(Generator::finish).collect();
     polled?;
     let last_offset = AtomicU64::new(highest_acknowledged_offset(&measured));
+    // The subscriber reads its remaining events. With `true`, it continues to spin.
     let delivery = reader.map(|reader| reader.run(plan, true, &last_offset, interrupt)).transpose()?;
     Ok(Loaded { measured, delivery })
 }
@@ -188,7 +195,7 @@ fn open_publishers(
             publisher = publisher.with_window(usize::from(events));
         }
         if options.spin {
-            // A publisher whose descriptor was taken starts no thread, which would compete for the core.
+            // Only the side effect is needed: after `as_fd`, the publisher starts no thread, which would compete for the core.
             let _ = publisher.as_fd();
         }
         interrupt.add_waker(publisher.waker());
@@ -206,7 +213,9 @@ fn generators<'a>(
     let connections = publishers.len() as u32;
     let interval = plan.pace.map_or(Duration::ZERO, |pace| Duration::from_nanos(pace.due_ns(1)));
     (0u32..).zip(publishers).map(move |(place, publisher)| {
+        // The connections start evenly spread over the interval between two events, so that they don't send at the same time.
         let shift = (interval * place / connections).min(Duration::from_secs(1));
+        // The seed differs for each run and connection, so that random ids don't repeat.
         let events = EventSource::new(options.mix, options.size, fold64(plan.start_unix_ns, place.into()));
         Generator::new(publisher, events, Plan { shift, ..plan }, interrupt)
     })
@@ -222,7 +231,7 @@ fn watch(
     sleeper: &Sleeper<'_>,
 ) -> Result<Observed, Failure> {
     let cluster = target.cluster.clone().with_timeout(ANSWER_TIMEOUT);
-    // These readings can take the core of a spinning load, so they start before the measurement.
+    // Reading the usage below can take the core from a spinning load. So the readings start `lead` before the measurement.
     let lead = if options.spin { plan.warmup.min(plan.duration / 100) } else { Duration::ZERO };
     sleeper.sleep_until(plan.start + (plan.warmup - lead));
     let latency_before = cluster.latency().ok();
@@ -249,6 +258,7 @@ fn watch(
             at: measured(at),
             ended: measured(ended),
             restarted: measured(restarted),
+            // `measure` computes the outage when the generators have finished.
             outage: Duration::ZERO,
         });
     }
@@ -280,7 +290,7 @@ struct Restart {
     pid: Option<u32>,
 }
 
-/// What a node has used since `before`.
+/// The resources that a node has used since `before`, in both processes if it was restarted. `None`: its process can't be read here.
 fn cost(node: &Node, before: Usage, restart: Option<&Restart>) -> Option<NodeCost> {
     let restart = restart.filter(|restart| restart.node_id == node.id);
     let ended = restart.map(|restart| restart.ended_usage).unwrap_or_default();
@@ -304,8 +314,10 @@ fn own_cpu_s() -> f64 {
 /// Lets the main thread sleep until a time, or until a signal.
 struct Sleeper<'a> {
     interrupt: &'a Interrupt,
+    /// The main thread, which the load wakes when it ends.
     thread: Thread,
-    /// A spinning load notices signals, so the main thread doesn't take its core to check for them.
+    /// While this is set, the main thread doesn't wake up to check for signals, which would take the load's core. A signal ends the load,
+    /// and the load then wakes the main thread.
     is_load_spinning: AtomicBool,
 }
 

@@ -36,6 +36,7 @@ pub fn percentiles(latency: &Histogram<u64>) -> String {
     let max = ms(latency.max() as f64);
     let _ = writeln!(out, "#[Mean    = {mean:>12.6}, StdDeviation   = {deviation:>12.6}]");
     let _ = writeln!(out, "#[Max     = {max:>12.6}, Total count    = {:>12}]", latency.len());
+    // This is HdrHistogram's formula for the number of sub-buckets at a given precision.
     let sub_buckets = 2 * 10_u32.pow(latency.sigfig().into());
     let buckets = latency.buckets();
     let sub_buckets = sub_buckets.next_power_of_two();

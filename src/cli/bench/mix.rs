@@ -20,9 +20,11 @@ pub const KEPT_TOPIC: &str = "bench.kept";
 const TABLE: &str = "bench.rows";
 const TIMERS_TOPIC: &str = "bench.timers";
 
+/// The number of different keys of the rows.
 const KEYS: u64 = 100_000;
 const TIMER_DELAY: Duration = Duration::from_millis(500);
 const PARTS_PER_PERCENT: f64 = 10_000.0;
+/// Shares are counted in parts per million, so that a random integer can choose the features of an event.
 const PARTS: u64 = 1_000_000;
 
 #[derive(Args, Clone, Copy, Default, PartialEq, Debug)]
@@ -69,7 +71,7 @@ impl Mix {
         Ok(())
     }
 
-    /// The topics of the events that readers get at once. A certificate needs no permission for the others.
+    /// The topics that this load uses, without the topic of the timers. Unused topics are left out, so they need no permission.
     pub fn list_undelayed_topics(&self) -> Vec<&'static str> {
         let topics = [(TOPIC, true), (KEPT_TOPIC, self.kept > 0.0), (TABLE, self.rows > 0.0)];
         topics.into_iter().filter(|(_, is_used)| *is_used).map(|(topic, _)| topic).collect()
@@ -120,7 +122,7 @@ pub struct EventSource {
     timer_parts: u64,
     prng: Prng,
     body: Vec<u8>,
-    /// The key of the last row.
+    /// A buffer for the key of a row, so that each row needs no new memory for its key.
     key: Vec<u8>,
 }
 
@@ -128,7 +130,7 @@ impl EventSource {
     /// Ids are random numbers, so `seed` must differ from that of each earlier connection.
     pub fn new(mix: Mix, size: u64, seed: u64) -> Self {
         let mut body = vec![0; size as usize];
-        // A single event doesn't compress. The fixed seed makes all runs equal.
+        // Random bytes keep a single event from being compressed. The fixed seed gives all runs the same body.
         Prng::new(1).fill(&mut body);
         Self {
             has_random_bodies: mix.random_bodies,
@@ -152,6 +154,7 @@ impl EventSource {
             self.prng.fill(&mut self.body);
         }
         let has_id = self.id_parts > 0 && self.prng.below(PARTS) < self.id_parts;
+        // An id has 96 random bits, so duplicates practically don't occur.
         let id = has_id.then(|| format!("{:016x}{:08x}", self.prng.next_u64(), self.prng.next_u64() >> 32));
         let mut send = |event: Event<'_>, timing: Timing<'_>| {
             let event = event.with_timestamp_unix_ns(timestamp_unix_ns);
@@ -159,6 +162,7 @@ impl EventSource {
             let attributes = [event.attributes, &[("tercet.id", id.as_bytes())]].concat();
             publisher.try_send_timed(event.with_attributes(&attributes), timing)
         };
+        // One random number chooses among row, kept event, timer and plain event, because these exclude each other.
         let part = self.prng.below(PARTS);
         if part < self.row_parts {
             self.key.clear();

@@ -57,6 +57,7 @@ pub fn run(options: &BenchOptions) -> Outcome {
     let interrupt = Interrupt::install(GRACE)?;
     let mut target = Target::open(options, setup.cluster.as_ref())?;
     if options.mix.kept > 0.0 {
+        // This adds an archive rule to the started nodes. With `--servers`, it only checks that a rule exists.
         target.ensure_kept()?;
     }
     if options.mix.ids > 0.0 && options.servers.is_some() {
@@ -155,6 +156,7 @@ fn measure(
         report.runs[0].label = "max".to_owned();
         output::print_stderr(format_args!("maximum: {} events/s", show::count(max)));
         for tenth in 1..=9 {
+            // The rate must be above zero, even if the first run got no acknowledgement.
             let rate = (max * f64::from(tenth) / 10.0).max(1.0);
             output::print_stderr(format_args!("{tenth}0%: {} events/s", show::count(rate)));
             let label = format!("{tenth}0%");

@@ -21,7 +21,9 @@ use crate::cli::terminal::{output, show};
 pub struct Report {
     /// One measurement, or the steps of a ladder: first the maximum, then lower rates.
     pub runs: Vec<Run>,
+    /// `disk` or `memory`, or `unknown` if no node answered.
     pub durability: &'static str,
+    /// The number of members, including those that did not answer.
     pub nodes: usize,
     /// Nodes on this machine. Unknown if not every node answered.
     pub local_nodes: Option<usize>,
@@ -30,12 +32,13 @@ pub struct Report {
     pub setup: Setup,
     /// The file system of the nodes' data, if they are on this machine.
     pub file_system: Option<String>,
+    /// The speed of this machine's disk and network. `None` if no node's data is found here, or the measurement has failed.
     pub limits: Option<Limits>,
     pub started_unix_s: u64,
 }
 
 impl Report {
-    /// Describes the machine and measures its limits. The runs follow.
+    /// Describes the machine and measures its limits. The caller must add a run before it formats the report.
     pub fn begin(target: &Target, environment: Environment, setup: Setup) -> Result<Self, Failure> {
         let (nodes, status) = target.nodes()?;
         let data_dir = target.data_dir(&nodes);
@@ -74,8 +77,8 @@ impl Report {
         valid.or(self.runs.get(1)).unwrap_or(&self.runs[0])
     }
 
-    /// The time for the necessary steps: the event goes to the leader and from there to a follower, if there is one, which
-    /// flushes it.
+    /// The lowest latency that this machine allows: a round trip to the leader, another to a follower if there is one, and a flush. With
+    /// `durability = "memory"`, the flush doesn't count.
     pub fn necessary_ns(&self) -> Option<u64> {
         let limits = self.limits.as_ref()?;
         let flush_ns = if self.durability == "disk" { limits.flush.p50_ns } else { 0 };
@@ -241,6 +244,7 @@ impl Report {
             let max = show::count(self.runs[0].achieved());
             text = format!("The maximum was {max} events of {} bytes per second. ", run.size);
         }
+        // Writing to a String cannot fail.
         let _ = write!(
             text,
             "At {} events per second, half of the events were stored {place} within {}, and 99 % within {}.",

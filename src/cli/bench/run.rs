@@ -76,6 +76,7 @@ impl NodeCost {
 /// Resource usage during the measurement.
 pub struct Costs {
     pub nodes: Vec<NodeCost>,
+    /// The CPU time of this program, which generates the load.
     pub own_cpu_s: f64,
     /// The cores on which this program may run.
     pub own_cores: Vec<usize>,
@@ -88,7 +89,7 @@ pub struct Costs {
     pub throttled: Option<Duration>,
 }
 
-/// The leader was killed during the measurement. Times count from its start.
+/// The kill of the leader. `at`, `ended` and `restarted` count from the start of the measurement.
 pub struct LeaderKill {
     pub node_id: u16,
     pub at: Duration,
@@ -111,25 +112,32 @@ pub struct Run {
     pub connections: u16,
     /// `None`: after a send, a connection waits for an acknowledgement, unless it spins.
     pub send_interval: Option<Duration>,
-    /// The load must not share a core with the nodes.
+    /// The load must not share a core with the nodes, so the report doesn't advise `taskset`.
     pub needs_own_core: bool,
     pub latency: Timeline,
+    /// The generator has sent 99 % of the events at most this long after their planned time.
     pub late_p99_ns: u64,
+    /// The events that were due during the measurement. In a closed loop, this equals `sent`.
     pub scheduled: u64,
+    /// The scheduled events that were sent.
     pub sent: u64,
+    /// The acknowledgements that arrived during the measurement.
     pub acknowledged: u64,
+    /// The events that were still in flight after the wait for the last acknowledgements.
     pub unacknowledged: u64,
+    /// The connections that ended with an error.
     pub failures: u64,
     /// Connections that should use shared memory, but ended on TCP.
     pub fallbacks: u64,
     pub costs: Costs,
     pub end_to_end: Option<Delivery>,
     pub kill: Option<LeaderKill>,
-    /// Unknown if the leader did not answer.
+    /// How long the events spent in each stage at the leader. `None` if the leader did not answer.
     pub stages: Option<Stages>,
 }
 
 impl Run {
+    /// Sums the results of all connections. The callers then set `label`, `started`, `end_to_end`, `kill` and `stages`.
     pub fn new(options: &BenchOptions, rate: Option<f64>, measured: &[Measured], costs: Costs) -> Self {
         let mut latency = Timeline::new(options.duration);
         let mut lateness = LatencyRecorder::new();
@@ -187,7 +195,7 @@ impl Run {
         self.rate.map(|_| format!(", 99 % of the events sent at most {late} late")).unwrap_or_default()
     }
 
-    /// If the machine has paused the load itself: how it did, and what to do.
+    /// If a CPU limit or the hypervisor has made the generator late, returns the cause and advice.
     pub fn describe_pauses(&self) -> Option<String> {
         if self.late_p99_ns <= LATE_MAX.as_nanos() as u64 {
             return None;
@@ -195,6 +203,8 @@ impl Run {
         let Costs { own_cores, interrupt_core, stolen_pct, throttled, .. } = &self.costs;
         let throttled = throttled.unwrap_or_default();
         let own_core = own_cores.first().copied();
+        // The advice is to run everything on `core`. Against steal, that is the core of the disk's interrupts, which is awake anyway.
+        // Interrupts don't count against a cgroup's limit, so there any allowed core will do.
         let (cause, core) = if throttled >= self.duration.mul_f64(PAUSED_PCT_MIN / 100.0) {
             let time = show::time(throttled.as_nanos() as f64);
             (format!("the CPU limit of its cgroup stopped it for {time}"), own_core)
@@ -203,6 +213,7 @@ impl Run {
             (format!("the host took {stolen_pct:.1} % of the CPU time (steal)"), interrupt_core.or(own_core))
         };
 
+        // `taskset` can't help if the program runs only on that core already, or if the load needs its own core.
         let advice = match core.filter(|core| *own_cores != [*core] && !self.needs_own_core) {
             Some(core) if Some(core) == *interrupt_core => {
                 format!("on the core that handles the disk, with `taskset -c {core}`, or ")

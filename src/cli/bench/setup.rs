@@ -27,14 +27,16 @@ pub struct Setup {
 
 /// The nodes that `bench` starts.
 pub struct OwnCluster {
+    /// The environment variables and flags from which the nodes get their settings.
     pub sources: Sources,
+    /// The cores of each node. The lists are empty without `--spin` and `--node-cores`.
     pub nodes: Vec<NodeCores>,
     /// The settings of the first node, with the mode that `auto` chooses.
     threads: ThreadSettings,
 }
 
 impl Setup {
-    /// Also moves this thread off the cores of the nodes, so call it before other threads start.
+    /// Chooses the threads and cores. This can move the calling thread off the nodes' cores, so call it before other threads start.
     pub fn choose(options: &BenchOptions) -> Result<Self, Failure> {
         let cluster = options.servers.is_none().then(|| OwnCluster::choose(options)).transpose()?;
         Ok(Self {
@@ -89,9 +91,10 @@ impl OwnCluster {
         if options.spin || options.node_cores.is_some() {
             // `count_spinning` needs the length of this list for a node with the fewest cores. The core numbers are placeholders.
             threads.cores = (0..count_pinned(&threads, peers, 0)).collect();
+            // `claim` also moves this thread to the cores of the load. Threads that start later inherit them.
             let division = Division::claim(options.node_cores.as_ref(), count, threads.count_spinning(peers))
                 .map_err(|error| Failure::usage(error.to_string()))?;
-            // All nodes get the same threads, also if the last ones have a core more.
+            // All nodes pin the same number of threads, even if some nodes have one more core.
             let cores = division.nodes.iter().map(Vec::len).min().unwrap_or_default();
             let pinned = count_pinned(&threads, peers, cores);
             for (node, all) in nodes.iter_mut().zip(division.nodes) {
@@ -104,13 +107,14 @@ impl OwnCluster {
     }
 }
 
-/// The length of `threads.cores` for a node that has this many cores.
+/// The number of threads to pin, which is the length of `threads.cores`, for a node that has this many cores.
 const fn count_pinned(threads: &ThreadSettings, peers: usize, cores: usize) -> usize {
     match (threads.idle, threads.mode) {
+        // Parked threads sleep, so they need no cores of their own.
         (IdleStrategy::Park, _) => 0,
-        // The list ends before the conductor and the reader, which always sleep.
+        // Dispatcher, batcher, log writer and delivery, plus a sender and a receiver for each peer. Conductor and reader always sleep.
         (_, ThreadingMode::Dedicated) => 4 + 2 * peers,
-        // The log writer gets a core only if another one remains for the sleeping threads.
+        // The shared thread always gets a core. The log writer gets a second core only if a third remains for the sleeping threads.
         _ if cores > 2 => 2,
         _ => 1,
     }

@@ -21,7 +21,7 @@ use crate::client::ArchiveChange;
 use crate::entry::FOREVER_NS;
 use crate::{Cluster, NodeStatus};
 
-/// The longest time without an acknowledgement, and the longest wait for the last ones.
+/// The timeout of the clients. It also limits the wait for the last acknowledgements, and for a restarted node.
 pub const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 const CLIENT_NAME: &str = "tercet bench";
@@ -42,7 +42,7 @@ pub struct KilledLeader {
     pub usage: Usage,
 }
 
-/// A result with `--shared-memory` must not show the figures of TCP.
+/// Fails if a client has fallen back to TCP, because a result with `--shared-memory` must not show the figures of TCP.
 pub fn check_transport(
     wants_shared_memory: bool,
     client: &str,
@@ -60,9 +60,11 @@ pub fn check_transport(
 pub struct Target {
     pub cluster: Cluster,
     tls: TlsOptions,
+    /// The spin time of the clients. It is above zero only with `--shared-memory`.
     spin: Duration,
-    /// The started nodes. They are killed before their directory is deleted.
+    /// The started nodes; `None` with `--servers`. This field precedes `dir`, so a drop kills the nodes before it deletes their data.
     own: Option<NodeProcesses>,
+    /// The temporary directory with the data of the started nodes.
     dir: Option<TempDir>,
 }
 
@@ -136,7 +138,7 @@ impl Target {
         Ok(KilledLeader { node_id: leader.id.0, at, usage })
     }
 
-    /// Starts a killed node, and waits until it is ready. Returns its new process.
+    /// Starts a killed node, and waits until it is ready. Returns the id of its new process.
     pub fn restart(&mut self, id: u16) -> Result<Option<u32>, Failure> {
         let mut nodes = self.own.iter_mut().flat_map(|own| &mut own.nodes);
         let Some(node) = nodes.find(|node| node.id.0 == id) else { return Ok(None) };

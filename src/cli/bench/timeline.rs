@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use crate::metrics::LatencyRecorder;
 
-/// Long measurements have long slots, to limit the memory.
+/// A longer measurement has slots of one second, to limit the memory.
 const LONG: Duration = Duration::from_secs(60);
 /// The histogram distinguishes values by this number of bits.
 const SIGNIFICANT_BITS: u32 = 11;
 
 pub struct Timeline {
     pub total: LatencyRecorder,
+    /// The duration of one slot.
     pub slot: Duration,
     /// The latencies in each slot, and how often each occurred.
     slots: Vec<BTreeMap<u64, u64>>,

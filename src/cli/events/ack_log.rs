@@ -28,7 +28,9 @@ pub struct AckLog {
     file: Option<OpenFile>,
     /// Complete lines only, so that readers of the file never see a part of a line.
     pending: Vec<u8>,
+    /// When the first line since the last `flush` was added.
     unwritten_since: Option<Instant>,
+    /// A write error that `flush` has not returned yet. Until then, further lines are dropped.
     failure: Option<io::Error>,
 }
 

@@ -29,15 +29,16 @@ use crate::entry::{
 };
 use crate::{Ack, Cluster, Due, DueTime, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
 
-/// How many of the first duplicates are compared.
+/// How many of the first duplicates by sequence are compared. Duplicate rows are compared in groups of this size.
 const FIRST: usize = 1000;
 /// This many lines can be sent after a duplicate by id before it is compared. One pass over the log then serves many duplicates.
 const LATER_LINES_MAX: u64 = 32_768;
 /// The longest wait for a stored event, and the longest search for those whose offsets the cluster has forgotten.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A client with a certificate reads each topic on its own connection.
+/// The maximum number of open subscribers. A client with a certificate needs a subscriber for each topic.
 const SUBSCRIBERS_MAX: usize = 16;
 
+/// This text and the next two say why a stored event can't be read. `compare_lines` also recognizes the reason by its text.
 const DELETED: &str = "retention has deleted it";
 const NOT_ARCHIVED: &str = "it is erased, or has another topic";
 const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is long";
@@ -90,9 +91,10 @@ struct UncomparedLine {
 struct Line {
     sequence: u64,
     topic: String,
+    /// The result of [`Duplicates::hash`]. Zero if `is_new`, because then the hash in `id` is compared.
     hash: u64,
     role: Role,
-    /// The body. Empty if the line is too long, or is compared only by its id.
+    /// The body, to notice that the stored event is only its beginning. Empty if the line is too long, or is compared only by its id.
     text: Vec<u8>,
     /// The line contains the event's timestamp.
     has_timestamp: bool,
@@ -110,7 +112,7 @@ impl Line {
         self.role.is_row != stored.is_row || (has_same_body && has_other_key)
     }
 
-    /// With an id, a CR at the end is no difference.
+    /// Removes a final CR from `body` if this line has an id, so that files with other line ends compare as equal.
     fn trim<'a>(&self, body: &'a [u8]) -> &'a [u8] {
         body.strip_suffix(b"\r").filter(|_| self.id.is_some()).unwrap_or(body)
     }
@@ -120,12 +122,13 @@ impl Line {
 struct Search {
     subscriber: Subscriber,
     filter: String,
+    /// The deadline of the search. It doesn't apply to rows.
     ends: Instant,
     /// Retention had deleted nothing when the search began.
     is_whole_log: bool,
     /// The sequence of the producer's last event that the search has read, or zero.
     last_sequence: u64,
-    /// The offset of that event. It can belong to a later line than the one that was wanted.
+    /// The offset of the event with `last_sequence`. If the search has read past the wanted line, a later line reads its event here.
     last_offset: u64,
     /// The events with ids that the search has read, by the hashes of topic and id.
     ids: HashMap<u64, EventWithId>,
@@ -158,13 +161,13 @@ pub struct Difference {
     /// The line's number in the input, from 1.
     pub line: u64,
     pub sequence: u64,
-    /// Where the stored event is. Zero: the line's topic has none, although the sequence is used.
+    /// The offset of the stored event. Zero: the line's topic has no such event, although the sequence is used.
     pub offset: u64,
     topic: String,
     stored_topic: String,
     /// The stored event is the beginning of the line.
     is_incomplete: bool,
-    /// Only one of the two is a row, or the stored event has the same body under another key.
+    /// Either the line or the stored event is a row, but not both. Or the stored event has the same body under another key.
     pub has_other_role: bool,
     /// The line is a duplicate by this id.
     pub id: Option<String>,
@@ -184,16 +187,17 @@ impl Difference {
     }
 }
 
-/// An inner error says why the stored event can't be read.
+/// `Ok(Ok(()))`: the line equals the stored event. `Ok(Err(reason))`: the stored event can't be read. `Err`: the two differ.
 type Compared = Result<Result<(), String>, Box<Difference>>;
 
+/// The subscribers that read stored events. They stay open from one comparison to the next.
 #[derive(Default)]
 struct Readers {
     /// The subscriber of each filter.
     subscribers: HashMap<String, Subscriber>,
-    /// Earlier events are deleted.
+    /// The first offset of the log. Zero until a read has failed because retention has deleted its event.
     log_start: u64,
-    /// The rules for kept topics, as of that start.
+    /// The rules that say which topics the archive keeps before `log_start`. They are read whenever `log_start` is set.
     rules: ArchiveRules,
     search: Option<Search>,
 }
@@ -204,6 +208,7 @@ impl Readers {
     }
 }
 
+/// Call `record_sent` and `record_ack` for each line, and `compare` whenever all sent lines are acknowledged.
 pub struct Duplicates {
     cluster: Cluster,
     /// Empty: each line has its own topic.
@@ -216,6 +221,7 @@ pub struct Duplicates {
     pub fields: Rc<Fields>,
     /// A line whose id belongs to another event is only counted.
     pub keeps_first: bool,
+    /// The number of lines that were counted because of `keeps_first`.
     pub conflicts: u64,
     /// Needed to compute the number of a line from its sequence.
     skipped: Vec<SkippedLines>,
@@ -223,21 +229,22 @@ pub struct Duplicates {
     not_stored: Option<u64>,
     /// The first sequence of this run.
     start: u64,
-    /// The first sequence that the cluster lacks.
+    /// The first sequence that the cluster lacked when this run began. Lines with lower sequences are duplicates by sequence.
     end: u64,
     hasher: RandomState,
-    /// Lines that were sent and are not compared yet.
+    /// The lines for the next comparison: the first duplicates by sequence, duplicate rows, and acknowledged duplicates with ids.
     first: Vec<Line>,
     /// How many more of the first lines to compare.
     first_left: usize,
     /// The newest duplicate by sequence, unless it is in `first`.
     last: Option<Line>,
-    /// Lines with ids that are not acknowledged, except those in `first`.
+    /// Unacknowledged lines with ids, except those in `first`. A line moves to `first` if it is a duplicate with a known offset.
     with_ids: VecDeque<Line>,
     readers: Readers,
     /// The user has got the warning that a line can't be compared.
     is_reported: bool,
-    /// Events with known ids, or rows, can't be read.
+    /// The stored event of an id or a row couldn't be read, for another reason than its deletion. Further ids and rows then no longer get a
+    /// comparison each, because each could wait for a timeout.
     is_unreadable: bool,
 }
 
@@ -286,7 +293,7 @@ impl Duplicates {
         self.is_json
     }
 
-    /// The command that publishes the lines after this one. It can be repeated when the file has grown.
+    /// The shell command that publishes the lines after the line with the number `line`. It can be repeated when the file has grown.
     pub fn rest_command(&self, line: u64, first_sequence: u64) -> String {
         let mut command = format!("tail -n +{} {} | tercet publish", line + 1, quote(&self.file));
         // Writing to a string cannot fail.
@@ -323,11 +330,13 @@ impl Duplicates {
             .collect()
     }
 
-    /// True if earlier lines must be compared before this one is sent.
+    /// Whether earlier lines must be compared before the line with this sequence is sent.
     pub fn must_wait(&self, sequence: u64) -> bool {
         let is_new = sequence >= self.end;
         let is_due = |oldest: &Line| match oldest.is_new {
+            // Duplicates by id are collected, so that one pass over the log serves many.
             true => sequence >= oldest.sequence + LATER_LINES_MAX,
+            // Duplicates by sequence are compared before any new line is stored, and in groups that limit the memory.
             false => is_new || self.first.len() >= FIRST,
         };
         (is_new && self.last.is_some()) || self.first.first().is_some_and(is_due)
@@ -343,9 +352,11 @@ impl Duplicates {
         timing.apply(*event, "", u64::MAX, String::new, record).expect("the event was sent");
     }
 
+    /// Remembers a sent line if it may need a comparison. `event` has the form in which the cluster would store it.
     fn record_stored(&mut self, sequence: u64, event: &Event<'_>) {
         let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
         let is_new = sequence >= self.end;
+        // A line with a new sequence and without an id can't be a duplicate.
         if is_new && id.is_none() {
             return;
         }
@@ -372,7 +383,7 @@ impl Duplicates {
         );
         line.text.extend(Some(event.body).filter(|body| body.len() <= TEXT_BYTES_MAX).unwrap_or_default());
         if self.first_left > 0 || (line.role.is_row && !self.is_unreadable) {
-            // The lines must be compared in order, and this one is the last now.
+            // This line is now the newest duplicate. An older line in `last` would be compared after it, but a search reads only forwards.
             self.first_left = self.first_left.saturating_sub(1);
             self.last = None;
             self.first.push(line);
@@ -382,9 +393,10 @@ impl Duplicates {
         }
     }
 
-    /// A skipped line comes before the one that gets this sequence.
+    /// Records a skipped line. `sequence` is the sequence of the next line that is sent.
     pub fn record_skipped(&mut self, sequence: u64) {
         let count = self.skipped.last().map_or(0, |skipped| skipped.total);
+        // Consecutive skipped lines share one item of the list.
         self.skipped.pop_if(|skipped| skipped.next_sequence == sequence);
         self.skipped.push(SkippedLines { next_sequence: sequence, total: count + 1 });
     }
@@ -397,6 +409,7 @@ impl Duplicates {
     pub fn record_ack(&mut self, ack: &Ack) {
         if let Some(line) = self.with_ids.pop_front_if(|line| line.sequence == ack.sequence) {
             if ack.is_duplicate && ack.offset.is_some() && !self.is_unreadable {
+                // If `last` has the same line, that copy moves to `first`: it has the text, and the line must be compared only once.
                 let line = self.last.take_if(|last| last.sequence == line.sequence).unwrap_or(line);
                 self.first.push(Line { offset: ack.offset, ..line });
             }
@@ -408,11 +421,12 @@ impl Duplicates {
         }
     }
 
-    /// Compares the lines that were sent; the last one only if `is_last`. All must be acknowledged. Returns what the user
-    /// should know.
+    /// Compares the remembered lines with the stored events, and forgets them. All sent lines must be acknowledged. `is_last` includes
+    /// `self.last`, which otherwise waits for a newer duplicate to replace it. Returns a warning if a line can't be compared.
     pub fn compare(&mut self, is_last: bool) -> Result<Option<String>, Box<Difference>> {
         let mut lines = std::mem::take(&mut self.first);
         lines.extend(if is_last { self.last.take() } else { None });
+        // The run fails at `not_stored` anyway, so only a difference in an earlier line matters.
         lines.retain(|line| self.not_stored.is_none_or(|first| line.sequence < first));
         // The original of a duplicate by id can be anywhere in the log. In the order of the offsets, one pass finds all originals.
         lines.sort_by_key(|line| line.offset.filter(|_| line.is_new));
@@ -427,6 +441,7 @@ impl Duplicates {
                 ..Difference::default()
             }));
         }
+        // No line waits for a comparison, so only the numbers of the last sent line and of later lines are needed. Two items cover them.
         if self.last.is_none() && self.skipped.len() > 1 {
             self.skipped.drain(..self.skipped.len() - 2);
         }
@@ -450,7 +465,8 @@ impl Duplicates {
         }))
     }
 
-    /// Returns the first line that can't be compared.
+    /// Fails if a line differs. Otherwise returns the first line that can't be compared. After such a line, this can turn off later
+    /// comparisons, through `is_unreadable` and `first_left`.
     fn compare_lines(
         &mut self,
         lines: &[Line],
@@ -465,6 +481,7 @@ impl Duplicates {
                 Ok(Ok(())) => {}
                 Err(difference) if difference.has_other_role => return Err(difference),
                 Err(difference) if difference.id.is_some() && self.keeps_first => self.conflicts += 1,
+                // Later lines are sent already, so the error must list all conflicting ids.
                 Err(difference) if line.is_new => conflicts.push(difference),
                 Err(difference) => return Err(difference),
                 Ok(Err(reason)) => {
@@ -478,7 +495,7 @@ impl Duplicates {
                         reason,
                     });
                     if line.offset.is_some() && (!is_always_compared || self.is_unreadable) {
-                        // Don't wait for each of the others. The newest event is readable for the longest time.
+                        // Each further line could wait for a timeout, so skip to the last line. Retention deletes its event last.
                         self.first_left = 0;
                         at = at.max(lines.len() - 1);
                     }
@@ -494,6 +511,7 @@ impl Duplicates {
     }
 
     fn compare_line(&self, line: &Line, readers: &mut Readers) -> Compared {
+        // The search for an earlier line may have stopped at this line's event, and can't return to it.
         let passed = readers.search.as_ref().filter(|search| search.last_sequence == line.sequence);
         let offset = line.offset.or(passed.map(|search| search.last_offset));
         let find = |filter: &str, readers: &mut Readers| match offset {
@@ -504,12 +522,15 @@ impl Duplicates {
         // A client with a certificate may not be allowed to read all topics, and the node would log a refusal.
         let is_limited = self.cluster.certificate_name.is_some();
         let is_archived = offset.is_some_and(|offset| readers.is_archived(&line.topic, offset));
+        // The empty filter matches all topics, so it also finds an event that is stored under another topic. The archive has only kept
+        // topics, so an archived event is read by its topic.
         let [first, second] = if is_limited || is_archived { [&line.topic, ""] } else { ["", &line.topic] };
         let mut compared = find(first, readers);
         let is_refused = matches!(compared, Err(Error::Refused { .. }));
         let is_missing = matches!(compared, Err(Error::NoProgress { .. }) | Ok(Ok(Err(_))))
             || matches!(&compared, Ok(Err(difference)) if difference.offset == 0);
         if is_refused || (is_limited && is_missing && !is_archived) {
+            // A search keeps its filter, so the second filter needs a new search.
             readers.search = None;
             let other = find(second, readers);
             if !matches!(other, Err(Error::Refused { .. })) {
@@ -523,6 +544,7 @@ impl Duplicates {
                 readers.log_start = readers.log_start.max(first_offset);
                 // Without the rules, the user is warned that the line is not compared.
                 readers.rules = self.cluster.archive_state().map(|state| state.rules).unwrap_or_default();
+                // The new rules show that the archive has the event. The second attempt reads it by its topic.
                 if !is_archived && offset.is_some_and(|offset| readers.is_archived(&line.topic, offset)) {
                     return self.compare_line(line, readers);
                 }
@@ -532,6 +554,7 @@ impl Duplicates {
         }
     }
 
+    /// Compares a line with the event at `offset`, and keeps the subscriber in `readers`.
     fn read(&self, filter: &str, line: &Line, offset: u64, readers: &mut Readers) -> Result<Compared, Error> {
         let is_archived = readers.is_archived(&line.topic, offset);
         if offset < readers.log_start && !is_archived {
@@ -552,13 +575,14 @@ impl Duplicates {
         })
     }
 
-    /// Finds a line's event without its offset. A producer's events are in order, so each search continues the last one.
+    /// Finds and compares a line's event without its offset. A producer's events are in order, so each call continues the same search.
     fn search(&self, filter: &str, line: &Line, search: &mut Option<Search>) -> Result<Compared, Error> {
         let search = match search {
             Some(search) => search,
             None => search.insert(Search::start(&self.cluster, filter)?),
         };
         let subscriber = &mut search.subscriber;
+        // The producer's last sequence that the search has read before it reaches this line. Zero: it has read none.
         let mut before = search.last_sequence;
         while search.last_sequence < line.sequence
             && subscriber.last_offset().is_none_or(|last| subscriber.position().offset <= last)
@@ -608,7 +632,8 @@ impl Duplicates {
             });
         }
 
-        // The first event with the line's id may be anywhere. Without an id, it would follow the producer's earlier events.
+        // A missing event is a difference only if retention can't have deleted it. An event with the line's id may be anywhere, so that
+        // needs the whole log. An event without an id follows the producer's earlier events, so finding one of those is enough.
         let would_be_found = search.is_whole_log || (line.id.is_none() && before > 0);
         let has_topic = search.filter.is_empty() || search.filter == line.topic;
         if would_be_found && has_topic && before < line.sequence && search.has_read_past(line, &self.cluster)
@@ -713,8 +738,9 @@ impl Duplicates {
         self.hasher.hash_one(body.strip_suffix(b"\r").unwrap_or(body))
     }
 
-    /// Equal for bodies that differ only in what [`trim_line`] removes: earlier versions stored it. Plain lines have only
-    /// the attributes of their [`Role`], and the position of a consumer is not copied.
+    /// Hashes the parts of an event that a repeated run must reproduce. A byte order mark is ignored, because stored events can have one.
+    /// Of a plain line's attributes, only the due time counts; its [`Role`] is compared separately. A consumer's position is never copied,
+    /// so it is ignored too.
     fn hash<'e>(
         &self,
         topic: &str,

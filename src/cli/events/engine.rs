@@ -42,7 +42,7 @@ const STORED_AS_TEXT: &str = "tercet: the input looks like the output of `subscr
 pub struct Job<'a> {
     /// Empty: each line has its own topic.
     pub topic: &'a str,
-    /// The name that the user has given.
+    /// The producer's name, if the user has given one. Only then can a later run continue without storing lines twice.
     pub producer: Option<&'a str>,
     pub first_sequence: u64,
     /// The rate. `None`: as fast as the cluster acknowledges.
@@ -58,14 +58,17 @@ pub struct Engine<'a> {
     ack_log: AckLog,
     bar: Option<&'a ProgressBar>,
     tally: Tally,
+    /// The start of the schedule of `job.pace`.
     started: Instant,
     /// Another publisher has taken over the producer's name.
     is_fenced: bool,
-    /// The first line is checked for an event in JSON that would be stored as text.
+    /// The first line still needs its check: the user gets a note if it is an event in JSON that is stored as text.
     notes_format: bool,
-    /// The first event of a table in the input gets a warning.
+    /// The next event of a table in the input gets a warning. False after that warning.
     notes_rows: bool,
+    /// Counts the copied rows that lose their due times, and has the warnings for them.
     pub lost_times: LostTimes,
+    /// The callback of [`Self::run_for_program`].
     on_done: Option<&'a mut dyn FnMut(u64)>,
 }
 
@@ -77,7 +80,9 @@ pub enum Stop {
     Client(Error),
     /// The input can't be published from here on.
     Input(InputEnd),
+    /// A line counts as a duplicate, but the cluster has stored a different event.
     Different(Box<Difference>),
+    /// The acknowledgement log can't be written.
     AckLog(Failure),
 }
 
@@ -99,6 +104,7 @@ enum Pause {
     Uncompared,
     /// The next line is due after this time.
     NotDue(Duration),
+    /// No further line can be sent. The run ends when the lines in flight are acknowledged.
     End(InputEnd),
 }
 
@@ -124,8 +130,8 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// For the command `publish`. It also prints a note if the input has plain lines, but the first one looks like the output of
-    /// `subscribe --json`.
+    /// Adds the progress bar and the acknowledgement log of `tercet publish`. With `notes_format`, the run prints a note if its first plain
+    /// line looks like the output of `subscribe --json`.
     pub fn with_reports(self, bar: &'a ProgressBar, ack_log: AckLog, notes_format: bool) -> Self {
         Self { notes_format: notes_format && !self.duplicates.is_json(), bar: Some(bar), ack_log, ..self }
     }
@@ -137,7 +143,7 @@ impl<'a> Engine<'a> {
     /// Publishes all lines and waits for all acknowledgements. The tally is valid also after an error, which says how to continue.
     pub fn run(mut self) -> (Tally, Result<(), Failure>) {
         let outcome = self.publish().map(|()| self.warn_of_old_rows()).map_err(|stop| self.explain(stop));
-        // The log must contain every acknowledgement, also after an error.
+        // The acknowledgement log must be complete, also after an error.
         let flushed = self.ack_log.flush();
         (self.tally, outcome.and(flushed))
     }
@@ -177,7 +183,7 @@ impl<'a> Engine<'a> {
             Stop::AckLog(failure) => failure,
         };
         match failure.code {
-            // The message says what to change.
+            // The message of a usage error already has its own advice.
             USAGE => failure,
             code => Failure::new(code, format!("{}; {}", failure.line, self.how_to_continue())),
         }
@@ -207,8 +213,10 @@ impl<'a> Engine<'a> {
         self.started = Instant::now();
         loop {
             let pause = self.send_lines();
+            // All lines before the first unacknowledged event are acknowledged or skipped.
             let done = self.line_of(self.tally.acknowledged + 1) - 1;
             if let Some(on_done) = &mut self.on_done {
+                // The caller treats the memory of finished lines as free, so the publisher must not keep their buffers.
                 self.publisher.free_memory();
                 on_done(done);
             }
@@ -216,6 +224,7 @@ impl<'a> Engine<'a> {
             let pause = pause?;
 
             if self.publisher.in_flight() == 0 {
+                // The newest duplicate is compared only if the next line waits for that, or the input has ended.
                 self.compare(matches!(pause, Pause::Uncompared | Pause::End(_)))?;
                 if let Pause::End(ending) = &pause {
                     return self.finish(ending);
@@ -227,6 +236,7 @@ impl<'a> Engine<'a> {
 
             let wait = match pause {
                 Pause::Burst => Duration::ZERO,
+                // The comparison has just run, so the next line can be sent.
                 Pause::Uncompared if self.publisher.in_flight() == 0 => Duration::ZERO,
                 Pause::NotDue(wait) => wait.min(WAIT),
                 Pause::Full | Pause::Empty | Pause::Uncompared | Pause::End(_) => WAIT,
@@ -245,7 +255,7 @@ impl<'a> Engine<'a> {
         Ok(())
     }
 
-    /// The number in the input of the line of the nth event, from 1.
+    /// The line number of this run's `nth` event. Both count from 1, and differ by the skipped lines.
     fn line_of(&self, nth: u64) -> u64 {
         self.duplicates.number(self.job.first_sequence + nth - 1)
     }
@@ -311,6 +321,8 @@ impl<'a> Engine<'a> {
         }
     }
 
+    /// Sends up to [`BURST`] lines. A line leaves the input only when it is sent or skipped, so the next call retries a line that must
+    /// wait.
     fn send_lines(&mut self) -> Result<Pause, Error> {
         for _ in 0..BURST {
             let now = Instant::now();
@@ -327,6 +339,7 @@ impl<'a> Engine<'a> {
             };
 
             let sequence = self.publisher.next_sequence();
+            // An empty line has no key or id. It is skipped without counting as a bad line.
             if self.duplicates.fields.skips(line) {
                 self.duplicates.record_skipped(sequence);
                 self.input.advance();
@@ -362,6 +375,7 @@ impl<'a> Engine<'a> {
             let timing = parsed.timing(&fields);
             let sent = self.publisher.try_send_timed(event, timing);
             self.is_fenced = matches!(sent, Err(Error::Fenced { .. }));
+            // The library has refused the event before sending it. The publisher still works, so earlier lines get acknowledged.
             if let Err(error @ (Error::BadName(_) | Error::EventTooLarge { .. })) = sent {
                 return bad(error.to_string());
             }
@@ -372,6 +386,7 @@ impl<'a> Engine<'a> {
             row.inspect(|row| self.tally.record_row(row));
             self.tally.imported_times.note(&parsed);
 
+            // A copied row's due time is valid only for its original producer. With `fields.due`, the row gets a new time anyway.
             let is_time_lost =
                 fields.due.is_none() && row.is_some_and(|row| loses_time(&row, self.job.producer));
             let copies_rows = self.notes_rows && attributes.iter().any(|(name, _)| *name == ROW_ATTRIBUTE);
@@ -437,7 +452,7 @@ impl<'a> Engine<'a> {
     }
 }
 
-/// The inner error names the field that is missing, and says why.
+/// The outer error says why the line is no event. The inner error says why it has no valid key or id.
 fn parse_line<'a>(
     topic: &'a str,
     line: &'a [u8],

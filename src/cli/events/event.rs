@@ -22,11 +22,14 @@ use crate::{Cluster, Due, DueTime, Event, Timing};
 /// The longest key of an event that is no row. Half of the space remains for other attributes.
 pub const KEY_BYTES_MAX: usize = limits::ATTRIBUTES_BYTES_MAX / 2;
 
-/// The fields of each body that become attributes.
+/// The options that turn a line into an event.
 #[derive(Default)]
 pub struct Fields {
+    /// The name of the JSON field in each body that has the key.
     pub key: Option<String>,
+    /// The name of the JSON field in each body that has the id.
     pub id: Option<String>,
+    /// The beginning of each id: see [`id_prefix`].
     pub id_prefix: String,
     /// Each event puts a row with its key.
     pub are_rows: bool,
@@ -81,7 +84,7 @@ pub struct InputEvent<'a> {
     pub exported_offset: u64,
 }
 
-/// One object. An unknown field is an error, because its contents would be lost.
+/// An event as `subscribe --json` prints it. An unknown field is an error, because its contents would be lost.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -116,7 +119,7 @@ struct RowLine {
     value_base64: Option<String>,
     expires_in_ms: Option<u64>,
     expires_at_unix_ms: Option<u64>,
-    /// Only the row of a timer has it.
+    /// The other parts of the delayed event. Only the row of a timer has this field.
     event: Option<DelayedLine>,
     /// The offset of the exported row. The imported row gets a new offset, so only timers use this: for their id and their order.
     offset: Option<u64>,
@@ -181,7 +184,7 @@ impl<'a> InputEvent<'a> {
         }
     }
 
-    /// Reads an object. `topic` replaces its topic, unless it is empty. The error says what is wrong with the line.
+    /// Parses a line of `subscribe --json`. A `topic` that is not empty replaces the line's topic. The error says what is wrong.
     pub fn parse(topic: &'a str, line: &[u8]) -> Result<Self, String> {
         let line: Line = serde_json::from_slice(line).map_err(|error| explain(&error))?;
         let topic = match topic {
@@ -201,7 +204,8 @@ impl<'a> InputEvent<'a> {
         })
     }
 
-    /// The put of an exported row. The inner error says why its key is not valid. Without a prefix, a timer gets no id.
+    /// Turns an exported row into a put, or an exported timer into a delayed event. Without `id_prefix`, a timer gets no id. The inner
+    /// error is for an invalid key, which the user may choose to skip.
     pub fn parse_row(
         table: &'a str,
         line: &[u8],
@@ -225,6 +229,7 @@ impl<'a> InputEvent<'a> {
         };
 
         let mut event = Self { body, due: time.map(Due::from), ..Self::plain(table, &[]) };
+        // The timers of a topic are rows of the table `tercet.later.TOPIC`, from which `target_topic` takes the topic.
         match (line.event, target_topic(table).zip(time)) {
             (None, _) => {
                 event.attributes.push((KEY_ATTRIBUTE.to_owned(), key));
@@ -252,7 +257,7 @@ impl<'a> InputEvent<'a> {
         Ok(Ok(event))
     }
 
-    /// An exported row has its own time, and an exported timer also a name.
+    /// When the event expires or is due. An exported line's own time wins over the options. That time has a name only for a timer.
     pub fn timing<'e>(&'e self, fields: &'e Fields) -> Timing<'e> {
         match (&self.due, &fields.due) {
             (Some(Due { time, name: None }), _) => Timing::Expiring(*time),
@@ -262,6 +267,7 @@ impl<'a> InputEvent<'a> {
         }
     }
 
+    /// Makes the event a put into the table that its topic names. Also removes the attribute that marks it as a retried dead letter.
     fn mark_as_put(&mut self) {
         // The attribute's value is `put TABLE`. It depends on neither the key nor the value of the row, so both are empty here.
         let mark = RowChange::new(&self.topic, &[], Some(&[])).mark();
@@ -324,7 +330,7 @@ impl<'a> InputEvent<'a> {
         self.attributes.push((attribute.to_owned(), value.into_bytes()));
     }
 
-    /// `attributes` are those of [`attributes`](Self::attributes).
+    /// Pass the result of [`attributes`](Self::attributes): an [`Event`] only borrows that list, so the caller must own it.
     pub fn to_event<'e>(&'e self, attributes: &'e [(&'e str, &'e [u8])]) -> Event<'e> {
         Event {
             topic: &self.topic,
@@ -368,7 +374,7 @@ fn decode(name: &str, text: &str) -> Result<Vec<u8>, String> {
     BASE64.decode(text.as_bytes()).map_err(|error| format!("`{name}` is not valid Base64: {error}"))
 }
 
-/// The parser sees one line, so its line number is always 1.
+/// Removes the line number from the message. The parser sees only one line, so that number is always 1.
 fn explain(error: &serde_json::Error) -> String {
     error.to_string().replace(" at line 1 column ", " at column ")
 }

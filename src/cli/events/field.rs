@@ -13,6 +13,7 @@ pub fn find_field<'a>(object: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, 
     let mut nested = None;
     let mut scanner = Scanner { bytes: object, at: 0 };
     let scanned = scanner.visit_fields(|key, value| {
+        // Only a name with an escape needs decoding. Other names just lose their quotes.
         let key = match key.contains(&b'\\') {
             true => serde_json::from_slice::<String>(key).ok().map(|key| key.into_bytes().into()),
             false => Some(std::borrow::Cow::Borrowed(&key[1..key.len() - 1])),
@@ -20,6 +21,7 @@ pub fn find_field<'a>(object: &'a [u8], name: &str) -> Result<Option<&'a [u8]>, 
         match key.and_then(|key| name.as_bytes().strip_prefix(&*key)) {
             Some([]) => exact = Some(value),
             Some(rest @ [b'.', ..]) => {
+                // The key is the first part of the path. If its value is no object, the path doesn't match, but the line is still valid.
                 nested = find_field(value, &name[name.len() - rest.len() + 1..]).ok().flatten().or(nested);
             }
             _ => {}
@@ -37,7 +39,7 @@ pub fn to_text(value: &[u8]) -> Option<String> {
             let written = str::from_utf8(value).ok()?;
             let number =
                 written.parse::<f64>().ok().filter(|it| it.fract() == 0.0 && it.abs() < EXACT_MAX)?;
-            // Parsing has rounded a fraction such as 1.00000000000000000001.
+            // Parsing rounds a fraction such as 1.00000000000000000001 to an integer. Comparing the digits refuses such a number.
             let text = (number as i64).to_string();
             (significant_digits(&text) == significant_digits(written)).then_some(text)
         }
@@ -53,6 +55,7 @@ fn significant_digits(number: &str) -> String {
 
 struct Scanner<'a> {
     bytes: &'a [u8],
+    /// The index of the next unread byte. After a failure, it gives the column of the error.
     at: usize,
 }
 
@@ -75,7 +78,7 @@ impl<'a> Scanner<'a> {
         self.peek().is_none().then_some(())
     }
 
-    /// The next byte that is no space.
+    /// Skips whitespace, and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
         self.at += self.bytes[self.at..].iter().take_while(|byte| byte.is_ascii_whitespace()).count();
         self.bytes.get(self.at).copied()
@@ -89,6 +92,7 @@ impl<'a> Scanner<'a> {
         Some(())
     }
 
+    /// Consumes one value and returns its bytes. It matches only quotes and brackets, and doesn't validate the contents.
     fn take_value(&mut self) -> Option<&'a [u8]> {
         let first = self.peek().filter(|byte| !b",:]}".contains(byte))?;
         let start = self.at;
@@ -97,6 +101,7 @@ impl<'a> Scanner<'a> {
         loop {
             let byte = *self.bytes.get(self.at)?;
             match byte {
+                // The escaped byte is skipped, so that `\"` doesn't end the string.
                 b'\\' if is_quoted && self.at + 1 < self.bytes.len() => self.at += 1,
                 b'"' => is_quoted = !is_quoted,
                 _ if is_quoted => {}

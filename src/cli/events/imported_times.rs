@@ -13,7 +13,7 @@ use crate::base::units::counted;
 use crate::entry::target_topic;
 use crate::{Due, DueTime, Row};
 
-/// The place of a timer in an export. Only timers on the same clock have an order.
+/// The sort key of a timer in an export. Delays and times of day can't be compared, so all delays come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Rank {
     After { delay: Duration, offset: u64 },
@@ -40,6 +40,7 @@ pub struct ImportedTimes {
     overdue_timers: u64,
     /// Ordinary rows in a table of timers.
     other_rows: u64,
+    /// The name of the previous timer in the input.
     last_name: Vec<u8>,
     last_rank: Option<Rank>,
     /// A timer's name sorts before that of the previous timer, so the input is not sorted by name.
@@ -51,6 +52,7 @@ pub struct ImportedTimes {
 impl ImportedTimes {
     pub fn note(&mut self, line: &InputEvent<'_>) {
         match &line.due {
+            // Only a timer has a name. A time without a name is the expiry of a row.
             Some(Due { time, name: Some(name) }) => {
                 let rank = Some(Rank::new(*time, line.exported_offset));
                 self.overdue_timers += u64::from(is_long_overdue(*time));

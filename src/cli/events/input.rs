@@ -32,7 +32,7 @@ const JSON_BYTES_MAX: usize = 7 * EVENT_BODY_BYTES_MAX;
 /// How the input is split into lines.
 #[derive(Clone, Copy, Default)]
 pub struct Rules {
-    /// Only newlines are removed.
+    /// Byte order marks stay in the lines, and the format of the input is not checked.
     pub is_raw: bool,
     /// Each line is an event in JSON, which can be longer than its body.
     pub is_json: bool,
@@ -122,9 +122,12 @@ pub enum Next<'a> {
 /// The lines of the input, as the publisher reads them.
 pub struct Input {
     messages: Receiver<Message>,
+    /// Set when the channel was found empty. The input thread clears it after its next message, and wakes the publisher.
     is_waiting: Arc<AtomicBool>,
     chunk: Chunk,
+    /// The index of the next line in `chunk`.
     next: usize,
+    /// Why the input has ended, once that is known.
     ending: Option<InputEnd>,
 }
 
@@ -134,10 +137,10 @@ impl Input {
         Self::spawn_with(source, Rules { is_raw, ..Rules::default() }, wake)
     }
 
-    /// New lines end a poll of this publisher.
+    /// Reads `source` on a new thread, which interrupts the poll of `publisher` when new lines arrive.
     pub fn spawn_for(source: impl Read + Send + 'static, rules: Rules, publisher: &Publisher) -> Self {
         let waker = publisher.waker();
-        // If this fails, the next poll finds the lines.
+        // If the wake-up fails, the lines only wait until the poll times out.
         Self::spawn_with(source, rules, move || drop(waker.wake()))
     }
 
@@ -186,7 +189,7 @@ impl Input {
         self.next = 0;
         let received = self.messages.try_recv().or_else(|error| match error {
             TryRecvError::Empty => {
-                // Sets the flag before the second look, so that a message in between is either seen here or wakes.
+                // The flag is set before the second attempt. So a message in between is either received here, or wakes the publisher.
                 self.is_waiting.store(true, Ordering::SeqCst);
                 self.messages.try_recv()
             }
@@ -216,7 +219,8 @@ pub fn open_input(path: &Path) -> Result<Box<dyn Read + Send>, Failure> {
     Ok(Box::new(file))
 }
 
-/// Splits the source into chunks of complete lines. `deliver` returns false when the receiver is dropped.
+/// Splits the source into chunks of complete lines. `deliver` returns false when the receiver is dropped. Its result doesn't matter for the
+/// last message, because the thread ends anyway.
 fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> bool) {
     let mut lines_before = 0;
     let line_bytes_max = rules.line_bytes_max();
@@ -230,6 +234,7 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
         let read = match read_some(&mut source, &mut bytes[old..]) {
             Ok(read) => read,
             Err(error) => {
+                // The uploads of `tercet web` report a full memory budget with this kind.
                 let is_full = error.kind() == io::ErrorKind::OutOfMemory;
                 let ending = if is_full { InputEnd::NoMemory } else { InputEnd::Unreadable };
                 deliver(Message::End(ending(error.to_string())));
@@ -247,6 +252,7 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
             // A file that has only a byte order mark is empty.
             lines.retain(|line| !is_end || line.start < line.end);
         }
+        // The lines before the first overlong line are still delivered. An incomplete line is checked too, so that it can't grow for ever.
         let fitting = lines.iter().take_while(|line| line.end - line.start <= line_bytes_max).count();
         let too_long = fitting < lines.len() || bytes.len() - rest > line_bytes_max + BYTE_ORDER_MARK.len();
 
@@ -263,8 +269,10 @@ fn read_lines(mut source: impl Read, rules: Rules, deliver: impl Fn(Message) -> 
             is_format_known = true;
         }
 
+        // The number of the overlong line, if there is one.
         let line = lines_before + fitting as u64 + 1;
         lines_before += lines.len() as u64;
+        // Without a complete line, the whole buffer moves on, so that a long line isn't copied after each read.
         carried = if rest == 0 { std::mem::take(&mut bytes) } else { bytes.split_off(rest) };
         bytes.shrink_to_fit();
         lines.truncate(fitting);

@@ -19,20 +19,22 @@ use crate::entry::{ROW_ATTRIBUTE, RowChange};
 const CONSEQUENCE: &str = "Each replaces the row with its key: a timer then never fires, and a lock or a row never expires. Leave \
                            out such lines; `tercet table export` and `import` keep the times";
 
-/// Warns of such rows before they are sent, and once with their number.
+/// Counts the rows that lose their due time, and builds the warnings.
 #[derive(Default)]
 pub struct LostTimes {
-    /// Their number in the input, if that could be read in advance.
+    /// The number of affected rows in the input. Zero if the input couldn't be read in advance.
     announced: u64,
+    /// The number of affected rows that were sent.
     sent: u64,
 }
 
+/// Whether the row is a put with a due time that is not valid for `producer`. No copied time is valid for an anonymous producer.
 pub fn loses_time(row: &RowChange<'_>, producer: Option<&str>) -> bool {
     row.time.is_some() && row.value.is_some() && producer.and_then(|name| row.time_of(name)).is_none()
 }
 
 impl LostTimes {
-    /// Counts such rows in a regular file with events in JSON. The real read reports all errors.
+    /// Counts the affected rows in a regular file with events in JSON. Errors are ignored, because the read that publishes reports them.
     pub fn count_in(path: &Path, rules: Rules, topic: &str, producer: Option<&str>) -> Self {
         let path = if path == Path::new("-") { Path::new("/dev/stdin") } else { path };
         let Some(Ok(file)) = path.is_file().then(|| File::open(path)) else { return Self::default() };

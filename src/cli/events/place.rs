@@ -16,7 +16,7 @@ use crate::{Cluster, Position, ReadFrom, StartAt};
 
 /// A start offset may be this far beyond the end of the log. A busy cluster gets there within seconds.
 const BEYOND_MAX: u64 = 1_000_000;
-/// Numbers from here on are milliseconds or smaller units. As seconds, they begin in the year 5138.
+/// A Unix time from this value on is taken for milliseconds or a smaller unit. As seconds, it would be in the year 5138 or later.
 const UNIX_SECONDS_END: u64 = 100_000_000_000;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -47,6 +47,7 @@ fn parse_with_passing(text: &str) -> Option<ReadFrom> {
 impl std::fmt::Display for Bookmark {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Position { cluster_id, offset } = self.position;
+        // Missing events are skipped only before `passing.before`, so a later position needs no suffix.
         match offset < self.passing.before.0 {
             true => write!(f, "{offset}{}", passing_suffix(cluster_id, self.passing)),
             false => write!(f, "{}", self.position),
@@ -73,7 +74,7 @@ impl ReadFrom {
     /// Refuses a number that is far beyond the end of the log, because it can only be a time.
     pub(crate) fn check(self, cluster: &Cluster) -> Result<Self, Failure> {
         let Self::At(StartAt::Offset(offset @ BEYOND_MAX..)) = self else { return Ok(self) };
-        // Without a leader, the end is not known.
+        // Without a leader, the end is not known. The offset is then accepted, because reading needs no leader.
         let last = cluster.clone().with_timeout(LEADER_TIMEOUT).last_offset();
         match last.map(Option::unwrap_or_default) {
             Ok(last) if offset - BEYOND_MAX > last => Err(Failure::usage(format!(
@@ -102,8 +103,8 @@ pub fn parse_due_time(text: &str) -> Result<SystemTime, String> {
     crate::DueTime::At(time).check(now_ns).map(|_| time).map_err(|error| error.to_string())
 }
 
-/// A time in RFC 3339 or as `date` prints it, a Unix time after `@`, or how long ago it was. If only a part is wrong, the error
-/// says which one.
+/// Parses a time in RFC 3339 or as `date` prints it, a Unix time after `@`, or an age such as `-10m`. The error has advice for the wrong
+/// part. `Err(None)`: there is no specific advice, so the caller lists the formats that it accepts.
 pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
     if let Some(ago) = text.strip_prefix('-') {
         return SystemTime::now().checked_sub(parse_ago(ago)?).ok_or(None);
@@ -135,9 +136,10 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
         return Err(Some("add the time of day and the time zone, as in 2026-12-17T06:00:00Z".to_owned()));
     }
 
+    // `U` is the beginning of `UTC`.
     let (time_text, zone) = rest.split_at(rest.find(['Z', 'z', 'U', '+', '-']).unwrap_or(rest.len()));
     let time_text = time_text.trim_end();
-    // Without seconds, as in `date -Iminutes`.
+    // The TOML parser below needs seconds, which `date -Iminutes` omits. It also needs a point where `date -Ins` prints a comma.
     let seconds = if time_text.len() == "06:00".len() { ":00" } else { "" };
     let Ok(Datetime { date: None, time: Some(time), .. }) =
         format!("{}{seconds}", time_text.replace(',', ".")).parse()
@@ -170,6 +172,7 @@ fn parse_unix_time(text: &str) -> Option<SystemTime> {
 
 /// How to write a Unix time that may be in milliseconds, microseconds or nanoseconds.
 fn unix_time_text(number: u64) -> String {
+    // The unit is the largest one that gives a time before the year 5138.
     let decimals = match number {
         0..UNIX_SECONDS_END => return format!("@{number}"),
         UNIX_SECONDS_END..100_000_000_000_000 => 3,

@@ -15,7 +15,7 @@ use crate::cli::terminal::json::write_json_line;
 use crate::entry::parse_event;
 use crate::{Change, DueTime, Row, Timer};
 
-/// Bytes that are not UTF-8 are in the field with `_base64`.
+/// A row, or a change of a table, in JSON. A key or a value that is not UTF-8 is in the field whose name ends with `_base64`.
 #[derive(Serialize, Default)]
 pub struct RowJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,6 +36,7 @@ pub struct RowJson<'a> {
     /// The other parts of a delayed event.
     #[serde(skip_serializing_if = "Option::is_none")]
     event: Option<Value>,
+    /// The change is a delete that the row's expiry has caused.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     expired: bool,
 }
@@ -62,7 +63,7 @@ fn to_due_ms(time: DueTime) -> DueMs {
     }
 }
 
-/// A warning if this expiry deletes its row at once. In memcached, zero means 'never', and a small number is a duration.
+/// A warning if this expiry deletes its row at once. Users of memcached may expect zero to mean 'never', and a small time to be a duration.
 pub fn explain_instant_expiry(expiry: DueTime) -> Option<String> {
     expiry.remaining().is_zero().then(|| match expiry {
         DueTime::After(_) => {
@@ -75,7 +76,7 @@ pub fn explain_instant_expiry(expiry: DueTime) -> Option<String> {
     })
 }
 
-/// A program can compute a time that has just passed. A much earlier one is probably a mistake.
+/// Whether a time of day is over a minute in the past. A program can compute a time that has just passed, but an older time is suspicious.
 pub fn is_long_overdue(due: DueTime) -> bool {
     matches!(due, DueTime::At(time) if time.elapsed().is_ok_and(|late| late > Duration::from_secs(60)))
 }
@@ -108,6 +109,7 @@ impl<'a> From<&'a Row> for RowJson<'a> {
         let key = text_or_base64(&row.key);
         let value = text_or_base64(&row.value);
         let expiry = row.expiry.map(to_due_ms).unwrap_or_default();
+        // Only the row of a timer has a delayed event. For other rows the parsing fails, and the field is left out.
         let event = parse_event(&row.delayed).ok().map(|(event, _)| {
             let attributes = attributes_json(event.attributes.iter());
             json!({ "attributes": attributes, "priority": event.priority, "timestamp_unix_ns": event.timestamp_unix_ns })
@@ -149,6 +151,7 @@ pub fn write_change(out: &mut Vec<u8>, change: &Change, is_expiry: bool) {
             RowJson { change: Some("caught_up"), offset: *offset, ..RowJson::default() }
         }
     };
+    // Writing to memory cannot fail.
     let _ = write_json_line(out, &line);
 }
 
@@ -183,6 +186,7 @@ pub fn escape(bytes: &[u8]) -> String {
 pub fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) -> io::Result<()> {
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
+            // U+2028 and U+2029 are Unicode's line and paragraph separators, which `is_control` doesn't cover.
             match letter.is_control() || matches!(letter, '\\' | '\u{2028}' | '\u{2029}') {
                 true => write!(out, "{}", letter.escape_debug())?,
                 false => out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),

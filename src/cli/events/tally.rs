@@ -17,6 +17,7 @@ const KEYS_MAX: usize = 10_000_000;
 
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
+    /// Lines sent, whether they are acknowledged or not.
     pub published: u64,
     /// Lines acknowledged, duplicates included.
     pub acknowledged: u64,
@@ -24,8 +25,9 @@ pub struct Tally {
     pub duplicates: u64,
     /// Duplicates whose ids belong to events with other bodies.
     pub id_conflicts: u64,
-    /// Lines that were skipped because they have no valid key, and why the first one was.
+    /// Lines that were skipped because they have no valid key.
     pub skipped: u64,
+    /// Why the first of the skipped lines has no valid key.
     pub first_skipped: Option<String>,
     /// The hashes of the keys of rows.
     keys: HashSet<u64>,
@@ -34,10 +36,11 @@ pub struct Tally {
     pub warning: Option<String>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.
     pub first_offset: Option<u64>,
+    /// An acknowledgement had no offset, so the lowest offset stays unknown.
     lacks_offset: bool,
     /// The highest acknowledged offset.
     pub last_offset: Option<u64>,
-    /// The last line has no newline yet.
+    /// The last line was not published, because it has no newline yet.
     pub is_last_left_out: bool,
     first_send: Option<Instant>,
     last_ack: Option<Instant>,

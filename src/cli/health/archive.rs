@@ -26,14 +26,14 @@ pub struct RuleSize {
     pub bytes: u64,
 }
 
-/// What `tercet topic keep` shows.
+/// The rules and sizes that `tercet topic keep` shows.
 pub struct ArchiveList {
     pub state: ArchiveState,
-    /// The size of each rule. `None`: no node can count the events now.
+    /// The size of each rule, in the order of the rules in `state`. `None`: no node can count the events now.
     pub sizes: Option<Vec<RuleSize>>,
 }
 
-/// `None`: for ever.
+/// A rule's age in milliseconds. `None`: the rule keeps its events for ever.
 pub fn to_age_ms(age_ns: u64) -> Option<u64> {
     (age_ns != FOREVER_NS).then(|| age_ns.div_ceil(1_000_000))
 }
@@ -65,7 +65,7 @@ impl ArchiveList {
         self.sizes.as_ref().map(|sizes| sizes[rule])
     }
 
-    /// A rule's own age, or for a remnant that of the rules that have taken it over.
+    /// How long the events of a rule are kept. A remnant is a stopped rule, so it has the age of the wider rules that keep its events.
     pub fn effective_age_ns(&self, rule: &KeepRule) -> u64 {
         let of_others = || self.state.rules.effective_age_ns(&rule.pattern);
         rule.is_remnant().then(of_others).flatten().unwrap_or(rule.keeping.age_ns)
@@ -83,12 +83,14 @@ impl ArchiveList {
                 "bytes": size.map(|size| size.bytes),
             })
         };
+        // Active rules and remnants get separate lists: `rules` and `taken_over`.
         let list = |is_remnant: bool| {
             let chosen = rules.rules.iter().enumerate().filter(|(_, rule)| rule.is_remnant() == is_remnant);
             chosen.map(describe).collect::<Value>()
         };
         let nodes = members.iter().map(|member| {
             let missing = count_missing(&member.report);
+            // A node that has not reported gets null instead of misleading zeros.
             let files = missing.map(|_| member.report.files);
             let bytes = missing.map(|_| member.report.bytes);
             json!({ "node_id": member.node.0, "files": files, "bytes": bytes, "missing_offsets": missing })
@@ -112,7 +114,7 @@ pub fn count_missing(report: &crate::client::ArchiveReport) -> Option<u64> {
     (report.rules_index > LogIndex::ZERO).then(|| report.count_missing())
 }
 
-/// A client for short questions to the connected members. The given addresses can be those of a removed member.
+/// A client for short requests to the connected members. The addresses in `cluster` are not used: they can be those of a removed member.
 fn connect_to_members(cluster: &Cluster, members: &Members) -> Result<Cluster, Error> {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let connected = members.members.iter().filter(|member| member.is_connected);
@@ -122,7 +124,8 @@ fn connect_to_members(cluster: &Cluster, members: &Members) -> Result<Cluster, E
     Ok(all)
 }
 
-/// A consumer that is behind the log's start, and for whose position the leader has no topic list.
+/// Finds the consumer that is furthest behind the log's start. Returns its name if no topic list for its position can be read. Without that
+/// list, nothing shows whether the deleted events had the consumer's topics.
 pub fn find_consumer_without_lists(cluster: &Cluster, members: &Members) -> Result<Option<String>, Error> {
     let all = connect_to_members(cluster, members)?;
     let behind = all.consumers()?.into_iter().filter(|consumer| consumer.deleted_unread > 0);
@@ -131,7 +134,7 @@ pub fn find_consumer_without_lists(cluster: &Cluster, members: &Members) -> Resu
     Ok(all.list_deleted("", Span::new(position, position.next())).is_none().then_some(name))
 }
 
-/// A member that says that it has files of unknown origin.
+/// The id of a connected member that reports archive files of unknown origin.
 pub fn find_unknown_files(cluster: &Cluster, members: &Members) -> Result<Option<u16>, Error> {
     let all = connect_to_members(cluster, members)?;
     let mut statuses = all.status_by_name()?.into_iter().filter_map(|(_, status)| status.ok());

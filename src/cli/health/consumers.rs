@@ -18,7 +18,7 @@ use crate::metrics::names;
 pub struct ConsumerSummary {
     /// How far the slowest consumer is behind. `None` without a leader.
     behind_ms: Option<u64>,
-    /// Counted by each node since its start.
+    /// The sum over the nodes that answered. Each node counts from its own start.
     dead_letters: u64,
 }
 
@@ -37,7 +37,7 @@ impl ConsumerSummary {
         json!({ "time_behind_ms": self.behind_ms, "dead_letters": self.dead_letters })
     }
 
-    /// Empty if no consumer is behind, and there are no dead letters.
+    /// Empty if all consumers are less than a second behind, and there are no dead letters.
     pub fn to_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(ms @ 1_000..) = self.behind_ms {

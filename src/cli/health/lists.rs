@@ -19,12 +19,12 @@ pub fn worker_json(worker: &WorkerStatus) -> Value {
     })
 }
 
-/// The output of `list --json`.
+/// The output of `tercet consumer list --json`.
 pub fn consumers_json(consumers: &[ConsumerStatus]) -> Value {
     json!({ "consumers": consumers.iter().map(consumer_json).collect::<Vec<Value>>() })
 }
 
-/// The output of `show --json`.
+/// The output of `tercet consumer show --json`.
 pub fn consumer_with_workers_json(consumer: &ConsumerStatus, workers: &[WorkerStatus]) -> Value {
     let mut json = consumer_json(consumer);
     json["workers"] = workers.iter().map(worker_json).collect();
@@ -47,7 +47,7 @@ pub fn consumer_json(consumer: &ConsumerStatus) -> Value {
     })
 }
 
-/// The output of `list --json`.
+/// The output of `tercet producer list --json`.
 pub fn producers_json(producers: &[Producer]) -> Value {
     json!({ "producers": producers.iter().map(producer_json).collect::<Vec<Value>>() })
 }
@@ -63,7 +63,7 @@ pub fn producer_json(producer: &Producer) -> Value {
     })
 }
 
-/// The output of `list --json`.
+/// The output of `tercet topic list --json`.
 pub fn topics_json<'a>(topics: impl Iterator<Item = &'a TopicStatus>) -> Value {
     let to_json = |topic: &TopicStatus| {
         let written = topic.last_written.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -52,14 +52,14 @@ fn peer_counters<'a>(status: &'a NodeStatus, wanted: &str) -> impl Iterator<Item
     status.counters.iter().filter_map(value)
 }
 
-/// The value of such a counter for one peer, or 0.
+/// The value of the counter `wanted` for one peer, or 0.
 pub fn peer_counter(status: &NodeStatus, wanted: &str, peer: u16) -> u64 {
     peer_counters(status, wanted).find(|(id, _)| *id == peer).map_or(0, |(_, value)| value)
 }
 
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The failure of a command that has asked all nodes.
+/// The failure of a command that got no status from any node. If a node has refused this client, the message has the reason.
 pub fn no_answer(rows: &[Row]) -> Failure {
     let nodes = rows.len();
     let refusal = rows

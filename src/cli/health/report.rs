@@ -15,11 +15,12 @@ use super::{Row, checksum_text, counter, slowest};
 use crate::client::SlowEvent;
 use crate::metrics::names;
 
-/// The cluster versions whose data directories the previous release can read. Releases that know only version 1 can't read
-/// those of this one. Raise the end after each release with a new version.
+/// The cluster versions whose data directories the previous release can read. Version 1 is left out, because releases that know only that
+/// version can't read this release's directories. Raise the end after each release with a new version.
 const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 2..=8;
 
-/// The output of `--json`. The outer `None`: without the slowest events. The inner one: they are unknown.
+/// The output of `--json`. If `slowest` is `None`, its field is left out. With `Some(None)`, the slowest events are unknown, and it is
+/// null.
 pub fn status_json(rows: &[Row], slowest: Option<Option<&[SlowEvent]>>) -> Value {
     let nodes: Vec<Value> = rows.iter().map(node_to_json).collect();
     let problems: Vec<Value> = find_problems(rows).iter().map(Problem::to_json).collect();

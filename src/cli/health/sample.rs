@@ -14,7 +14,7 @@ use crate::client::{Latency, SlowEvent};
 use crate::metrics::names;
 use crate::{Cluster, Error, NodeRole, NodeStatus};
 
-/// This many samples are shown as bars.
+/// The maximum length of [`History::rates`], which `tercet top` shows as bars.
 const SAMPLES_MAX: usize = 300;
 
 /// The answers of all nodes.
@@ -39,6 +39,7 @@ impl Sample {
         self.rows.iter().filter_map(|(_, row)| row.as_ref().ok())
     }
 
+    /// The leader with the highest term, because a replaced leader may not know yet that it is replaced.
     pub fn leader(&self) -> Option<&NodeStatus> {
         self.answers().filter(|status| is_leader(status)).max_by_key(|status| status.term)
     }
@@ -48,7 +49,7 @@ impl Sample {
         self.latency.as_ref().map(|latency| latency.slowest.as_slice())
     }
 
-    /// `None` if no node answered.
+    /// The number of events ever published, which is the highest offset of any node. `None` if no node answered.
     fn events(&self) -> Option<u64> {
         self.answers().map(|status| status.last_offset.unwrap_or(0)).max()
     }
@@ -73,11 +74,13 @@ pub struct RatePoint {
     pub p99_us: u64,
 }
 
-/// The latest sample, and the rates before.
+/// The latest sample, and the rates between earlier samples.
 #[derive(Default)]
 pub struct History {
     pub last: Option<Sample>,
+    /// The difference between the last two samples. It is zero until there are two.
     pub change: Change,
+    /// The problems in the last sample.
     pub problems: Vec<Problem>,
     /// The newest points are last.
     pub rates: VecDeque<RatePoint>,
@@ -114,7 +117,7 @@ fn compare(before: &Sample, now: &Sample, latency: Option<&Latency>, period: Dur
     });
     // The slowest events need no limit of their age, because the leader keeps only those of the last one to two minutes.
     let all = Duration::MAX;
-    // A new leader may have measured events of an earlier term.
+    // After a change of the leader, this sample shows no latency: the new leader's histograms can include its earlier terms.
     let is_comparable =
         |latency: &&Latency| before.latency.as_ref().is_some_and(|old| old.leader_id == latency.leader_id);
     let latency = latency.filter(is_comparable);

@@ -11,7 +11,7 @@ use crate::base::tls::{ClientRefusal, Validity};
 use crate::base::units::age_text;
 use crate::metrics::{join_text, names};
 
-/// Certificates, and who connects without them.
+/// Reports missing or expiring certificates, invalid files, and a node that accepts connections without TLS.
 pub(super) fn check_security(status: &NodeStatus) -> Vec<Finding> {
     let page = "certificates.md";
     let mut found = Vec::new();

@@ -15,9 +15,9 @@ use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::metrics::{join_text, names};
 
 const PAGE: &str = "service-does-not-work.md";
-/// From this time on, a save or the wait for outputs is a problem.
+/// A save, or the wait for outputs, is a problem if it takes longer than this.
 const LONG_MS: u64 = 10_000;
-/// With less free space than this many saved states, the next one may soon not fit. It can be larger than the last one.
+/// The disk should have free space for this many snapshots, because the next snapshot can be larger than the last.
 pub(super) const FREE_STATES_MIN: u64 = 3;
 
 fn condition_of(status: &NodeStatus) -> ServiceCondition {
@@ -29,7 +29,7 @@ fn text_of(status: &NodeStatus, name: &str) -> Option<String> {
     Some(join_text(name, &status.counters)).filter(|text| !text.is_empty())
 }
 
-/// The value of a counter as a text, if it is a long time.
+/// Formats a counter of milliseconds as whole seconds. `None` unless the time is over [`LONG_MS`].
 fn long_time(status: &NodeStatus, name: &str) -> Option<String> {
     let ms = counter(status, name);
     (ms > LONG_MS).then(|| duration_text(ms / 1000 * NS_PER_S))
@@ -44,7 +44,7 @@ pub(super) fn check_service(status: &NodeStatus, all: &[&NodeStatus]) -> Vec<Fin
     [check_work(status, all), check_save(status), check_space(status)].into_iter().flatten().collect()
 }
 
-/// For `--check-service`: the service works on each of these nodes.
+/// For `--check-service`: fails unless the service works on each of these nodes.
 pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
     let all: Vec<_> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
     let explain = |(server, row): &Row| {
@@ -53,6 +53,7 @@ pub fn require_service(rows: &[Row]) -> Result<(), Failure> {
         let note = match (problem, condition_of(status)) {
             (Some(problem), _) => problem.note,
             (None, ServiceCondition::None) => "it runs no service".to_owned(),
+            // A paused service works: it only waits until more of its outputs are in the log.
             (None, ServiceCondition::Running | ServiceCondition::Paused)
                 if counter(status, names::SERVICE_IS_STARTING) == 0 =>
             {
@@ -79,6 +80,7 @@ fn check_save(status: &NodeStatus) -> Option<Finding> {
     check_failed_save(status)
 }
 
+/// A problem that a working service reports is a failed save. `check_work` shows the problem of a service that has stopped or can't begin.
 fn check_failed_save(status: &NodeStatus) -> Option<Finding> {
     let runs = matches!(
         condition_of(status),
@@ -90,6 +92,7 @@ fn check_failed_save(status: &NodeStatus) -> Option<Finding> {
 fn check_space(status: &NodeStatus) -> Option<Finding> {
     let free = counter(status, names::DISK_FREE_BYTES);
     let state = counter(status, names::SERVICE_SAVED_BYTES);
+    // A disk size of zero means that the node has not reported its disk, so the free space is unknown.
     (counter(status, names::DISK_SIZE_BYTES) > 0 && free < state.saturating_mul(FREE_STATES_MIN)).then(|| {
         let note = format!("little space for the service's state of {} MiB: {} MiB left", state >> 20, free >> 20);
         let advice = "The log is trimmed only after the next save. Enlarge the disk, or stop the publishers until the service has saved";
@@ -97,6 +100,7 @@ fn check_space(status: &NodeStatus) -> Option<Finding> {
     })
 }
 
+/// Reports a service that has stopped, can't begin, is behind or is missing on this node, or whose outputs wait too long.
 fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
     let reason = || reason_of(status);
     let in_log = || reason().unwrap_or_else(|| "The log of the node has the reason".to_owned());
@@ -109,6 +113,7 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
         ),
         ServiceCondition::Stopped => ("the service has stopped".to_owned(), in_log()),
         ServiceCondition::Refused => ("the service can't begin".to_owned(), in_log()),
+        // Waiting until the cluster has stored the service's name is normal. It is a problem only if the node gives a reason.
         ServiceCondition::Waiting => ("the service can't begin".to_owned(), reason()?),
         ServiceCondition::Behind if behind == 0 => {
             ("the service is busy".to_owned(), "A query or `save` takes long, or hangs".to_owned())
@@ -121,6 +126,7 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
             "the log lacks the state of the service".to_owned(),
             "It continues when the service of another node has saved the next one".to_owned(),
         ),
+        // The node knows no stored state of a service, so it needs to run none.
         ServiceCondition::None if counter(status, names::SERVICE_SAVED_AT) == 0 => return None,
         ServiceCondition::None if all.iter().any(has_service) => {
             ("it runs no service, but others do".to_owned(), "Run the same program on all nodes".to_owned())
@@ -129,6 +135,7 @@ fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
             "it doesn't run the cluster's service".to_owned(),
             "The log is kept for the service. Run it again, or use `tercet consumer delete`".to_owned(),
         ),
+        // The service works, so `?` returns no finding unless its outputs have waited long.
         ServiceCondition::Loading | ServiceCondition::Running | ServiceCondition::Paused => (
             format!("outputs of the service have waited for {}", long_time(status, names::SERVICE_OUTPUTS_WAITING_MS)?),
             "Only the leader writes them. Check that it can write, and that its service runs the same program".to_owned(),

@@ -13,9 +13,10 @@ use crate::cli::terminal::show;
 use crate::client::{Latency, STAGES, SlowEvent};
 use crate::metrics::{LatencyRecorder, LatencySummary};
 
-/// The CSS classes of the stages, which have the colours.
+/// The CSS class of each stage, in the order of `STAGES`. The classes are colours in `bench/report.css`.
 const CLASSES: [&str; STAGES.len()] = ["third", "fourth", "second", "first", "fifth"];
 
+/// The name that users see for each stage, in the order of `STAGES`.
 const NAMES: [&str; STAGES.len()] = [
     "queue of the leader",
     "batching",
@@ -26,7 +27,9 @@ const NAMES: [&str; STAGES.len()] = [
 
 pub struct Stages {
     stages: [Stage; STAGES.len()],
+    /// The time through all stages. It has its own histogram, because quantiles can't be added.
     total: Stage,
+    /// The slowest events of the measured period, in the order of the leader's answer.
     pub slowest: Vec<SlowEvent>,
 }
 
@@ -97,7 +100,7 @@ impl Stages {
         std::iter::once(head).chain(rows).collect()
     }
 
-    /// A part of the report. `table` formats rows.
+    /// The section about the stages in the `report.html` of `tercet bench`. `table` turns rows into HTML. Empty if no event was measured.
     pub fn to_html(&self, table: impl Fn(&[Vec<String>]) -> String) -> String {
         if self.total.latency.count == 0 {
             return String::new();

@@ -13,18 +13,19 @@ use crate::metrics::names;
 use crate::{NodeRole, NodeStatus, StandbyProgress};
 
 const PAGE: &str = "second-site.md";
+/// A standby node that is further behind is a problem.
 const BEHIND_MAX: Duration = Duration::from_secs(10);
 
 pub fn is_standby(status: &NodeStatus) -> bool {
     counter(status, names::IS_STANDBY) > 0
 }
 
-/// For Raft, a standby node is a learner.
+/// The role that users see. A standby node reports its Raft role, learner, so a counter tells the two apart.
 pub fn role_of(status: &NodeStatus) -> &'static str {
     if is_standby(status) { "standby" } else { status.role.as_str() }
 }
 
-/// The members that this node knows, without standby nodes.
+/// The number of members that this node knows, including itself, but without standby nodes.
 pub fn count_first_site(status: &NodeStatus) -> usize {
     status.peers.len() + usize::from(!is_standby(status)) - status.standbys().count()
 }
@@ -33,13 +34,14 @@ pub fn is_connected(leader: &NodeStatus, standby: u16) -> bool {
     peer_counter(leader, names::PEER_IS_CONNECTED, standby) > 0
 }
 
-/// The leader reports at most one problem for each standby node. `has_silent_row`: a server that does not answer can be that node,
-/// and has a problem of its own.
+/// Finds at most one problem for each standby node in the leader's status. `has_silent_row(id)` is true if a listed server that did not
+/// answer can be this node. That server is reported already, so the missing connection is left out.
 pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -> bool) -> Vec<Finding> {
     let check = |(node, progress): (u16, Option<StandbyProgress>)| match progress {
         _ if !is_connected(leader, node) => {
             let offsets = leader.first_offset.zip(leader.last_offset);
             let kept = offsets.map_or(0, |(first, last)| (last + 1).saturating_sub(first));
+            // If the node lacks more events than the leader's log has, retention has deleted some of them.
             let lacks_deleted_events = progress.is_some_and(|progress| progress.events_behind > kept);
             let advice = format!(
                 "The cluster works without it. Check that it runs, and the line to its site; the log of node {} has the error. If the \
@@ -61,6 +63,7 @@ pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -
                 PAGE,
             ))
         }
+        // The node is healthy, or is connected and has not reported its progress yet.
         _ => None,
     };
     leader.standbys().filter_map(check).collect()
@@ -72,7 +75,7 @@ const PASSED: &str = ". Retention has deleted events that the node lacks, so its
 const UNRESTORABLE: &str =
     "Retention has replaced its log, and it lacks entries or a snapshot. This ends once it has caught up";
 
-/// What a standby node says of itself, for a user who can't ask the leader.
+/// Finds a problem in a standby node's own status, for the case that no leader has answered.
 pub(super) fn check_without_leader(status: &NodeStatus) -> Option<Finding> {
     if counter(status, names::IS_UNRESTORABLE) > 0 {
         return Some(finding("this standby node cannot be restored now", UNRESTORABLE, PAGE));
@@ -83,6 +86,7 @@ pub(super) fn check_without_leader(status: &NodeStatus) -> Option<Finding> {
         .then(|| finding("this standby node has no leader", advice, PAGE))
 }
 
+/// The leader with the highest term, because a replaced leader may not know yet that it is replaced.
 fn find_leader(rows: &[Row]) -> Option<&NodeStatus> {
     let nodes = rows.iter().filter_map(|(_, row)| row.as_ref().ok());
     nodes.filter(|status| status.role == NodeRole::Leader).max_by_key(|status| status.term)

@@ -60,6 +60,7 @@ impl TableList {
         for owner in cluster.list_state_owners("", "")? {
             owners.entry(owner.table).or_default().push(owner.consumer);
         }
+        // Without the status, the list only lacks the total. The newest leader's total is preferred, because only its limit applies.
         let answers = cluster.clone().with_timeout(ANSWER_TIMEOUT).status().unwrap_or_default();
         let nodes = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
         let total = nodes.max_by_key(|node| (node.role == NodeRole::Leader, node.term)).map(size_of);
@@ -116,13 +117,14 @@ pub(super) fn check_tables(
 fn check_limit(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
     let TablesSize { bytes, limit } = size_of(status);
     let is_shared = all.iter().any(|other| other.role == NodeRole::Leader && size_of(other).limit <= limit);
+    // The range begins at 1, because zero means that the node reports no limit.
     (status.role != NodeRole::Leader && (1..=bytes).contains(&limit) && !is_shared).then(|| {
         let note = format!("tables.bytes_max is {} here, but the tables are larger", size_text(limit));
         finding(note, "As the leader, this node would refuse puts. Set the same value on all nodes", PAGE)
     })
 }
 
-/// Only the leader's limit applies.
+/// Warns if the tables are full or almost full. Only the leader is checked, because only its limit applies.
 fn check_size(status: &NodeStatus) -> Option<Finding> {
     let TablesSize { bytes, limit } = size_of(status);
     let percent = bytes.saturating_mul(100).checked_div(limit).filter(|_| status.role == NodeRole::Leader)?;
@@ -143,6 +145,7 @@ fn check_timers(status: &NodeStatus) -> Option<Finding> {
     })
 }
 
+/// Warns if the next snapshots of the tables may not fit on the disk. A node that reports no disk size is not checked.
 fn check_space(status: &NodeStatus) -> Option<Finding> {
     let free = counter(status, names::DISK_FREE_BYTES);
     let bytes = counter(status, names::TABLES_BYTES);
@@ -172,6 +175,7 @@ fn check_work(status: &NodeStatus) -> Option<Finding> {
             "the tables have stopped".to_owned(),
             reason.unwrap_or_else(|| "The log of the node has the reason".to_owned()),
         ),
+        // In the other conditions, `?` returns no finding unless the node reports a problem.
         _ => ("the tables can't be saved".to_owned(), reason?),
     };
     Some(finding(note, advice, PAGE))
@@ -182,6 +186,7 @@ pub fn require_tables(rows: &[Row]) -> Result<(), Failure> {
     let has_begun = |status: &NodeStatus| {
         !matches!(condition_of(status), ServiceCondition::None | ServiceCondition::Waiting)
     };
+    // In a cluster that uses no tables, no node begins to load them. So a node that has not begun fails only if another node has.
     let has_tables = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).any(has_begun);
     let explain = |(server, row): &Row| {
         let Ok(status) = row else { return Some(format!("{server}: no answer")) };

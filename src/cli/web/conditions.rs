@@ -38,7 +38,8 @@ impl Conditions {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
 
-    /// The row's offset if only one offset can pass, so that nobody has to read the row. `Some(None)`: the key must have no row.
+    /// The only version of the row that passes, so that the caller needn't read the row. `Some(None)`: the key must have no row. `None`:
+    /// the caller must read the row and evaluate the conditions.
     pub fn only_passing_version(&self) -> Option<Option<u64>> {
         match (&self.if_match, &self.if_none_match) {
             (Some(Tags::Offsets(offsets)), None) if offsets.len() == 1 => Some(Some(offsets[0])),
@@ -58,7 +59,8 @@ impl Conditions {
 }
 
 impl Tags {
-    /// An empty list is refused: it comes from an empty variable, and must not turn a condition off.
+    /// With `counts_weak`, weak tags can match too. `None`: the header is invalid. An empty list is invalid, because a script's empty
+    /// variable must not turn a condition off.
     fn parse(text: &str, counts_weak: bool) -> Option<Self> {
         const SEPARATORS: [char; 3] = [',', ' ', '\t'];
         if text.trim() == "*" {

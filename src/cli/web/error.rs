@@ -81,7 +81,7 @@ impl WebError {
         self
     }
 
-    /// If the error reports deleted events, replaces its text with that for a client that watches a table.
+    /// If the error reports deleted events, replaces its text with the message for a client that watches a table.
     pub fn for_watcher(mut self) -> Self {
         if let Self::Answer { status: GONE, text, .. } = &mut self {
             *text = Error::ChangesDeleted.to_string();
@@ -109,8 +109,8 @@ impl WebError {
         }
     }
 
-    /// Ends an answer that has begun with an error as its last line. The connection closes, so the client sees that the answer is
-    /// incomplete.
+    /// Writes this error as the last line of a stream. Returns a connection error, which closes the connection, so the client sees that the
+    /// answer is incomplete.
     pub fn end(self, stream: &mut Stream<'_>) -> Self {
         let sent = match self {
             Self::Answer { kind, text, fields, .. } => {
@@ -121,7 +121,7 @@ impl WebError {
         Self::Connection(sent.err().unwrap_or_else(|| io::ErrorKind::ConnectionAborted.into()))
     }
 
-    /// Whether a repetition can succeed.
+    /// Whether the error has the kind `Unavailable`. A stream for an `EventSource` retries after such an error.
     pub fn is_temporary(&self) -> bool {
         matches!(self, Self::Answer { kind, .. } if kind == "Unavailable")
     }

@@ -25,6 +25,7 @@ const REQUEST_HEADERS: &str = "Accept, Authorization, Cache-Control, Content-Enc
 pub struct Guards {
     /// The origins of the pages that may use this port, as browsers write them in the header `Origin`.
     origins: Vec<String>,
+    /// The content of `--token-file`. `None`: requests need no token.
     token: Option<String>,
 }
 
@@ -51,10 +52,12 @@ impl Guards {
                 // A browser sends this CORS preflight request without the token.
                 exchange.add_header("Access-Control-Allow-Methods", "GET, HEAD, POST, PUT, DELETE");
                 exchange.add_header("Access-Control-Allow-Headers", REQUEST_HEADERS);
+                // The browser may reuse this answer for ten minutes.
                 exchange.add_header("Access-Control-Max-Age", "600");
                 return Err(WebError::Preflight);
             }
         } else if !matches!(exchange.request.method.as_str(), "GET" | "HEAD") {
+            // Reads need no such check: without the headers above, the browser hides the answer from a foreign page.
             check_same_origin(&exchange.request, &host, origin.as_deref())?;
         }
 
@@ -69,7 +72,8 @@ impl Guards {
         ))
     }
 
-    /// A foreign page can make its own host name point to this machine. Then the browser treats both as one, but still sends that name.
+    /// Returns the header `Host` if it is allowed. A foreign page can make its own host name point to this machine (DNS rebinding). The
+    /// browser then sees a single origin, but still sends the foreign name in `Host`.
     fn check_host<'a>(&self, request: &'a Request) -> Result<&'a str, WebError> {
         let mut hosts = request.headers("host");
         let host = match (hosts.next(), hosts.next()) {
@@ -104,6 +108,7 @@ impl Guards {
         if scheme.eq_ignore_ascii_case("bearer") {
             return is_equal(value.as_bytes(), token.as_bytes());
         }
+        // `Basic` has `user:password` in Base64. The user is ignored. Invalid Base64 gives no password, so it is refused.
         let decoded = BASE64.decode(value.as_bytes()).unwrap_or_default();
         let password = decoded.iter().position(|byte| *byte == b':').map(|colon| &decoded[colon + 1..]);
         scheme.eq_ignore_ascii_case("basic")
@@ -114,6 +119,7 @@ impl Guards {
 /// Refuses a change that a browser sends for a page of another origin.
 fn check_same_origin(request: &Request, host: &str, origin: Option<&str>) -> Result<(), WebError> {
     let is_same = match (request.header("sec-fetch-site"), origin) {
+        // `none` means that the user has started the request, and not a page.
         (Some(site), _) => matches!(site, "same-origin" | "none"),
         (None, Some(origin)) => host_of(origin).eq_ignore_ascii_case(host),
         // A client without either header is not a browser.

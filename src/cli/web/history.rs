@@ -33,6 +33,7 @@ pub struct Record {
     problem_changes: VecDeque<Item>,
     /// The last state of each server.
     nodes: BTreeMap<String, NodeState>,
+    /// The problems of the last sample. The next sample is compared with them.
     problems: Vec<Problem>,
 }
 
@@ -72,6 +73,7 @@ impl Record {
         let answers =
             |problem: &&Problem| self.nodes.get(&problem.server).is_some_and(|node| node.role.is_some());
         let problems: Vec<Problem> = history.problems.iter().filter(answers).cloned().collect();
+        // The first pass records the new problems. The second pass swaps the lists, and so records the solved problems.
         for (now, before, kind) in
             [(&problems, &self.problems, "problem"), (&self.problems, &problems, "solved")]
         {
@@ -85,6 +87,7 @@ impl Record {
         self.problems = problems;
     }
 
+    /// Records a change if the state of this server differs from the last sample.
     fn compare_node(&mut self, time: u64, (server, answer): &Row) {
         let old = self.nodes.get(server);
         let new = match answer {
@@ -111,7 +114,7 @@ impl Record {
         self.nodes.insert(server.clone(), new);
     }
 
-    /// Everything after this time.
+    /// The samples and changes after `since`, a Unix time in milliseconds.
     pub fn to_json(&self, since: u64) -> Value {
         let after = |list: &VecDeque<Item>| {
             let start = list.partition_point(|item| item.time_unix_ms <= since);

@@ -92,7 +92,8 @@ const LIMITS: Limits = Limits {
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests that are not answered this long after a signal are given up.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
-/// Requests with lines and answers with events end this long after a signal, and can still say how far they are.
+/// Uploads of lines and answers with events are interrupted this long after a signal. Until [`STOP_TIMEOUT`], they can still tell their
+/// clients where to continue.
 const LINES_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 const NO_NAME: &str = "add name, the name of the consumer";
 const JSON: &str = "application/json";
@@ -133,7 +134,7 @@ const PAGE: [PageFile; 3] = [
 struct Web {
     guards: Guards,
     overview: Arc<Overview>,
-    /// Without `--allow-publish`, requests use only the cluster and the memory budget of this part.
+    /// Also has the cluster's client and the memory budget for bodies, which requests need even without `--allow-publish`.
     publishers: Publishers,
     allows_publish: bool,
     consumers: CachedAnswer,
@@ -144,10 +145,12 @@ struct Web {
     tables: Tables,
     topics: Topics,
     queries: Queries,
+    /// Limits the open answers with events or rows, and ends them when the server stops.
     streams: Arc<Streams>,
 }
 
 pub fn run(options: &WebOptions) -> Outcome {
+    // All threads of the process share one heap from here on. A heap for each thread could exceed `ulimit -v`.
     limit_heaps();
     let guards = Guards::new(options)?;
     let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
@@ -201,7 +204,7 @@ impl Web {
         answered.or_else(|error| error.answer(exchange))
     }
 
-    /// Probes have no token, and use any host name. So the answer has no details.
+    /// Answers `/livez` and `/readyz`. Health checks have no token and use any host name, so they skip the guards, and get no details.
     fn answer_probe(&self, exchange: &mut Exchange) -> Result<(), WebError> {
         if !matches!(exchange.request.method.as_str(), "GET" | "HEAD") {
             return Err(WebError::wrong_method(exchange, "GET, HEAD", ""));
@@ -299,6 +302,7 @@ impl Web {
             "/v1/archive" => self.archive.get(&self.publishers.cluster),
             "/v1/standbys" => self.standbys.get(&self.publishers.cluster),
             "/v1/tables" => self.table_list.get(&self.publishers.cluster),
+            // `route` has checked the path, so only `/v1/producers` is left.
             _ => self.producers.get(&self.publishers.cluster),
         }
     }
@@ -314,6 +318,7 @@ impl Web {
         ))
     }
 
+    /// Serves `POST /v1/events` and `POST /v1/consumers/retry`. Both publish events.
     fn change(&self, exchange: &mut Exchange, mut parameters: Parameters) -> Result<Value, WebError> {
         self.check_allows_publish()?;
         if exchange.request.path == "/v1/events" {

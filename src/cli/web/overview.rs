@@ -22,7 +22,7 @@ use crate::{Cluster, Error};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than the nodes have for their first answer.
+/// How long a request waits for the first sample. This is longer than the timeout of the nodes' answers.
 const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pages that ask within this time get the same answer. That is the page's own interval, so many pages cause no more requests than one.
@@ -31,7 +31,9 @@ pub const SHARED_FOR: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct Overview {
     state: Mutex<Samples>,
+    /// Wakes the requests that wait for the first sample.
     has_sample: Condvar,
+    /// Whether a leader answered in the thread's last round. `/readyz` reports this.
     reaches_leader: AtomicBool,
 }
 
@@ -51,6 +53,7 @@ struct TimedAnswer {
 /// The last answer to a question that many pages ask.
 pub struct CachedAnswer {
     ask: fn(&Cluster) -> Result<Value, Error>,
+    /// An error is cached too, so that waiting requests don't each wait for their own timeout.
     last: Mutex<Option<TimedAnswer>>,
 }
 
@@ -84,6 +87,7 @@ pub fn ask_standbys(cluster: &Cluster) -> Result<Value, Error> {
         let status = Cluster::new(&address).and_then(|found| {
             let mut standby = cluster.clone().with_timeout(STANDBY_TIMEOUT);
             standby.servers = found.servers;
+            // The client has only this node's address, so there is only one answer.
             let (_, answer) = standby.status_by_name()?.remove(0);
             let status = answer?;
             if status.node_id != node_id {
@@ -106,6 +110,7 @@ pub fn ask_standbys(cluster: &Cluster) -> Result<Value, Error> {
 }
 
 impl Overview {
+    /// Starts the thread that takes the samples. The thread runs until the process ends.
     pub fn start(cluster: Cluster) -> Arc<Self> {
         let overview = Arc::new(Self::default());
         let own = Arc::clone(&overview);
@@ -121,6 +126,7 @@ impl Overview {
                     Ok(sample) => own.add(sample),
                     Err(error) => tracing::warn!("cannot ask the nodes: {error}"),
                 }
+                // The leader can be missing from `--servers`. A request for the last offset then shows whether it is reachable.
                 let reaches_leader = is_leader_listed || leader.last_offset().is_ok();
                 own.reaches_leader.store(reaches_leader, Ordering::Relaxed);
                 std::thread::sleep(INTERVAL);

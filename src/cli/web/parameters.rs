@@ -49,7 +49,7 @@ impl Parameters {
         }
     }
 
-    /// Refuses what is left, because it is misspelt, or given twice.
+    /// Fails if a parameter is left. Such a parameter is misspelt, or given twice.
     pub fn finish(self) -> Result<(), WebError> {
         match self.unread.first() {
             None => Ok(()),

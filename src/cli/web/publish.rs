@@ -35,13 +35,19 @@ const FIELD_BYTES_MAX: usize = 255;
 struct Options {
     /// Empty: each line has its own topic.
     topic: String,
+    /// The producer and its first sequence. `None`: an anonymous producer publishes the events.
     source: Option<Source>,
+    /// Each line of the body is an event. Otherwise the whole body is one event.
     has_lines: bool,
-    /// For lines, these are the names of fields.
+    /// The key of a single event. For lines, the name of the JSON field that has the key.
     key: Option<String>,
+    /// The name of the JSON field that has the id of each line.
     id: Option<String>,
+    /// A line whose id belongs to a different event is only counted, and doesn't fail the request.
     keeps_first: bool,
+    /// Each line puts a row into the table `topic`.
     are_rows: bool,
+    /// A line without a valid key is only counted.
     skips_bad_keys: bool,
     /// When each row expires, or when each other event is due.
     due: Option<Due>,
@@ -54,6 +60,7 @@ impl Options {
         let has_lines = parameters.take_flag("lines")? || topic.is_empty();
         let key = parameters.take("key");
         let id = parameters.take("id");
+        // For a single event, `keep_first` stays unread, so `finish` refuses it.
         let keeps_first = has_lines && parameters.take_flag("keep_first")?;
         let are_rows = parameters.take_flag("rows")?;
         let skips_bad_keys = parameters.take_flag("skip_bad_keys")?;
@@ -117,13 +124,14 @@ pub fn publish(
             ));
         }
         (true, None) => {
-            // Without a length, a program can publish its lines whenever it has some.
+            // A body without a length can be a stream with long pauses between its lines, so it gets no timeout.
             if exchange.request.header("content-length").is_none() {
                 exchange.body().set_timeout(None)?;
             }
             publish_lines(exchange.body(), &options, publishers)?
         }
         (false, id) => {
+            // `_share` reserves the body's memory in the budget until the cluster has answered.
             let (body, _share) = read_body(exchange, &publishers.budget, "event", EVENT_BODY_BYTES_MAX)?;
             publish_one(&body, id.as_deref(), &options, publishers)?
         }
@@ -160,7 +168,9 @@ fn publish_one(
         None => Published { ack: publishers.publish(event, timing)?, warning: None },
     };
     tally.warning = match (&options.source, ack.offset) {
+        // Only a duplicate with an id needs another comparison. `publish_named` has compared a duplicate by sequence.
         _ if !ack.is_duplicate || id.is_none() => warning,
+        // The sequence is used, but its event can't be found. Nothing shows that this event is stored, so the request fails.
         (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
         _ => compare_by_id(&event, timing, &ack, publishers)?.or(warning),
     };
@@ -199,6 +209,7 @@ fn compare_by_id(
     let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", ack.sequence, 1);
     duplicates.record_sent(ack.sequence, event, timing);
     duplicates.record_ack(ack);
+    // With `true`, no event is left for a later comparison.
     duplicates.compare(true).map_err(|difference| explain_known_key(&difference))
 }
 
@@ -210,6 +221,7 @@ fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Resu
         publisher.end_thread();
         // A new producer's first sequence is 1.
         let outcome = run_engine(body, options, 1, &mut publisher, publishers);
+        // This closes the publisher without waiting. After an error, `outcome` already says how many lines are acknowledged.
         publisher.abandon();
         return outcome;
     };
@@ -226,15 +238,17 @@ fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Resu
         return Err(error);
     }
     let outcome = run_engine(body, options, named.next, &mut named.publisher, publishers);
+    // A repeated request can end before the producer's last sequence, and must not lower `next`.
     named.next = named.next.max(named.publisher.next_sequence());
     match &outcome {
         Ok(_) => *slot = Some(named),
+        // Events may still be in flight, so `next` is uncertain. The next request opens the producer again.
         Err(_) => named.abandon(),
     }
     outcome
 }
 
-/// `next` is the first sequence that the cluster lacks.
+/// Publishes the lines of the body, and waits for their acknowledgements. `next` is the first sequence that the cluster lacks.
 fn run_engine(
     body: Body,
     options: &Options,
@@ -264,6 +278,7 @@ fn run_engine(
     let rules = Rules { is_json, needs_objects: is_json || fields.are_used(), ..Rules::default() };
     let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
     let input = Input::spawn_for(lines, rules, publisher);
+    // The path `-` means that the input has no file name.
     let mut duplicates = Duplicates::new(cluster.clone(), topic, name, first_sequence, next)
         .with_input(Path::new("-"), is_json);
     duplicates.fields = fields.into();
@@ -271,6 +286,7 @@ fn run_engine(
 
     let job = Job { topic, producer, first_sequence, pace: None, interrupt: &publishers.interrupt };
     let engine = Engine::new(publisher, input, duplicates, job);
+    // The number of lines that are acknowledged or skipped. Their memory returns to the budget while the upload continues.
     let mut stored = 0;
     let (mut tally, outcome) = engine.run_for_program(&mut |done| {
         stored = done;
@@ -280,12 +296,13 @@ fn run_engine(
 
     let Err(stop) = outcome else { return Ok(tally) };
     if let Stop::Different(difference) = &stop {
-        // The lines from there on were taken for duplicates, but the log has other events.
+        // The cluster has acknowledged this line as a duplicate, but has stored a different event. Only the lines before it count.
         stored = difference.line - 1;
     }
     Err(explain(stop, &tally, options, next).with_field("acknowledged", stored))
 }
 
+/// Turns the reason for an early end into an answer. `unconfirmed` tells the client that sent events may be stored or not.
 fn explain(stop: Stop, tally: &Tally, options: &Options, next: u64) -> WebError {
     match (stop, &options.source) {
         (Stop::Different(difference), _) if difference.has_other_role => explain_other_role(&difference),

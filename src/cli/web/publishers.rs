@@ -65,6 +65,7 @@ pub struct Publishers {
     pub cluster: Cluster,
     /// Set when the server stops. It ends the requests that publish lines.
     pub interrupt: Interrupt,
+    /// Limits the memory for the bodies of all requests.
     pub budget: Arc<Budgets>,
     /// The publisher of each named producer.
     named: Pool<String, NamedPublisher>,
@@ -107,7 +108,8 @@ impl Publishers {
         }
     }
 
-    /// Two publishers of one producer would end each other, so one request at a time has it.
+    /// Reserves a producer for this request, because two publishers of one producer would end each other. The lease has the publisher that
+    /// an earlier request has left in it, if any.
     pub fn lease(&self, name: &str) -> Result<Lease<'_, String, NamedPublisher>, WebError> {
         self.named.lease(name.to_owned(), BUSY_TIMEOUT).ok_or_else(|| {
             let text = format!("another request of producer '{}' is not finished", name.escape_debug());
@@ -124,13 +126,14 @@ impl Publishers {
     ) -> Result<Published, WebError> {
         let mut lease = self.lease(&source.name)?;
         let slot = &mut lease.client;
+        // A publisher from an earlier request can be outdated. Then the loop runs a second time, with a new publisher.
         loop {
             let is_new = slot.is_none();
             let mut named = match slot.take() {
                 Some(named) => named,
                 None => NamedPublisher::open(&self.cluster, &source.name)?,
             };
-            // Another program may have used the name since it was opened.
+            // The request seems to skip sequences. Only a new publisher proves that: another program may have used them meanwhile.
             if source.sequence > named.next {
                 if is_new {
                     let error = source.explain_gap(named.next);
@@ -143,6 +146,7 @@ impl Publishers {
 
             named.publisher.set_next_sequence(source.sequence);
             let published = named.publisher.publish_timed(event, timing);
+            // The publisher stays in the pool, where it should not keep the buffers of a large event.
             named.publisher.free_memory();
             match published {
                 Ok(ack) => {
@@ -157,6 +161,7 @@ impl Publishers {
                     *slot = Some(named);
                     return Err(error.into());
                 }
+                // A retry is safe, because the cluster stores each sequence only once.
                 Err(error) if !is_new && has_ended(&error) => named.abandon(),
                 Err(error) => {
                     let error = explain(&named.publisher, error);
@@ -170,6 +175,7 @@ impl Publishers {
     /// Publishes one event without a producer. Parallel requests share packets.
     pub fn publish(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, WebError> {
         let shared = if matches!(timing, Timing::Now) { &self.shared } else { &self.shared_delayed };
+        // Only a client with a certificate has limited permissions.
         let may_be_refused = self.cluster.certificate_name.is_some() || has_id(&event);
         if may_be_refused && !self.accepted.lock().contains(&kind_of(&event)) {
             return self.publish_first(event, timing);
@@ -190,7 +196,8 @@ impl Publishers {
                 }
             }
 
-            // The cluster forgets a producer only after a pause. If the call was shorter, the event isn't stored.
+            // The cluster deletes an anonymous producer only after it was idle for `ABANDONED_AFTER_NS`. Storing this event would have
+            // restarted that time. So after a shorter call the event isn't stored, and a new publisher can safely send it again.
             let is_short = started.elapsed() < Duration::from_nanos(ABANDONED_AFTER_NS / 2);
             let can_retry = is_short && matches!(reason(&error), Error::IdentityExpired { .. });
             if !can_retry {
@@ -200,7 +207,7 @@ impl Publishers {
     }
 
     fn open_shared(&self, shared: &Mutex<SharedSlot>) -> Result<SharedHandle, WebError> {
-        // Without a leader, each request would wait for the attempts of all earlier ones.
+        // The lock is held while the publisher opens. Without a leader and this timeout, each request would wait for all earlier attempts.
         let mut shared = shared
             .try_lock_for(BUSY_TIMEOUT)
             .ok_or_else(|| WebError::unavailable("no leader has answered in time; check the cluster"))?;
@@ -240,6 +247,7 @@ fn is_refused_here(error: &Error) -> bool {
     matches!(error, Error::EventTooLarge { .. } | Error::BadName(_))
 }
 
+/// The cause of a missing acknowledgement, or else the error itself.
 fn reason(error: &Error) -> &Error {
     if let Error::NotAcknowledged { reason, .. } = error { reason } else { error }
 }
@@ -253,6 +261,7 @@ fn has_ended(error: &Error) -> bool {
     reason(error).kind() == ErrorKind::PublisherEnded
 }
 
+/// If a node has refused the publisher before it wrote anything, the event is certainly not stored. The client then gets only the refusal.
 fn explain(publisher: &Publisher, error: Error) -> WebError {
     match error {
         Error::NotAcknowledged { reason, .. } if publisher.has_written_nothing() => (*reason).into(),
@@ -268,7 +277,7 @@ fn to_web_error(error: Error) -> WebError {
     }
 }
 
-/// Compares a single event with the event that is stored under its sequence. Can return a warning.
+/// Fails if the event differs from the event that is stored under its sequence. Returns a warning if the stored event can't be read.
 pub fn compare(
     named: &NamedPublisher,
     source: &Source,

@@ -1,4 +1,4 @@
-//! `POST /v1/services/NAME/query`: the body is the request, and that of the answer is what the service returns.
+//! `POST /v1/services/NAME/query`: sends the body to the service as a query, and answers with the service's reply.
 //!
 //! A query publishes nothing, so it needs no `--allow-publish`. Of [`Publishers`], it uses only the cluster and the memory budget for
 //! bodies.
@@ -46,9 +46,11 @@ impl Queries {
         parameters.finish()?;
         let (request, share) = read_body(exchange, &publishers.budget, "request", QUERY_BYTES_MAX)?;
 
+        // Only the most recently used client is considered. A client whose query fails is dropped, and doesn't return to the list.
         let idle = self.idle.lock().pop_if(|idle| idle.name == name);
         let mut service = idle.map_or_else(|| publishers.cluster.service(&name), |idle| Ok(idle.service))?;
         let answer = service.query(request, offset)?;
+        // The request's memory returns to the budget before the answer is sent, which a slow client can delay.
         drop(share);
         exchange.add_header("Tercet-Offset", &service.last_offset().to_string());
 

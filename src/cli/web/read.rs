@@ -44,32 +44,38 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT: Duration = Duration::from_millis(500);
 /// The longest poll if the answer ends with the log: the position can reach the end without another event.
 const END_WAIT: Duration = Duration::from_millis(20);
-/// After this many events, those that match are sent, even if others arrive all the time.
+/// The stream is flushed after reading this many events. Otherwise a rare match would stay buffered while other events keep arriving.
 const BURST: usize = 1024;
 /// A client without events gets something this often, because proxies close silent connections.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// An `EventSource` gets its first answer after this time, whether a node can be reached or not.
 pub const EVENT_SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that can't reach the leader may never get to the end.
+/// An answer with a known end fails after this time without progress: a node that can't reach the leader may never get the last events.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 pub const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 
 /// The open answers with events.
 #[derive(Default)]
 pub struct Streams {
+    /// [`READERS_MAX`], or less if the limit of open files is low.
     readers_max: usize,
+    /// Counts the answers that follow the log. They count in `reading` too.
     following: Semaphore,
+    /// Counts all answers with events or rows, except searches.
     reading: Semaphore,
     searching: Semaphore,
+    /// Set at the first signal. It ends the answers that follow the log.
     are_stopping: AtomicBool,
-    /// Also ends the answers that don't follow the log.
+    /// Set a few seconds after the signal. It also ends the answers that don't follow the log.
     interrupt: Interrupt,
 }
 
 /// Limits how many requests of one kind are open.
 #[derive(Default)]
 pub struct Semaphore {
+    /// The number of permits in use.
     open: Mutex<usize>,
+    /// Wakes a waiting request when a permit is dropped.
     has_fallen: Condvar,
 }
 
@@ -116,6 +122,7 @@ impl Streams {
 }
 
 impl Semaphore {
+    /// Waits up to `timeout` for one of `limit` permits. `what` names the kind of request in the error.
     pub fn open(&self, limit: usize, what: &str, timeout: Duration) -> Result<Permit<'_>, WebError> {
         let mut open = self.open.lock();
         self.has_fallen.wait_while_for(&mut open, |open| *open >= limit, timeout);
@@ -139,19 +146,22 @@ impl Drop for Permit<'_> {
 pub struct Range {
     from: ReadFrom,
     until: Until,
+    /// The maximum number of events to send.
     count: Option<u64>,
+    /// At the end of the log, the answer waits for new events.
     follows: bool,
+    /// An idle answer with lines gets a space after each [`KEEP_ALIVE_INTERVAL`].
     keeps_alive: bool,
 }
 
 impl Range {
-    /// A reading without an end, for a subscriber that is open already.
+    /// A range without an end, for a subscriber that is open already. Its `from` is only a placeholder.
     pub fn endless(keeps_alive: bool) -> Self {
         let from = ReadFrom::At(StartAt::Latest);
         Self { from, until: Until::default(), count: None, follows: true, keeps_alive }
     }
 
-    /// The time until the start of this range, if the answer must wait here. The cluster itself waits only for a moment.
+    /// How long to wait for a start time in the future. `None`: the read can open now, because opening itself waits for a very near start.
     fn until_start(&self, cluster: &Cluster) -> Result<Option<Duration>, WebError> {
         let ReadFrom::Time(time) = self.from else { return Ok(None) };
         if !self.follows {
@@ -159,7 +169,7 @@ impl Range {
         }
         let wait = match time.duration_since(SystemTime::now()) {
             Ok(wait) if wait > WAIT => wait,
-            // The leader's clock can be behind this one.
+            // The start seems near or past, but the leader's clock can be behind this machine's clock. So the leader decides.
             _ => match cluster.window_end(time)? {
                 WindowEnd::At(_) => return Ok(None),
                 WindowEnd::In(wait) => wait,
@@ -190,6 +200,7 @@ pub fn read(
         return search(exchange, cluster, &selection, last, from, before);
     }
 
+    // `accepted` means that the client is an `EventSource`. When it reconnects, the id of its last event replaces `from`.
     let accepted = exchange.request.accepts("text/event-stream");
     let last_id = exchange.request.header("last-event-id").filter(|id| accepted && !id.is_empty());
     let last_id = last_id.map(|id| ReadFrom::parse("Last-Event-ID", id)).transpose()?;
@@ -200,7 +211,7 @@ pub fn read(
     let time = until.transpose()?;
     let offset = parameters.take_number("until_offset")?;
     let follows = parameters.take_flag("follow")? || accepted;
-    // At the end of an answer, spaces would be a line without JSON.
+    // By default, an answer with an end time or offset gets no spaces: after its last event, they would form a line without JSON.
     let keeps_alive = parameters.take_flag_or("keep_alive", follows && time.is_none() && offset.is_none())?;
     let from = last_id.or(from).unwrap_or(ReadFrom::At(StartAt::Earliest));
     let until = Until { offset, time, log_end: if follows { LogEnd::Follow } else { LogEnd::OfAnyNode } };
@@ -241,7 +252,8 @@ struct FutureTimes {
 }
 
 impl FutureTimes {
-    /// Leaves out the times that have a warning already. A reading that `is_open` has added those headers itself.
+    /// Chooses the times to check later. A time with a known clock step needs no later check, because a header warns of the step. This adds
+    /// that header, unless the read `is_open`: then the caller has added the read's own warnings.
     fn select(exchange: &mut Exchange, cluster: &Cluster, range: &Range, is_open: bool) -> Self {
         let mut needs_check = |time: &SystemTime| {
             if !range.follows || (is_open && *time <= SystemTime::now()) {
@@ -279,6 +291,7 @@ fn open_unless_early(
     range: &Range,
 ) -> Result<Option<Reading>, WebError> {
     match range.until_start(cluster)? {
+        // This subscriber is dropped at once. It only reveals a bad or forbidden topic while the HTTP status can still report that.
         Some(_) => selection.open(cluster, ReadFrom::At(StartAt::Latest), Until::default()).map(|_| None),
         None => selection.open(cluster, range.from, range.until).map(Some),
     }
@@ -296,6 +309,7 @@ fn serve_event_source(
     let cluster = &cluster.clone().with_timeout(EVENT_SOURCE_TIMEOUT);
     let mut reading = match open_unless_early(cluster, selection, range) {
         Err(error) if !error.is_temporary() => return Err(error),
+        // After a temporary error, or before the start time, the loop below opens the read.
         opened => opened.ok().flatten(),
     };
     reading.iter().for_each(|reading| add_warnings(exchange, reading));
@@ -327,21 +341,25 @@ fn serve_event_source(
             Err(error) if error.is_temporary() && !output.must_stop() => {
                 output.send_comment("waiting for a node")?
             }
-            // The client connects again, and gets this error then.
+            // The status is sent already. The client connects again, and gets the error as the status of that request.
             Err(_) => return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into()),
         }
     }
 }
 
+/// Writes the events of a subscriber into an answer whose status and headers are fixed already.
 pub struct Output<'a> {
     pub stream: Stream<'a>,
     selection: &'a Selection,
     range: &'a Range,
     streams: &'a Streams,
+    /// The format is server-sent events instead of JSON lines.
     pub is_event_source: bool,
-    /// Events still to send.
+    /// The number of events still to send. `None`: the request has no `count`.
     remaining: Option<u64>,
+    /// Events were written to the stream's buffer since the last flush.
     has_unsent: bool,
+    /// The time of the last flush, from which the keep-alive interval counts. `None` before the first flush.
     last_sent: Option<Instant>,
 }
 
@@ -359,7 +377,8 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Waits for a start in the future. Until then the client gets no position, because it would get earlier events from there.
+    /// Waits for the start time, and opens the read. Until then an `EventSource` gets no id: reconnecting with that id would return events
+    /// from before the start.
     fn open_at_start(&mut self, cluster: &Cluster) -> Result<Reading, WebError> {
         while let Some(wait) = self.range.until_start(cluster)? {
             if self.must_stop() {
@@ -381,12 +400,13 @@ impl<'a> Output<'a> {
         self.selection.open(cluster, self.range.from, self.range.until)
     }
 
-    /// Sends events until the count or the end is reached. While the client takes nothing, this takes nothing from the node.
+    /// Sends events until the count or the end is reached. Writes block while the client doesn't read, so the subscriber waits too.
     pub fn run(&mut self, cluster: &Cluster, subscriber: &mut Subscriber) -> Result<(), WebError> {
         let mut progress_offset = subscriber.position().offset;
         let mut progress_at = Instant::now();
         let mut taken = 0;
         loop {
+            // Once `until_time` has come, this asks the leader for the offset of that time, and makes it the subscriber's end.
             subscriber.end_mut().ask_leader(cluster)?;
             if self.remaining == Some(0) || subscriber.has_ended() {
                 return Ok(());
@@ -394,6 +414,7 @@ impl<'a> Output<'a> {
             let position = subscriber.position();
             let bookmark = Bookmark { position, passing: subscriber.passing() };
             if self.must_stop() {
+                // If the read may skip missing events, the next request needs the whole bookmark to skip them too.
                 let from = if bookmark.passing.is_none() {
                     position.offset.to_string()
                 } else {
@@ -403,8 +424,10 @@ impl<'a> Output<'a> {
             }
             self.keep_alive(bookmark)?;
 
+            // With a committed end, all remaining events exist already, so a long wait means that the node is stuck.
             let has_committed_end = subscriber.end_mut().committed_last().is_some();
             let wait = if has_committed_end { END_WAIT } else { WAIT };
+            // Buffered events must not wait for later events, so they are flushed as soon as a poll finds nothing.
             let wait = if self.has_unsent { Duration::ZERO } else { wait };
             // After each burst, one turn takes no event, so that the buffered events are flushed.
             taken = (taken + 1) % BURST;
@@ -430,7 +453,8 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// A clock that is ahead ends an answer early, and can be corrected until the true end. So this waits for the true end.
+    /// Fails if a clock step may have cut events off the answer. A node whose clock is ahead ends the read early, and can still correct its
+    /// clock. So the check first waits until this machine's clock reaches `end`.
     fn check_end(
         &mut self,
         cluster: &Cluster,
@@ -439,6 +463,7 @@ impl<'a> Output<'a> {
     ) -> Result<(), WebError> {
         let is_at_offset =
             self.range.until.offset.is_some_and(|offset| subscriber.position().offset >= offset);
+        // Clocks don't matter if the count or the offset has ended the answer.
         let Some(end) = end.filter(|_| self.remaining != Some(0) && !is_at_offset) else { return Ok(()) };
         self.flush()?;
         while let Ok(wait) = end.duration_since(SystemTime::now()) {
@@ -450,7 +475,7 @@ impl<'a> Output<'a> {
         check_clocks(cluster, end)
     }
 
-    /// False: the count is reached. `id` is the place after the event.
+    /// Buffers the event if it matches. `id` is the position after the event. Returns false when the count is reached.
     fn send(&mut self, event: &StoredEvent<'_>, id: Bookmark) -> io::Result<bool> {
         if !self.selection.matches(event) {
             return Ok(true);
@@ -476,8 +501,8 @@ impl<'a> Output<'a> {
             return Ok(());
         }
         if self.is_event_source {
-            // The client continues there after a lost connection. Some ignore an id without data. The name keeps this from
-            // `onmessage`, and the missing colon from programs that only look for `data:`.
+            // The client continues at this id after a lost connection. Some clients ignore an id without data, so `data` is sent too. The
+            // name `position` hides the message from `onmessage`, and the missing colon hides it from programs that look for `data:`.
             write!(self.stream, "event: position\nid: {position}\ndata\n\n")?;
         } else if self.range.keeps_alive && self.last_sent.is_some() {
             // JSON allows spaces before the next line.
@@ -491,7 +516,7 @@ impl<'a> Output<'a> {
         self.stream.flush()
     }
 
-    /// Fails if the client has gone. An empty line after it could make the client forget its id.
+    /// Sends a comment line to an `EventSource`. No empty line follows, because that could make the client forget its last id.
     pub fn send_comment(&mut self, text: &str) -> io::Result<()> {
         writeln!(self.stream, ": {text}")?;
         self.stream.flush()

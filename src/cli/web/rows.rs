@@ -25,7 +25,9 @@ const NO_POSITION: &str = "0";
 
 /// The rows that a request wants.
 struct Wanted<'a> {
+    /// The name of the table.
     name: &'a str,
+    /// The request wants only the keys that begin with these bytes.
     prefix: Vec<u8>,
     tables: &'a Tables,
     streams: &'a Streams,
@@ -35,12 +37,13 @@ struct Wanted<'a> {
 struct Snapshot<'a> {
     rows: Vec<Row>,
     offset: u64,
+    /// Held while the rows are in memory, if they are more than one page.
     _large: Option<Permit<'a>>,
 }
 
 /// The beginning of a stream.
 struct Start<'a> {
-    /// `None` if the client continues an earlier stream, or the rows are sent.
+    /// `None` if the client continues an earlier stream, or after `send_changes` has taken the rows.
     snapshot: Option<Snapshot<'a>>,
     subscriber: Subscriber,
 }
@@ -83,6 +86,7 @@ pub fn read(exchange: &mut Exchange, name: &str, tables: &Tables, streams: &Stre
     if exchange.request.method == "HEAD" {
         return Ok(exchange.start_stream(if is_event_source { EVENT_STREAM } else { LINES })?.finish()?);
     }
+    // `true`: this answer follows the log. It counts against the limit of streams until the function returns.
     let _opened = streams.open(true)?;
     if is_event_source {
         wanted.serve_event_source(exchange, from, &range)
@@ -114,6 +118,7 @@ impl<'a> Wanted<'a> {
         }
         let after = after.unwrap_or_default();
         let count = count.unwrap_or(usize::MAX);
+        // The two `false` mean that the answer doesn't follow the log, and that the request is no put. Each has its own limit.
         let _opened = self.streams.open(false)?;
         let RowPage { mut rows, offset, has_more } =
             self.tables.lend(self.name, false, |table| table.read_page(&self.prefix, &after))?;
@@ -148,13 +153,15 @@ impl<'a> Wanted<'a> {
         if let RowPage { rows, offset, has_more: false } = first_page {
             return Ok(Snapshot { rows, offset, _large: None });
         }
+        // The page must not use memory during the wait for the permit.
         drop(first_page);
         let large = self.tables.open_large()?;
         let (rows, offset) = cluster.table(self.name)?.list_with_offset(&self.prefix)?;
         Ok(Snapshot { rows, offset, _large: Some(large) })
     }
 
-    /// Unlike a `Watcher`, a subscriber can begin where an earlier connection has ended.
+    /// Subscribes at `from`, or else reads all rows and subscribes after them. The library's `Watcher` isn't used, because it can't
+    /// continue where an earlier connection has ended.
     fn start(
         &self,
         cluster: &Cluster,
@@ -196,6 +203,7 @@ impl<'a> Wanted<'a> {
         };
         let mut start = match open() {
             Err(error) if !error.is_temporary() => return Err(error),
+            // After a temporary error, the loop below retries.
             start => start.ok(),
         };
         let mut output = Output::new(exchange.start_stream(EVENT_STREAM)?, &selection, range, self.streams);
@@ -223,7 +231,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Sends the rows and `caught_up`, unless that is done, and then each change until an error.
+/// Sends the snapshot, if `start` still has it, followed by `caught_up`. Then sends each change until an error occurs.
 fn send_changes(output: &mut Output<'_>, cluster: &Cluster, start: &mut Start<'_>) -> Result<(), WebError> {
     if let Some(Snapshot { rows, offset, _large }) = start.snapshot.take() {
         let before = if output.is_event_source { "data: " } else { "" };
@@ -239,6 +247,7 @@ fn send_changes(output: &mut Output<'_>, cluster: &Cluster, start: &mut Start<'_
             }
             line.clear();
             line.extend(before.as_bytes());
+            // `false`: this change is no expiry, because a snapshot has no deletes.
             write_change(&mut line, &change, false);
             line.extend(after.as_bytes());
             output.stream.write_all(&line)?;

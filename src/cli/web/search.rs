@@ -20,9 +20,11 @@ const COUNT_MAX: usize = 1_000;
 const BYTES_MAX: usize = 8 << 20;
 /// How many events the first step searches.
 const FIRST_STEP: u64 = 256;
+/// The steps after the first must end within this time from the start of the search.
 const SEARCH_TIME: Duration = Duration::from_secs(1);
 /// The first step gets more time than the others, so that a repeated request makes progress.
 const FIRST_STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest poll: the subscriber can reach the end of its range without another event.
 const WAIT: Duration = Duration::from_millis(20);
 
 /// A matching event, as a line of the answer.
@@ -48,6 +50,7 @@ struct Searched {
 #[derive(Default)]
 struct Found {
     lines: VecDeque<Line>,
+    /// The total length of `lines`.
     bytes: usize,
 }
 
@@ -55,7 +58,7 @@ struct Found {
 struct Oldest {
     offset: u64,
     passing: Passing,
-    /// The search knows where the stored events begin.
+    /// False until [`Oldest::find`] has asked the cluster. Until then, the event at `offset` may be deleted.
     is_known: bool,
     /// Events that the request wants may be deleted before this offset.
     deleted_before: Option<u64>,
@@ -71,7 +74,7 @@ impl Oldest {
     ) -> Result<Self, WebError> {
         let mut reading = selection.open(cluster, from, Until::default())?;
         let passing = reading.subscriber.passing();
-        // The search can find further deletions, so it adds this header at its end.
+        // `take` keeps `add_warnings` from adding `Tercet-Deleted-Before`. The search can find more deletions, and adds that header last.
         let deleted_before =
             reading.deleted_before.take().or((!passing.is_none()).then_some(passing.before.0));
         let last_loss = reading.subscriber.stored().and_then(|stored| stored.lost.last());
@@ -81,6 +84,7 @@ impl Oldest {
     }
 }
 
+/// Turns a place into an offset from 1 to `log_end`, the offset after the last event.
 fn resolve_offset(
     cluster: &Cluster,
     selection: &Selection,
@@ -132,6 +136,7 @@ pub fn search(
     };
     let end = before.map_or(Ok(log_end), |before| resolve_offset(cluster, selection, before, log_end))?;
 
+    // `found` has all matches from this offset up to `end`.
     let mut searched_from = end;
     let mut step = FIRST_STEP;
     let mut found = Found::default();
@@ -142,7 +147,7 @@ pub fn search(
         let space = Space { lines: count - found.lines.len(), bytes: BYTES_MAX - found.bytes };
         let Searched { found: older, from } =
             match search_step(cluster, selection, oldest.passing, start..searched_from, space, deadline) {
-                // Most searches end within the log, and needn't read the oldest events.
+                // The step has reached deleted events. The oldest stored event is looked up only now, because most searches end sooner.
                 Err(Error::Trimmed { first_offset, .. }) if !oldest.is_known => {
                     let stored = Oldest::find(exchange, cluster, selection, earliest)?;
                     let deleted_before = stored.deleted_before.max(Some(first_offset));
@@ -156,6 +161,7 @@ pub fn search(
                     continue;
                 }
                 Ok(Some(searched)) => searched,
+                // The time is over. The matches of the unfinished step are dropped, because newer matches of its range may be missing.
                 Ok(None) => break,
                 Err(error) => return Err(error.into()),
             };
@@ -164,7 +170,7 @@ pub fn search(
         searched_from = from;
         step *= 2;
         deadline = started + SEARCH_TIME;
-        // The answer is full.
+        // The step has dropped its oldest matches, so the answer is full.
         if from > start {
             break;
         }

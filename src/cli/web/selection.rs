@@ -15,6 +15,7 @@ use crate::cli::events::rows::write_change;
 use crate::http::Exchange;
 use crate::{Change, Cluster, Error, Read, ReadFrom, Reading, StartAt, StoredEvent, Subscriber, Until};
 
+/// Adds a header `Tercet-Warning`. Characters other than printable ASCII become `?`, so that the text can't break the header.
 pub fn add_warning(exchange: &mut Exchange, warning: &str) {
     exchange.add_header("Tercet-Warning", &warning.replace(|it: char| !matches!(it, ' '..='~'), "?"));
 }
@@ -34,13 +35,14 @@ pub fn add_warnings(exchange: &mut Exchange, reading: &Reading) {
 
 /// Which events, and how they are printed.
 pub struct Selection {
-    /// Empty: all.
+    /// The topic filters. An empty list selects all topics.
     pub topics: Vec<String>,
-    /// A time whose events are deleted is an error.
+    /// The read fails, instead of warning, if events from its start time on are deleted.
     is_strict: bool,
+    /// The parameter `contains`: a text that the body must contain.
     text: Option<String>,
     printer: Printer,
-    /// Only the changes of rows whose keys begin with this.
+    /// Set only for the changes of a table: the prefix of the wanted keys. `topics` then has only that table.
     prefix: Option<Vec<u8>>,
 }
 
@@ -84,12 +86,12 @@ impl Selection {
         Ok(Reading::new(subscriber, warnings))
     }
 
-    /// Like [`open`](Self::open), for a part of a read whose warnings are known.
+    /// Opens a subscriber for one step of a search. Its warnings are dropped, because the search reports deleted events itself.
     pub fn subscribe(&self, cluster: &Cluster, from: ReadFrom) -> Result<Subscriber, Error> {
         Ok(cluster.open_read(&Read::new(&self.list_filters(), from))?.subscriber)
     }
 
-    /// The first stored event of this selection from a time on.
+    /// The offset at which a read of this selection from `time` would start.
     pub fn find_time(&self, cluster: &Cluster, time: SystemTime) -> Result<u64, WebError> {
         let reading = cluster.open_read(&Read::new(&self.list_filters(), ReadFrom::Time(time)))?;
         Ok(reading.subscriber.position().offset)

@@ -7,6 +7,7 @@ use super::error::WebError;
 use super::parameters::Parameters;
 use crate::cli::events::duplicates::Difference;
 
+/// The status for an id that belongs to a different stored event.
 pub const OTHER_EVENT: &str = "422 Unprocessable Content";
 
 /// The producer of a request, and the sequence of its first event.
@@ -57,6 +58,7 @@ impl Source {
         let Difference { sequence, offset, .. } = difference;
         let name = self.name.escape_debug();
         let conflict = match offset {
+            // The offset 0 means that no event is stored under the sequence.
             0 => format!("has used sequence {sequence}, for example for an event with a known id"),
             _ => format!("has another event with sequence {sequence}, at offset {offset}"),
         };

@@ -24,9 +24,9 @@ use crate::entry::check_key;
 use crate::http::{Exchange, Request, decode_path, decode_path_bytes};
 use crate::{Cluster, DueTime, Error, Table};
 
-/// The maximum number of puts that wait for the cluster, and that of other requests. Each needs its own connections.
+/// The maximum number of puts that wait for the cluster. Other requests have a separate limit of this size. Each needs its own connections.
 const REQUESTS_MAX: usize = 16;
-/// Answers with more than one page of rows. Each keeps all its rows in memory.
+/// The maximum number of open answers with more than one page of rows. Each keeps all its rows in memory.
 const LARGE_MAX: usize = 4;
 
 /// The table of a request, and its key.
@@ -36,7 +36,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Both can also be parameters, because most clients remove `.` and `..` from a path, even if they are encoded.
+    /// Reads the table and the key from the path, or removes them from the parameters. `None`: the request names no table. Parameters are
+    /// allowed because most clients remove `.` and `..` from a path, even if they are encoded.
     pub fn take(request: &mut Request) -> Result<Option<Self>, WebError> {
         let (table, mut key) = if let Some(path) = request.path.strip_prefix("/v1/tables/") {
             let (table, key) = path.split_once('/').map_or((path, None), |(table, key)| (table, Some(key)));
@@ -62,9 +63,11 @@ pub struct Tables {
     pub cluster: Cluster,
     /// While one table is open, all tables keep their connections between requests.
     _open: Table,
-    /// Puts wait while the tables are full, and must not delay reads and deletes then.
+    /// Counts the running puts. They have their own limit, because they wait while the tables are full, and must not block deletes then.
     puts: Semaphore,
+    /// Counts the running reads and deletes, and the requests for timers.
     others: Semaphore,
+    /// Counts the answers that [`LARGE_MAX`] limits.
     large: Semaphore,
 }
 
@@ -77,9 +80,9 @@ struct Value<'a> {
 
 /// What a write has done.
 struct Written {
-    /// `None`: there was nothing to delete.
+    /// The offset of the put or the delete. `None`: there was nothing to delete.
     offset: Option<u64>,
-    /// It is known that the key had no row.
+    /// The write's condition proves that the key had no row. Without a condition, this is always false.
     is_new: bool,
 }
 
@@ -103,7 +106,7 @@ impl Tables {
         })
     }
 
-    /// Lends a client of this table to `call`.
+    /// Runs `call` with a client of this table, within the limit of [`Self::take_turn`].
     pub fn lend<T>(
         &self,
         name: &str,
@@ -169,9 +172,11 @@ impl Tables {
         let value = body.as_ref().map(|(bytes, _share)| Value { bytes: bytes.as_slice(), expiry });
         let (Written { offset, is_new }, warning) = self.lend(name, is_put, |table| {
             let written = write(table, key, value, &conditions)?;
+            // The write has left this warning if the table is the state of a consumer.
             let warning = table.owner_warning.take();
             Ok((written, warning))
         })?;
+        // The value's memory returns to the budget before the answer is sent, which a slow client can delay.
         drop(body);
 
         if let Some(offset) = offset.filter(|_| is_put) {
@@ -186,7 +191,8 @@ impl Tables {
     }
 }
 
-/// The cluster knows only conditions with one version. For others, this reads the row, and writes if it is still the same.
+/// Puts `value`, or deletes the row if `value` is `None`. The cluster checks only conditions with one version. For other conditions, this
+/// reads the row, and writes if the row is still the same.
 fn write(
     table: &mut Table,
     key: &[u8],
@@ -216,6 +222,7 @@ fn write(
             return Err(Error::Conflict { text: describe(table.name(), key, version) });
         }
         match write_if(table, key, value, version) {
+            // Another client has changed the row since the read. The new version may pass too, so the loop retries.
             Err(Error::Conflict { .. }) => {}
             written => return written,
         }
@@ -225,6 +232,7 @@ fn write(
     })
 }
 
+/// Writes only if the row has the offset `version`, or for `None` if the key has no row. A delete with `None` sends nothing.
 fn write_if(
     table: &mut Table,
     key: &[u8],

@@ -20,7 +20,7 @@ struct Answer {
     topics: Result<Vec<TopicStatus>, Error>,
 }
 
-/// The latest answer. Requests take turns, because a million topics need much memory.
+/// Caches the latest answer. The lock is held during the whole request, so that only one list of perhaps a million topics is in memory.
 #[derive(Default)]
 pub struct Topics {
     last: Mutex<Option<Answer>>,
@@ -38,6 +38,7 @@ impl Topics {
         }
 
         let mut last = self.last.lock();
+        // An outdated answer is dropped before the new answer is fetched.
         last.take_if(|last| last.filter != filter || last.at.elapsed() >= SHARED_FOR);
         let answer = last.get_or_insert_with(|| Answer {
             topics: cluster.topics(&filter),

@@ -28,7 +28,9 @@ const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The memory of all uploads.
 pub struct Budgets {
+    /// For bytes that wait for the rest of their line or body.
     incomplete: Budget,
+    /// For complete lines and bodies that wait for the cluster.
     complete: Budget,
 }
 
@@ -41,18 +43,22 @@ impl Default for Budgets {
 /// Collects a line or a body.
 struct Part {
     bytes: SpooledTempFile,
+    /// The number of collected bytes. [`Lines`] lowers it as they are read.
     len: usize,
+    /// The share of the budget `incomplete`. It is empty while the part is small, or in a file.
     share: Share,
 }
 
 impl Part {
     fn new(budget: &Budgets) -> Self {
         let share = budget.incomplete.empty_share();
+        // With `usize::MAX`, the bytes never move to a file by themselves. `push` decides that.
         Self { bytes: SpooledTempFile::new(usize::MAX), len: 0, share }
     }
 
     fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.len += bytes.len();
+        // `resize` enlarges the share without waiting, and returns false if the budget is used up.
         let fits = self.len <= FREE_BYTES || self.bytes.is_rolled() || self.share.resize(self.len);
         // `roll` moves the bytes to a temporary file, where they need no share.
         let moved = if fits { Ok(()) } else { self.bytes.roll() };
@@ -67,7 +73,7 @@ impl Part {
         })
     }
 
-    /// Waits for a share. Then the bytes can be read.
+    /// Rewinds the bytes for reading, and waits for a share of the budget `complete` for them and their `lines`.
     fn finish(&mut self, budget: &Budgets, lines: usize) -> io::Result<Share> {
         self.bytes.rewind()?;
         budget.complete.wait_for(self.len + lines * LINE_BYTES, SHARE_TIMEOUT).ok_or_else(|| {
@@ -107,6 +113,7 @@ pub fn read_body(
     let mut buffer = [0; FREE_BYTES];
     loop {
         let count = body.read(&mut buffer).map_err(|error| match error.kind() {
+            // A malformed or late body still gets an answer. Other errors mean that the connection has failed.
             io::ErrorKind::InvalidData | io::ErrorKind::TimedOut => WebError::bad_input(error),
             _ => error.into(),
         })?;
@@ -125,15 +132,19 @@ pub fn read_body(
     Ok((bytes, share))
 }
 
-/// A body whose lines can be read when they are complete, and have their share.
+/// A reader of a body that returns lines only when they are complete and have a share of the budget.
 pub struct Lines {
     body: Body,
     budget: Arc<Budgets>,
-    /// A longer line is passed on without its end, because the reader refuses it anyway.
+    /// A longer line is returned before its end has arrived, because `events/input.rs` refuses it anyway.
     line_bytes_max: usize,
+    /// The lines that `read` is returning.
     complete: Part,
+    /// The bytes after the last newline.
     incomplete: Part,
+    /// The number of newlines received so far.
     newlines: u64,
+    /// Passes each share from the input thread to [`Shares`] on the request's thread, which gets the acknowledgements.
     shares: Sender<LinesShare>,
 }
 
@@ -146,7 +157,9 @@ struct LinesShare {
 
 /// The shares of the lines that were read, in their order.
 pub struct Shares {
+    /// The shares after `first`. They stay reserved while they are in the channel.
     later: Receiver<LinesShare>,
+    /// The oldest share that is not released. It is kept here because a channel can't be peeked.
     first: Option<LinesShare>,
 }
 
@@ -163,7 +176,7 @@ impl Lines {
         )
     }
 
-    /// Receives until a line or the body is complete.
+    /// Receives until a line or the body is complete, and refills `self.complete`. `buffer` is only scratch space.
     fn receive(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         loop {
             let count = self.body.read(buffer)?;
@@ -180,6 +193,7 @@ impl Lines {
             self.newlines += newlines as u64;
             self.complete = std::mem::replace(&mut self.incomplete, Part::new(&self.budget));
             if self.complete.len > 0 {
+                // The last line of the body, or a line that is too long, counts although it has no newline.
                 let last_line = self.newlines + u64::from(end.is_none());
                 let share = self.complete.finish(&self.budget, newlines)?;
                 let held = LinesShare { last_line, _share: share };
@@ -198,6 +212,7 @@ impl Read for Lines {
         let count = self.complete.bytes.read(into)?;
         self.complete.len -= count;
         if self.complete.len == 0 {
+            // This frees the memory or the file of the lines that were read.
             self.complete = Part::new(&self.budget);
         }
         Ok(count)
@@ -208,6 +223,7 @@ impl Shares {
     /// Releases the shares of the first `done` lines.
     pub fn release(&mut self, done: u64) {
         while self.first.as_ref().is_none_or(|first| first.last_line <= done) {
+            // Overwriting `first` drops its share, which returns the memory to the budget.
             self.first = self.later.try_recv().ok();
             if self.first.is_none() {
                 return;

@@ -15,7 +15,7 @@ use crate::cli::terminal::exit::Failure;
 use crate::entry::{ArchiveRules, DEAD_LETTER_ATTRIBUTE};
 use crate::{Cluster, StartAt};
 
-/// An event of the producer.
+/// An event that the producer `NAME/retry` has published from a dead letter.
 #[derive(Clone, Copy)]
 pub(super) struct FoundCopy {
     pub offset: u64,
@@ -25,8 +25,9 @@ pub(super) struct FoundCopy {
 
 #[derive(Default)]
 pub(super) struct Copies {
-    /// The letters of all copies, also from before the producer was deleted.
+    /// The offsets of the letters of all found copies, including copies from before the producer was deleted.
     pub letters: Vec<u64>,
+    /// The copies since the producer's sequences last restarted.
     pub by_sequence: BTreeMap<u64, FoundCopy>,
     /// The sequence that the producer continues with.
     pub next_sequence: u64,
@@ -57,6 +58,7 @@ pub(super) fn search(
     let first_letter = letters.all().next().expect("there is a letter to publish").offset;
     // The archive can keep letters longer than the log keeps their topics.
     let first_kept = cluster.subscribe_after_gaps(filter)?.position().offset;
+    // A copy always follows its letter, so no wanted copy precedes the first letter.
     let subscriber = cluster.subscribe(StartAt::Offset(first_kept.max(first_letter)), filter)?;
     read(subscriber, letters.offsets.end - 1, |event| {
         let letter = attribute(&event, DEAD_LETTER_ATTRIBUTE).and_then(|offset| offset.parse().ok());

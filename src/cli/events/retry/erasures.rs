@@ -38,7 +38,7 @@ impl ErasureCheck {
         })
     }
 
-    /// `None`: the cluster doesn't tell this client.
+    /// Whether an erasure covers this event. `None`: the cluster doesn't tell this client.
     pub(super) fn is_erased(
         &mut self,
         topic: &str,

@@ -30,15 +30,15 @@ pub(super) struct Letter {
     pub offset: u64,
     /// The index of its entry.
     pub index: u64,
-    /// The offset of its event. One event has several letters if a consumer was reset, or a service was added again.
+    /// The offset of the original event. One event has several letters if a consumer was reset, or a service was added again.
     pub event: u64,
     /// The topic of its event.
     pub topic: String,
-    /// This command has put the letter back into its topic, after a consumer of the letters had given it up.
+    /// The letter is itself the result of a retry: a consumer of the dead letters gave it up, and a retry published it again.
     pub is_copy: bool,
     /// The letter is erased, but stays in the log until the log is trimmed.
     pub is_erased: bool,
-    /// Its event is erased from the topic where it was.
+    /// The original event is erased. A retry still publishes the letter, but warns.
     pub is_event_erased: bool,
     /// The cluster doesn't tell this client whether the letter or its event is erased.
     pub may_be_erased: bool,
@@ -60,7 +60,7 @@ pub(super) struct Letters {
 }
 
 impl Letters {
-    /// Reads all letters. Even a single one needs the others, because another letter of its event may have been published.
+    /// Reads all letters, even if the user wants only the letter at `single`: another letter of its event may have been published.
     pub(super) fn read_all(cluster: &Cluster, name: &str, single: Option<u64>) -> Result<Self, Failure> {
         let mut letters = Self { topic: format!("{name}.dead-letter"), single, ..Self::default() };
         let last = cluster.last_offset()?.unwrap_or(0);
@@ -91,6 +91,7 @@ impl Letters {
         Ok(())
     }
 
+    /// Adds a letter to `by_offset`, or its offset to `invalid`. An invalid letter is an error only if the user has named it.
     fn add(&mut self, letter: &StoredEvent<'_>, erasures: &mut ErasureCheck) -> Result<(), Failure> {
         let offset = letter.offset;
         let Some(topic) = original_topic(letter) else {
@@ -105,10 +106,12 @@ impl Letters {
         };
         // A letter without the offset of its event gets a unique placeholder, far above all real offsets.
         let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
+        // `send` puts this attribute first. A consumer's own letter begins with other attributes.
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
 
         let key = letter.attributes.get(KEY_ATTRIBUTE);
         let is_erased = erasures.is_erased(&self.topic, Offset(offset), key)?;
+        // An event precedes its letter, so the letter's offset replaces the placeholder in the check for erasures.
         let event_offset = Offset(event.min(offset));
         let mut is_event_erased = erasures.is_erased(topic, event_offset, key)?;
         // The row of a timer is erased with its delayed event.
@@ -153,10 +156,11 @@ impl Letters {
     }
 
     pub(super) fn within(&self, offsets: Range<u64>) -> impl Iterator<Item = &Letter> {
+        // `range` would panic if the end preceded the start.
         self.by_offset.range(offsets.start..offsets.end.max(offsets.start)).map(|(_, letter)| letter)
     }
 
-    /// The events of the letters at these offsets.
+    /// The offsets of the original events of the letters within `offsets`.
     pub(super) fn events_within(&self, offsets: Range<u64>) -> BTreeSet<u64> {
         self.within(offsets).map(|letter| letter.event).collect()
     }
@@ -165,7 +169,8 @@ impl Letters {
         self.within(one.offset + 1..next.offset).next().is_none()
     }
 
-    /// One letter for each event that the user wants, in order. The newest one counts, because retention deletes it last.
+    /// One letter for each event that the user wants, in order. The newest letter counts, because retention deletes it last. But a copy
+    /// never replaces an earlier letter, and erased letters are left out.
     pub(super) fn choose(&self) -> Vec<&Letter> {
         let wanted = self.single.map(|offset| self.events_within(offset..offset.saturating_add(1)));
         let mut by_event = BTreeMap::new();
@@ -201,7 +206,7 @@ impl Letters {
     }
 }
 
-/// Publishes the event of a letter.
+/// Sends the event of a letter to its original topic, with the letter's offset as an attribute. The caller must flush the publisher.
 pub(super) fn send(publisher: &mut Publisher, letter: &StoredEvent<'_>) -> Result<(), Failure> {
     let topic = original_topic(letter).expect("only valid letters are chosen");
     let offset = letter.offset.to_string();
@@ -236,8 +241,8 @@ pub(super) fn cover_topics<'a>(letters: impl IntoIterator<Item = &'a Letter>) ->
     topics.fold(first.to_owned(), |filter, topic| widen(&filter, topic))
 }
 
-/// A filter for the topics of `filter`, and for `topic`. It is never wider than one that the consumer has used for all of them, so
-/// a client with limited permissions may use it.
+/// The narrowest filter that covers `filter` and `topic`: their common prefix, followed by `*`. A filter that the consumer has used for all
+/// these topics is at least as wide. So a client with that consumer's permissions may use the result.
 fn widen(filter: &str, topic: &str) -> String {
     if filter == topic {
         return topic.to_owned();

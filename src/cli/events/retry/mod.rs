@@ -37,6 +37,7 @@ const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub struct Retried {
     pub published: usize,
+    /// The number of events that were left out because an earlier retry has published them.
     pub published_before: usize,
     /// Lines for the user.
     pub warnings: Vec<String>,
@@ -55,9 +56,9 @@ impl Retried {
 
 /// Publishes all dead letters of a consumer again, or the one at `offset`.
 pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retried, Failure> {
-    // All partitions have one topic for their dead letters.
+    // The name of a partition becomes the name of its consumer, because all partitions share one topic for their dead letters.
     let name = consumer_of(name);
-    // The letters of a deleted consumer are still there.
+    // A deleted consumer leaves its letters behind. So an unknown name is an error only if it has no letters.
     let unknown = match cluster.consumer_status(name) {
         Err(error @ Error::UnknownConsumer { .. }) => Some(error),
         known => known.map(|_| None)?,
@@ -83,9 +84,10 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
 fn publish(cluster: &Cluster, name: &str, letters: &mut Letters) -> Result<Retried, Failure> {
     let producer = format!("{name}{RETRY_SUFFIX}");
     let mut publisher = cluster.publisher(&producer)?;
-    // An earlier command may have published newer letters until now.
+    // Opening the producer has ended any earlier retry. That retry may have published letters that are newer than the first read.
     letters.read_newer(cluster)?;
     let result = publish_missing(cluster, &producer, &mut publisher, letters);
+    // This closes the publisher without waiting. A success has flushed all events, and after a failure the next retry finds what is left.
     publisher.abandon();
     result.map_err(|failure| {
         let advice = "repeat the command: it publishes only the dead letters that are left";
@@ -120,6 +122,7 @@ fn publish_missing(
         send_all(cluster, publisher, letters, neighbours)?;
         progress.published.extend(neighbours.iter().map(|letter| letter.event));
     }
+    // The empty batch records that this retry has finished, so the next retry needs no search for copies.
     record.save(letters, &progress, publisher.next_sequence(), Batch::default())?;
 
     let mut warnings = Vec::from_iter(describe_doubt(&doubtful, letters.is_single()));
@@ -135,7 +138,8 @@ fn publish_missing(
     Ok(Retried { published: missing.len(), published_before: before.len(), warnings })
 }
 
-/// What the producer has published before `next_sequence`.
+/// Finds out which events the producer has published before `next_sequence`. If this client may not search all topics, this also turns off
+/// the saving of `record`.
 fn compute_progress(
     cluster: &Cluster,
     record: &mut Record<'_>,
@@ -147,7 +151,7 @@ fn compute_progress(
     }
     let search = |topics: &str| copies::search(cluster, record.producer(), next_sequence, letters, topics);
     let copies = match search(&letters::cover_topics(letters.all())) {
-        // The client may read only the topic of its letter. Then it learns too little of the others to record anything.
+        // The client may still be allowed to read the topic of its single letter. That search misses other copies, so nothing is recorded.
         Err(failure) if failure.kind == Some(ErrorKind::Refused) && letters.is_single() => {
             let copies = search(&letters::cover_topics(letters.choose()))?;
             record.refuse(failure.line);

@@ -24,14 +24,15 @@ use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::client::PositionStore;
 use crate::{Cluster, Error, ErrorKind, Publisher};
 
-/// What is known of earlier commands.
+/// The result of all earlier retries.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Progress {
     /// The events that were published again, by their original offsets.
     pub published: BTreeSet<u64>,
-    /// Other letters before this offset may have been published too.
+    /// A letter before this offset is doubtful, unless its event is in `published`.
     pub doubt_before: u64,
-    /// Some of these events were published from letters that are deleted. After a reset, such an event can get another letter.
+    /// A range that covers the events that were published from letters that are deleted now. After a reset of the consumer, such an event
+    /// can get a new letter, which is doubtful.
     pub forgotten: Events,
 }
 
@@ -61,6 +62,7 @@ impl Events {
 
     fn join(self, other: Self) -> Self {
         if self.is_empty() || other.is_empty() {
+            // The empty range sorts first, so `max` returns the other range.
             return self.max(other);
         }
         Self { lowest: self.lowest.min(other.lowest), highest: self.highest.max(other.highest) }
@@ -72,7 +74,9 @@ impl Events {
 pub(super) struct Batch {
     pub first: u64,
     pub last: u64,
+    /// The number of letters when the batch was made. If fewer are stored later, some were deleted.
     pub count: u64,
+    /// The range of the letters' original events, which stays known when the letters are deleted.
     events: Events,
 }
 
@@ -95,17 +99,19 @@ impl Batch {
     }
 }
 
-/// How far a command has got. The last state in the sort order is valid. A command that another one has replaced can still add a state, but
-/// with a lower epoch.
+/// How far a retry has got. Of several states, the greatest counts, so the order of the fields matters. A retry that a newer retry has
+/// ended can still add a state, but its lower epoch sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 struct State {
-    /// The id changes if the producer is deleted.
+    /// The id of the producer `NAME/retry`. It changes if the producer is deleted and opened again.
     producer_id: u64,
+    /// Each retry opens the producer, and so gets a higher epoch.
     epoch: u64,
     /// Each earlier sequence was for a letter that is done, or that precedes `doubt_before`.
     sequence: u64,
+    /// See [`Progress::doubt_before`].
     doubt_before: u64,
-    /// As in [`Progress`].
+    /// See [`Progress::forgotten`].
     forgotten: Events,
     /// The letters that get the sequences from `sequence` on.
     batch: Batch,
@@ -116,6 +122,7 @@ struct State {
 /// No fact has this checksum.
 const CHAIN_END: u64 = 0;
 
+/// The contents of one producer name of the record. `State` must be the last variant, because facts are stored in their sort order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Fact {
     /// The event of each of these letters was published. `link` is the checksum of the next such fact.
@@ -147,6 +154,7 @@ impl Fact {
 
     fn parse(text: &str) -> Option<Self> {
         let (kind, numbers) = text.split_once('-')?;
+        // `u64::MAX` is refused, because adding 1 to such an offset would overflow.
         let parse_number = |number: &str| number.parse().ok().filter(|number| *number < u64::MAX);
         let numbers = numbers.split('-').map(parse_number).collect::<Option<Vec<u64>>>()?;
         match (kind, &numbers[..]) {
@@ -174,12 +182,14 @@ impl Fact {
 
 pub(super) struct Record<'a> {
     cluster: &'a Cluster,
+    /// The name `NAME/retry` of the producer that publishes the copies. The names of all facts begin with it.
     producer: &'a str,
     /// The id and the epoch with which this command has opened the producer.
     producer_id: u64,
     epoch: u64,
+    /// The facts in the cluster, as this retry has last read or saved them.
     facts: BTreeSet<Fact>,
-    /// Why this command adds nothing to the record. The next one then searches for its copies.
+    /// Why this retry adds nothing to the record. The next retry then searches the log for the copies.
     refusal: Option<String>,
 }
 
@@ -192,7 +202,7 @@ impl<'a> Record<'a> {
         let (producer_id, epoch) = publisher.identity()?.expect("the producer was just opened");
         let mut store = PositionStore::new(cluster)?;
         let mut facts = list_facts(&mut store, producer)?;
-        // A list has several pages, and a replaced command may still exchange names between them.
+        // An ended retry may still add and delete names between two pages of the list. So the list is read until two results are equal.
         loop {
             let again = list_facts(&mut store, producer)?;
             if again == facts {
@@ -269,9 +279,11 @@ impl<'a> Record<'a> {
             progress.add_doubt(copies.complete_from.min(state.batch.last + 1));
             progress.add_deleted_letters(state.batch, letters);
         }
+        // A `Done` fact was deleted, so only the copies show which letters had the earlier sequences.
         if let Some(state) = self.latest_state().filter(|state| !self.has_all_facts(*state)) {
             progress.add_doubt(copies.doubt_before_for(1..state.sequence));
         }
+        // `add_batch` adds the sent part of the last batch to `progress`. Without a state, all sequences from 1 are unexplained.
         let first_unexplained =
             self.latest_state().map_or(1, |state| progress.add_batch(state, letters, copies));
         progress.add_doubt(copies.doubt_before_for(first_unexplained..copies.next_sequence));
@@ -289,11 +301,11 @@ impl<'a> Record<'a> {
         if self.refusal.is_some() {
             return Ok(());
         }
-        // The record forgets the letters that are deleted. If a node still has one, it is doubtful.
+        // The new facts omit the letters before the start of the read. A node may still have such a letter, so it becomes doubtful.
         let doubt_before = progress.doubt_before.max(letters.offsets.start);
         let mut facts = BTreeSet::new();
         let mut link = CHAIN_END;
-        // A command changes the first series most often, and no other fact links to that one.
+        // The chain is built from its end. The first batch changes most often, and then no other `Done` fact needs a new link.
         for letters in list_done_batches(letters, progress).into_iter().rev() {
             let done = Fact::Done { letters, link };
             link = done.checksum();
@@ -314,7 +326,7 @@ impl<'a> Record<'a> {
 
         match self.replace(&facts) {
             Ok(()) => self.facts = facts,
-            // The leader has an older release and this client has few permissions, or there is no space for the name.
+            // The retry continues without a record. An older leader refuses a client with few permissions, or the name doesn't fit.
             Err(error @ (Error::Refused { .. } | Error::BadName(_) | Error::TooManyProducers { .. })) => {
                 self.refuse(error.to_string());
             }
@@ -323,6 +335,7 @@ impl<'a> Record<'a> {
         Ok(())
     }
 
+    /// Makes `facts` the record in the cluster: creates a producer for each new fact, and then deletes the producers of outdated facts.
     fn replace(&self, facts: &BTreeSet<Fact>) -> Result<(), Error> {
         assert!(
             matches!(facts.last(), Some(Fact::State(_))),
@@ -336,7 +349,7 @@ impl<'a> Record<'a> {
         }
         for fact in self.facts.difference(facts) {
             match self.cluster.delete_producer(&to_name(fact)) {
-                // Another command was faster.
+                // Another retry has deleted the name already.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 deleted => drop(deleted?),
             }
@@ -344,6 +357,7 @@ impl<'a> Record<'a> {
         Ok(())
     }
 
+    /// Turns off [`Self::save`] for the rest of this retry. The user gets `reason` in a warning.
     pub(super) fn refuse(&mut self, reason: String) {
         self.refusal = Some(reason);
     }
@@ -361,7 +375,7 @@ impl Progress {
         self.doubt_before = self.doubt_before.max(before);
     }
 
-    /// If a letter of the batch is deleted, nothing shows any more which event it had.
+    /// If a letter of the batch is deleted, its event is unknown. So this adds the batch's whole range of events to `forgotten`.
     fn add_deleted_letters(&mut self, batch: Batch, letters: &Letters) {
         let stored = letters.within(batch.first..batch.last + 1).count() as u64;
         if stored < batch.count {
@@ -393,6 +407,7 @@ impl Progress {
         if sent > 0 {
             self.add_deleted_letters(batch, letters);
         }
+        // Even if all deleted letters came first, this many stored letters were sent. Further letters, up to `sent`, may have been sent.
         let certain = sent.saturating_sub(gone);
         self.published.extend(stored.iter().take(certain).map(|letter| letter.event));
         if let Some(last_possible) = stored.iter().take(sent).skip(certain).next_back() {
@@ -402,7 +417,7 @@ impl Progress {
     }
 }
 
-/// Each series of letters whose events are published.
+/// A batch for each series of consecutive letters whose events are published.
 fn list_done_batches(letters: &Letters, progress: &Progress) -> Vec<Batch> {
     let is_done = |letter: &Letter| progress.published.contains(&letter.event);
     let all: Vec<_> = letters.within(letters.offsets.clone()).collect();
@@ -414,6 +429,7 @@ fn list_facts(store: &mut PositionStore, producer: &str) -> Result<BTreeSet<Fact
     let prefix = format!("{producer}/");
     let mut facts = BTreeSet::new();
     let mut after = prefix.clone();
+    // The list is sorted by name, so the facts end at the first name without the prefix, or at an empty page.
     while after.starts_with(&prefix) {
         // With `true`, the list includes each producer that was opened before this call.
         let page = store.list_producers(&after, true)?;

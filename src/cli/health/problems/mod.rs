@@ -24,12 +24,13 @@ use crate::metrics::names;
 use crate::{Error, NodeRole, NodeStatus};
 
 const HANGING_DISK: &str = "the disk finishes no writes";
-/// A flush that takes longer on average means that the disk is slow. So does half an election timeout.
+/// A disk is slow if its average flush takes this long, or half an election timeout if that is shorter.
 const FLUSH_US_MAX: u64 = 50_000;
-/// With less free space than this and a tenth of its size, a disk counts as almost full.
+/// A disk is almost full if its free space is below both this size and a tenth of the disk.
 const FREE_BYTES_MIN: u64 = 10 << 30;
 /// A follower that lacks more entries is behind. Under load, a few hundred are always on their way.
 const LAG_ENTRIES_MAX: u64 = 1_000;
+/// A clock that differs from the median clock by this much is a problem.
 const CLOCK_OFFSET_US_MAX: i64 = 500_000;
 /// From this part of a limit on, in percent, there is a warning.
 const LIMIT_PERCENT: u64 = 80;
@@ -132,14 +133,16 @@ struct ClockOffset {
     offset_us: i64,
 }
 
-/// The nodes that answered.
+/// The answers of the nodes, and the facts about the whole cluster that the checks of each node share.
 struct ClusterView<'a> {
     answers: Vec<&'a NodeStatus>,
+    /// Of several leaders, this is the leader with the most peers. So a node that leads a second cluster alone is not the reference.
     leader: Option<&'a NodeStatus>,
     /// Most members are refused, and there is no leader. So `tercet member replace` can't help.
     is_quorum_lost: bool,
     /// All nodes answered.
     is_complete: bool,
+    /// As measured by the leader, or without a leader by the first node that answered.
     clock_offsets: Vec<ClockOffset>,
 }
 
@@ -148,6 +151,7 @@ impl<'a> ClusterView<'a> {
         let answers: Vec<&NodeStatus> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
         let leaders = answers.iter().copied().filter(|status| status.role == NodeRole::Leader);
         let leader = leaders.max_by_key(|status| status.peers.len());
+        // Only members count against the quorum. Nodes that the others don't know, and standby nodes, are left out.
         let refused = answers.iter().filter(|status| is_refused(status) && !is_unknown(status)).count();
         let members = answers.iter().map(|status| count_first_site(status)).max().unwrap_or(0);
         Self {
@@ -221,7 +225,7 @@ impl<'a> ClusterView<'a> {
         }
 
         if is_refused(status) {
-            // The log of a node that waits to be added is empty.
+            // The leader knows the members. Without a leader, an empty log shows a node that still waits to be added.
             let is_member = self.leader.map_or(status.last_index > 0 && !is_unknown(status), |leader| {
                 leader.peers.iter().any(|peer| peer.node_id == id)
             });
@@ -233,6 +237,7 @@ impl<'a> ClusterView<'a> {
                 let advice = "If it was removed, stop it. Otherwise add it with `tercet member add`";
                 finding("no member of the cluster", advice, "add-and-remove-nodes.md")
             } else if count_first_site(status) < 3 && !self.is_standby(id) {
+                // Replacing a voter needs a majority without it, which one of two voters is not.
                 let advice = "Put its old data directory back: a cluster of two nodes cannot replace it";
                 finding("excluded: another data directory than before", advice, lost_disk)
             } else {
@@ -245,6 +250,7 @@ impl<'a> ClusterView<'a> {
         }
 
         let leads_alone = status.role == NodeRole::Leader && status.peers.is_empty();
+        // A second process with a member's id is left to `check_duplicate_process`, which has other advice.
         if leads_alone && self.leader != Some(status) && self.check_duplicate_process(status).is_none() {
             let advice = format!(
                 "If it belongs to the cluster of the others, stop it, and keep its data directory. Format another one with `tercet \
@@ -269,6 +275,7 @@ impl<'a> ClusterView<'a> {
         })
     }
 
+    /// Finds two processes with the same node id. Each process has its own nonce, so a node that is listed twice is no problem.
     fn check_duplicate_process(&self, status: &NodeStatus) -> Option<Finding> {
         let process = |node: &NodeStatus| counter(node, names::PROCESS_NONCE);
         self.answers
@@ -283,6 +290,7 @@ impl<'a> ClusterView<'a> {
     }
 
     fn check_lag(&self, status: &NodeStatus) -> Option<Finding> {
+        // Standby nodes are judged by their lag in time, in `standbys.rs`.
         let leader = self.leader.filter(|leader| leader.node_id != status.node_id && !is_standby(status))?;
         let lag = peer_counter(leader, names::PEER_LAG_ENTRIES, status.node_id);
         let lag = lag.max(counter(status, names::MISSING_ENTRIES));
@@ -292,6 +300,7 @@ impl<'a> ClusterView<'a> {
         })
     }
 
+    /// Whether any answer says that this node is a standby node. The node itself need not have answered.
     fn is_standby(&self, id: u16) -> bool {
         let knows_it = |other: &&NodeStatus| {
             if other.node_id == id { is_standby(other) } else { other.standbys().any(|(node, _)| node == id) }
@@ -299,7 +308,8 @@ impl<'a> ClusterView<'a> {
         self.answers.iter().any(knows_it)
     }
 
-    /// Whether the node is a standby node whose WAN link can be broken. That is one problem, and not one for each pair of nodes.
+    /// Whether this is a standby node without a known connection to the leader. A broken WAN link is reported once, by `check_standbys`,
+    /// and not for each pair of nodes.
     fn is_cut_off_standby(&self, id: u16) -> bool {
         self.is_standby(id) && !self.leader.is_some_and(|leader| standbys::is_connected(leader, id))
     }
@@ -309,6 +319,7 @@ impl<'a> ClusterView<'a> {
         let answers = |id| self.answers.iter().any(|other| other.node_id == id);
         let do_others_answer =
             leader.peers.iter().all(|peer| answers(peer.node_id) || self.is_standby(peer.node_id));
+        // A server without an answer has no known id. If all other members have answered, it is taken for the missing standby node.
         let has_silent_row = |id| !self.is_complete && do_others_answer && !answers(id);
         if leader.node_id == status.node_id { check_standbys(leader, has_silent_row) } else { Vec::new() }
     }
@@ -330,12 +341,12 @@ impl<'a> ClusterView<'a> {
         Some(finding(note, advice, "wrong-clock.md"))
     }
 
-    /// Other nodes that this one can't connect to although they run.
+    /// Reports each member to which this node has no connection, unless another problem explains that.
     fn check_connections(&self, status: &NodeStatus) -> Vec<Finding> {
         let cut = peer_counters(status, names::PEER_IS_MEMBER).filter_map(|(peer, is_member)| {
             let of_peer = |name| peer_counter(status, name, peer);
             let answer = self.answers.iter().find(|other| other.node_id == peer);
-            // If a node does not answer, its own row says why.
+            // An excluded or silent peer has its own problem. If all listed servers answered, a peer without an answer is just not listed.
             let may_run = answer.map_or(self.is_complete, |other| self.explain_exclusion(other).is_none());
             let is_reported = self.is_cut_off_standby(peer) || self.is_cut_off_standby(status.node_id);
             (is_member > 0 && of_peer(names::PEER_IS_CONNECTED) == 0 && may_run && !is_reported).then(|| {
@@ -369,6 +380,7 @@ impl<'a> ClusterView<'a> {
         let own = counter(status, counter_name);
         let largest = counter(other, counter_name);
         (0 < own && own < largest).then(|| {
+            // A node without this limit reports `u64::MAX`.
             let largest = if largest == u64::MAX { "not set".to_owned() } else { show(largest) };
             let note = format!("{setting} is {} here, but {largest} on node {}", show(own), other.node_id);
             let advice = "The log keeps what the larger value says, until that node is down for 30 s. Use the same settings on all nodes";
@@ -376,7 +388,8 @@ impl<'a> ClusterView<'a> {
         })
     }
 
-    /// A node before release 0.5 uses its retention age as the slack, whatever its peers have.
+    /// Compares `log.retention_slack_age`. A node before release 0.5 doesn't report the setting, and uses its retention age as the slack.
+    /// That is a problem only if such a node can lead, and another node has more slack than retention age.
     fn check_slack_age(&self, status: &NodeStatus) -> Option<Finding> {
         let slack = names::RETENTION_SLACK_AGE_NS;
         if counter(status, slack) > 0 {
@@ -395,6 +408,7 @@ impl<'a> ClusterView<'a> {
     fn check_clients(&self, status: &NodeStatus) -> Option<Finding> {
         let of = |node: &NodeStatus| counter(node, names::CLIENTS_CHECKSUM);
         let own = of(status);
+        // Zero means that a node reports no checksum, so that node can't be compared.
         let other = self.answers.iter().find(|other| own > 0 && of(other) > 0 && of(other) != own)?;
         let note = format!("another clients file than on node {}", other.node_id);
         Some(finding(note, "Copy the right one to all nodes", "certificates.md"))
@@ -410,7 +424,7 @@ impl<'a> ClusterView<'a> {
         Some(finding(note, advice, "certificates.md#replace-the-ca"))
     }
 
-    /// Nodes with the same commit index must have the same checksum.
+    /// Nodes whose checksums cover the log up to the same index must have the same checksum. Nodes at other indexes can't be compared.
     fn check_log(&self, status: &NodeStatus) -> Option<Finding> {
         let differs = |other: &&&NodeStatus| {
             other.log_checksum_index == status.log_checksum_index && other.log_checksum != status.log_checksum
@@ -424,11 +438,13 @@ impl<'a> ClusterView<'a> {
     }
 }
 
+/// Reports only the most serious problem of the disk.
 fn check_disk(status: &NodeStatus) -> Option<Finding> {
     let free = counter(status, names::DISK_FREE_BYTES);
     let size = counter(status, names::DISK_SIZE_BYTES);
     let flush_us = counter(status, names::FLUSH_MEAN_US);
     let half_timeout_us = counter(status, names::ELECTION_TIMEOUT_US) / 2;
+    // Zero means that the node doesn't report its election timeout.
     let flush_us_max = if half_timeout_us > 0 { FLUSH_US_MAX.min(half_timeout_us) } else { FLUSH_US_MAX };
     if storage(status) != "ok" {
         let advice = if counter(status, names::LOG_IS_SIZE_LIMIT) > 0 {
@@ -522,7 +538,7 @@ struct LimitUsage {
 /// Near these limits, new producers will be refused soon. All nodes have the same numbers, so only the leader shows them.
 fn check_producers(status: &NodeStatus) -> Option<Finding> {
     let value = |name| counter(status, name);
-    // Unused producers don't count, because they are forgotten when a new name needs their place.
+    // Unused and unneeded (expired) producers don't count, because they are deleted when a new name needs their place.
     let active = value(names::PRODUCERS_ACTIVE).saturating_sub(value(names::PRODUCERS_UNUSED));
     let names = value(names::PRODUCERS)
         .saturating_sub(value(names::PRODUCERS_UNUSED) + value(names::PRODUCERS_UNNEEDED));
@@ -547,8 +563,8 @@ fn check_producers(status: &NodeStatus) -> Option<Finding> {
     Some(finding(note, advice, "too-many-clients.md"))
 }
 
-/// Consumers that don't continue without help. Some are always behind, for example nightly jobs, so that is no problem. Only the
-/// leader has these counters.
+/// Reports consumers that don't continue without help. Lag alone is no problem, because nightly jobs, for example, are always behind. Only
+/// the leader has these counters.
 fn check_consumers(status: &NodeStatus) -> Vec<Finding> {
     let value = |name| counter(status, name);
     let mut found = Vec::new();
@@ -574,6 +590,7 @@ fn check_consumers(status: &NodeStatus) -> Vec<Finding> {
 fn clock_offsets(status: &NodeStatus) -> Vec<ClockOffset> {
     let connected = peer_counters(status, names::PEER_CLOCK_OFFSET_US)
         .filter(|(peer, _)| peer_counter(status, names::PEER_IS_CONNECTED, *peer) > 0);
+    // Counters are sent as `u64`, so the cast restores the sign of the offset.
     let mut offsets: Vec<ClockOffset> =
         connected.map(|(node_id, offset)| ClockOffset { node_id, offset_us: offset as i64 }).collect();
     offsets.push(ClockOffset { node_id: status.node_id, offset_us: 0 });
