@@ -107,56 +107,25 @@ pub enum ArchiveQuestion<'a> {
     /// The rules, and what each member has. Only the leader answers.
     State {},
     /// Where a reader starts who wants the events from this time on. If `consumer` is set, its stored filter is used.
-    Start {
-        filter: &'a str,
-        consumer: &'a str,
-        unix_ns: u64,
-    },
+    Start { filter: &'a str, consumer: &'a str, unix_ns: u64 },
     /// The matching topics in the first part of a span.
-    Topics {
-        filter: &'a str,
-        span: Span,
-    },
+    Topics { filter: &'a str, span: Span },
     /// The archived events at the start of a span.
-    Events {
-        request: PieceRequest,
-    },
+    Events { request: PieceRequest },
     /// The stored events of a filter or a consumer, from an offset or a time on. Only the leader answers, as for the next two.
-    Stored {
-        filter: &'a str,
-        consumer: &'a str,
-        offset: Offset,
-        unix_ns: u64,
-    },
+    Stored { filter: &'a str, consumer: &'a str, offset: Offset, unix_ns: u64 },
     /// The missing events that one subscription can pass for these partitions of a consumer.
-    Passing {
-        consumer: &'a str,
-        partitions: u64,
-    },
+    Passing { consumer: &'a str, partitions: u64 },
     /// The consumers that may read a topic, with names after `after`. The reply is the message `consumers`.
-    Consumers {
-        topic: &'a str,
-        after: &'a str,
-    },
+    Consumers { topic: &'a str, after: &'a str },
     /// Whether an erasure matches this event. It is for clients that get the rules without their erasures. Only the leader answers.
-    Erased {
-        topic: &'a str,
-        offset: Offset,
-        has_key: bool,
-        key: &'a [u8],
-    },
+    Erased { topic: &'a str, offset: Offset, has_key: bool, key: &'a [u8] },
     /// The offset before which the archived events have this age, by the log's time. Only the leader answers.
-    Aged {
-        age_ns: u64,
-    },
+    Aged { age_ns: u64 },
     /// Whether a leader's clock went back over this time. Only the leader answers.
-    ClockStep {
-        unix_ns: u64,
-    },
+    ClockStep { unix_ns: u64 },
     /// What this client may do with a topic. A gateway asks that before it changes a rule for the client.
-    Permissions {
-        topic: &'a str,
-    },
+    Permissions { topic: &'a str },
 }
 
 wire_choice!(ArchiveQuestion<'a> {
