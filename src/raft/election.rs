@@ -92,7 +92,7 @@ impl Raft {
             && (self.knows_all_voters() || last.index > self.memberships.index())
     }
 
-    /// Answers whether this node would vote for `from` in `term`. A node that still hears from a leader refuses.
+    /// Answers whether this node would vote for `from` in `term`. A node that still receives messages from a leader refuses.
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         // The sender need not be a voter here: it counts by its own membership, which may be newer (PITFALLS 33).
         if self.is_own_incarnation_replaced() {

@@ -118,7 +118,7 @@ impl Raft {
             if tail <= last || alone {
                 hard.put(HardState { unconfirmed_tail: None, ..*hard.get() });
             } else {
-                // Recovery may have only just found this tail. It must be durable before the node sends anything.
+                // The core doesn't assume that the restored tail is durable. The tail must be durable before the node sends anything.
                 hard.require_write();
             }
         }

@@ -5,7 +5,7 @@
 //! expires first, the leader gives up and accepts proposals again.
 //!
 //! Without a transfer, the followers would first have to notice that the leader is gone. This file changes the transfer in progress,
-//! its timer and the flag `disk_stalled`. With a stalled disk, the leader steps down at once.
+//! its timer and the flag `disk_stalled`. With a stalled disk, the leader steps down at once, unless it is the only voter.
 
 use super::message::Message;
 use super::node::Raft;

@@ -114,7 +114,7 @@ pub(super) struct Producer {
     pub(super) next_sequence: Sequence,
     /// The offsets of the newest events.
     pub(super) runs: Runs,
-    /// The log time of the last entry that changed this producer.
+    /// The log time of the last entry that changed this producer. Its expiry doesn't count as a change.
     pub(super) last_active_ns: u64,
     /// The name was random and will not be used again. It can be deleted after it has expired.
     pub(super) is_anonymous: bool,

@@ -51,7 +51,7 @@ impl ConductorSettings {
         to_tag(self.seed)
     }
 
-    /// Puts the tag into the top 16 feature bits, which older releases ignore. Peers use it to tell this process from a copy.
+    /// Puts the tag into the top 16 feature bits, which older releases ignore. Peers use it to distinguish this process from a copy.
     pub(super) fn add_process_tag(&self, features: u64) -> u64 {
         features | u64::from(self.process_tag()) << PROCESS_TAG_SHIFT
     }

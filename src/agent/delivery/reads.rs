@@ -62,7 +62,7 @@ impl<N: Net> Delivery<N> {
         let key = self.reads.last_key + 1;
         let bytes_max = self.limits.cold_read_bytes;
         if self.reads.open.len() >= self.limits.cold_reads_limit {
-            // This subscriber comes first in the next turn. Otherwise long searches would keep all reads for themselves.
+            // The first subscriber without a read begins the next turn. Otherwise long searches would keep all reads for themselves.
             self.first.get_or_insert(read.connection.slot);
         } else if is_stored {
             let request = ColdReadRequest { key, wanted, filter: filter.clone(), offset, upto, bytes_max };

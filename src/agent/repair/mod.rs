@@ -255,7 +255,7 @@ impl<D: Disk> RepairAgent<D> {
                     Some(_) => ContactVerdict::Known,
                     None => ContactVerdict::Refused,
                 };
-                // If the ring is full, the handshake times out, and a later dial asks again.
+                // If the ring is full, the handshake times out, and a later dial retries.
                 let _ = self.rings.to_conductor.push(ConductorNotice::Decided(contact, verdict));
             }
         }

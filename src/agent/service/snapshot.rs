@@ -4,8 +4,8 @@
 //! [`StateReader`] fetches parts while the program reads, and [`StateWriter`] blocks the saving thread until the batcher takes
 //! parts.
 //!
-//! [`Saver`] starts that thread. It sets a marker in a file during each save, to detect saves that crash the process. Only the batcher
-//! puts the parts into the log.
+//! [`Saver`] starts that thread. It sets a marker in a file during each snapshot, to detect snapshots that crash the process. Only the
+//! batcher puts the parts into the log.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -129,7 +129,7 @@ pub(super) struct Saver {
     wake_batcher: WakeHandle,
     limits: ServiceLimits,
     last_request: u64,
-    /// The crash marker, which is set during a save. A running save has a clone of the `Arc`, which `is_writing` detects.
+    /// The crash marker, which is set during a snapshot. The writing closure has a clone of the `Arc`, which `is_writing` detects.
     marker: Arc<Mutex<Marker>>,
     /// Saves have ended the process too often, so there is none until the next start.
     has_crashed_often: bool,
@@ -165,7 +165,7 @@ impl Saver {
         Arc::strong_count(&self.marker) > 1
     }
 
-    /// Copies the state and starts writing it, or sends the error. A save can't change the state, so the service continues either way.
+    /// Copies the state and starts writing it, or sends the error. A snapshot changes no state, so the service continues either way.
     pub(super) fn start(&self, machine: &Machine, sender: SyncSender<SavePiece>) {
         // Closures that hang must not fill the memory with copies.
         let started = match self.is_writing() {
@@ -181,7 +181,7 @@ impl Saver {
         if self.has_crashed_often {
             return Err("the process ended three times during a save".to_owned());
         }
-        // The marker counts crashes at the same offset. A constant offset makes it count the crashes of all saves together.
+        // The marker counts crashes at the same offset. A constant offset makes it count the crashes of all snapshots together.
         self.marker.lock().set(Offset(1));
         let write = guard(|| machine.save())?;
         let wake = self.wake_batcher.clone();
@@ -217,7 +217,7 @@ impl StateWriter {
         self.send(SavePiece::Bytes(part))
     }
 
-    /// Sends the last part, even for an empty state, and the result. Sending fails only if the batcher has given up this save.
+    /// Sends the last part, even for an empty state, and the result. Sending fails only if the batcher has given up this snapshot.
     fn finish(mut self, written: Result<(), String>) {
         if written.is_ok() {
             let _ = self.send_part();

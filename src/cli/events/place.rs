@@ -139,7 +139,7 @@ pub fn parse_time(text: &str) -> Result<SystemTime, Option<String>> {
     // `U` is the beginning of `UTC`.
     let (time_text, zone) = rest.split_at(rest.find(['Z', 'z', 'U', '+', '-']).unwrap_or(rest.len()));
     let time_text = time_text.trim_end();
-    // The TOML parser below needs seconds, which `date -Iminutes` omits. It also needs a point where `date -Ins` prints a comma.
+    // `date -Iminutes` omits the seconds. The TOML parser below needs a point where `date -Ins` prints a comma.
     let seconds = if time_text.len() == "06:00".len() { ":00" } else { "" };
     let Ok(Datetime { date: None, time: Some(time), .. }) =
         format!("{}{seconds}", time_text.replace(',', ".")).parse()

@@ -1,7 +1,7 @@
 //! Reads the condition of the service from the counters of each node, for `tercet status`: as text, as JSON, and as problems.
 //!
-//! Each node runs its own instance of the service, which can stop or fall behind while the node works. So each node is checked. A *save* is
-//! a snapshot, and *outputs* are the events that the service publishes. This file sends no requests, and keeps no state.
+//! Each node runs its own instance of the service, which can stop or fall behind while the node works. So each node is checked.
+//! *Outputs* are the events that the service publishes. This file sends no requests, and keeps no state.
 
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::metrics::{join_text, names};
 
 const PAGE: &str = "service-does-not-work.md";
-/// A save, or the wait for outputs, is a problem if it takes longer than this.
+/// A snapshot, or the wait for outputs, is a problem if it takes longer than this.
 const LONG_MS: u64 = 10_000;
 /// The disk should have free space for this many snapshots, because the next snapshot can be larger than the last.
 pub(super) const FREE_STATES_MIN: u64 = 3;
@@ -80,7 +80,7 @@ fn check_save(status: &NodeStatus) -> Option<Finding> {
     check_failed_save(status)
 }
 
-/// A problem that a working service reports is a failed save. `check_work` shows the problem of a service that has stopped or can't begin.
+/// A problem that a working service reports is a failed snapshot. `check_work` reports a service that has stopped or can't begin.
 fn check_failed_save(status: &NodeStatus) -> Option<Finding> {
     let runs = matches!(
         condition_of(status),

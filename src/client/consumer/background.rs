@@ -26,7 +26,7 @@ const REFILL_INTERVAL: Duration = Duration::from_millis(2);
 
 struct Shared {
     engine: Mutex<Engine>,
-    /// False tells the thread to end.
+    /// The thread ends when this is false.
     is_thread_wanted: AtomicBool,
     /// The thread only refills rings. It reports nothing else, so a program whose event loop hangs is still replaced.
     only_refills: AtomicBool,

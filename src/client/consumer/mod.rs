@@ -6,6 +6,9 @@
 //! A shared consumer has 64 *partitions*, each with its own position, and the leader divides them among the programs (*workers*). Any
 //! other consumer has one partition. A set of partitions is a `u64` with one bit for each partition.
 //!
+//! The *engine* has the state, behind a lock. A thread uses it between calls, to report that the program is alive. If the program has an
+//! event loop (`wait`, `arm`), that thread ends, unless shared memory needs it or an event was slow.
+//!
 //! ```text
 //!   Consumer ─▶ readers: one or two Subscribers receive the events
 //!            ─▶ engine ◀─ background (the thread)
@@ -132,7 +135,7 @@ pub struct Consumer {
     waker: Waker,
     /// Set if the program began as a standby, until its first outputs are checked for an old state (`standby.rs`).
     standby: Option<Arc<Standby>>,
-    /// `wait` and `arm` don't end the thread, because events can be slow.
+    /// If true, events can be slow, so `wait` and `arm` don't end the thread.
     keeps_thread: bool,
 }
 

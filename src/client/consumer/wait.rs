@@ -1,7 +1,7 @@
 //! Lets `wait`, `arm` and event loops wait for a consumer. The descriptor of its first subscription covers all its connections.
 //!
 //! `prepare_wait` sends the waiting requests, and stores positions that are due. Unless `keeps_thread` is set, the program's calls then
-//! replace the consumer's thread. That thread would otherwise consume the messages that the event loop waits for.
+//! replace the consumer's thread. So if the event loop hangs, the heartbeats stop, and another program can take over.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;

@@ -53,7 +53,7 @@ pub(super) struct ChangeCounts {
 pub(super) struct Worker {
     name: Arc<str>,
     is_shared: bool,
-    /// The consumer is being created. This tells the leader that no worker has partitions from an earlier leader.
+    /// The consumer is being created. So the leader knows that no worker has partitions from an earlier leader.
     is_new: bool,
     /// A random number by which the leader recognizes this program on each connection.
     id: u64,

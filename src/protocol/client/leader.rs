@@ -1,4 +1,4 @@
-//! The parts of replies that tell a client which node leads, and how a leadership transfer has ended.
+//! The parts of replies that say which node leads, and how a leadership transfer has ended.
 
 use std::borrow::Cow;
 

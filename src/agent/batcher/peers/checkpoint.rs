@@ -1,7 +1,10 @@
 //! The checkpoint that is being sent to a peer (decision 0027).
 //!
-//! A checkpoint can be large, and heartbeats use the same ring. So only a few chunks are sent in a turn, and some slots stay free. This
-//! file also counts how often a trim has overtaken the peer. From that, `batcher/checkpoint/send.rs` decides how much log the peer gets.
+//! A checkpoint can be large, and heartbeats use the same ring. So only a few chunks are sent in a turn, and some slots stay free. The
+//! Raft core learns when the last chunk has left.
+//!
+//! After the checkpoint, the peer also fetches the older entries that retention keeps. A slow peer can be overtaken by the next trim, and
+//! would then begin again for ever. So this file counts such failures, and `batcher/checkpoint/send.rs` offers fewer entries after each.
 
 use std::sync::Arc;
 

@@ -95,7 +95,7 @@ impl<C: Clock> Publishing<C> {
     /// Producers expire by the log's time, which stands still while nothing is appended. So a no-op moves it on before a
     /// client is refused. If that is not enough, producers are deleted in this order:
     ///
-    /// 1. The *dispensable* ones, the longest idle first: unused producers without events, and expired anonymous ones.
+    /// 1. The *dispensable* ones: unused producers without events, and expired anonymous ones.
     /// 2. Abandoned producers.
     /// 3. Producers without events that are in use.
     fn make_space_for(&mut self, open: OpenProducer<'_>, cx: &mut Context) -> Result<(), OpenError> {

@@ -49,7 +49,7 @@ pub(super) struct SaveSchedule {
     asked: Vec<NodeId>,
     /// The log has parts after the last valid state.
     has_parts: bool,
-    /// Before this time, freeing the log is no reason for a snapshot. Otherwise a small state would be saved after each segment.
+    /// Before this time, `Space::is_worth_a_save` starts no snapshot. Otherwise a small state would get one after each segment.
     rest_end_ns: u64,
 }
 

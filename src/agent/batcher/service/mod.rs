@@ -165,7 +165,7 @@ pub struct Services {
     limits: ServiceLimits,
     /// `None`: this node runs no service of this kind.
     local: Option<LocalService>,
-    /// This node's last report. It is sent when the condition or the saver changes, and again at `next_report_ns`.
+    /// This node's last report. It is sent when the condition, the saver or the request changes, and again at `next_report_ns`.
     report: ServiceReport,
     next_report_ns: u64,
     next_update_ns: u64,

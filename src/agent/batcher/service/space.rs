@@ -77,7 +77,7 @@ impl Space {
             && self.disks.iter().all(fits)
     }
 
-    /// Whether the snapshot exceeds the free space of most disks. Such a save would never end, and leave no space for deletes.
+    /// Whether the snapshot exceeds the free space of most disks. Such a snapshot would never end, and leave no space for deletes.
     pub fn would_fill_majority(&self) -> bool {
         let is_filled =
             |disk: &&DiskSpace| disk.free_bytes.saturating_add(disk.segment_bytes) < self.own.state_bytes;

@@ -81,7 +81,7 @@ impl Source {
     /// Stores a consumer's position at the end.
     pub fn close(&mut self, interrupt: &Interrupt) -> Result<(), Failure> {
         if let Self::Consumer(_) = self {
-            // After a signal, the program that reads stdout may lack events. So this fails, and stores no further position.
+            // After a signal, the program that reads stdout may lack events. So this returns an error.
             interrupt.check()?;
         }
         Ok(self.store()?)

@@ -63,7 +63,7 @@ enum Mode {
     Released,
 }
 
-/// Decides the result of `Outputs::is_takeover`, which tells the program to reload its state.
+/// Decides the result of `Outputs::is_takeover`, which shows the program when to reload its state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Takeover {
     None,

@@ -269,7 +269,7 @@ impl Engine {
             requests.name_of(lowest)
         };
 
-        // The next two requests only improve the error's text, so their failures are ignored.
+        // The next two requests only make the error more precise, so their failures are ignored.
         let cluster = self.leader.cluster();
         let cluster = (!limit.is_zero()).then(|| cluster.clone().with_timeout(limit.min(cluster.timeout)));
         // The reader's node may be behind, and its answer comes only after the events that were sent before it.

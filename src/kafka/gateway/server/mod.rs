@@ -1,8 +1,8 @@
 //! The ports and threads of a gateway. Each connection has a thread, which answers its requests in order.
 //!
 //! With its own thread, a request can wait for the cluster without blocking other connections. Further threads run the periodic tasks
-//! of `Gateway`. Two of them write to the cluster: `kafka-names` deletes idle producers, and `kafka-advance` stores positions and
-//! topics.
+//! of `Gateway`. Some of them write to the cluster. For example, `kafka-names` deletes idle producers, and `kafka-advance` stores
+//! positions and topics.
 
 mod checks;
 mod connection;

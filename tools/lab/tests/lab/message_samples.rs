@@ -285,6 +285,8 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
     let latest =
         Subscribe { from: SubscribeFrom::Latest, credit_bytes: 4 << 20, filter: "prices", ..subscribe };
     let read = TableRead::new(ReadKind::Row, "prices", b"EURUSD");
+    let open_with_state =
+        ClientMessage::OpenWithState { request_id: 5, name: "risk", filter: "orders", table: "positions" };
     vec![
         ("", ClientMessage::Hello(hello)),
         ("", ClientMessage::Ping { request_id: 5 }),
@@ -313,15 +315,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::OpenWithFilter { request_id: 5, name: "mailer", filter: "orders.*" }),
-        (
-            "",
-            ClientMessage::OpenWithState {
-                request_id: 5,
-                name: "risk",
-                filter: "orders",
-                table: "positions",
-            },
-        ),
+        ("", open_with_state),
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),

@@ -162,7 +162,7 @@ impl<C: Clock> Batcher<C> {
                 ArchiveEvent::Answer(ArchiveAsker::Peer(peer, first), answer) => {
                     let piece = match answer {
                         Ok(ArchiveAnswer::Events { piece }) => piece,
-                        // An empty piece tells the peer that this node can't send the events.
+                        // An empty piece means that this node can't send the events.
                         _ => Piece { span: Span::new(first, first), boundary: NEVER, ..Piece::default() },
                     };
                     self.send_report(peer, Report::ArchivePiece(Box::new(piece)));

@@ -129,7 +129,7 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Finds the first offset from which a reader with this filter misses nothing. If `unix_ns` isn't zero, the reader searches that time.
+    /// Finds the first offset from which a client with this filter misses nothing. If `unix_ns` isn't zero, the reader searches that time.
     fn handle_start_question(&self, filter: Option<&str>, unix_ns: u64) -> Handled {
         let log_start = self.retention.log_start().offset;
         let first = filter.map_or(NEVER, |filter| self.archiving.rules.find_start(filter, Offset::ZERO));
