@@ -151,8 +151,11 @@ impl<'a> ClusterView<'a> {
         let answers: Vec<&NodeStatus> = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).collect();
         let leaders = answers.iter().copied().filter(|status| status.role == NodeRole::Leader);
         let leader = leaders.max_by_key(|status| status.peers.len());
-        // Only members count against the quorum. Nodes that the others don't know are left out.
-        let refused = answers.iter().filter(|status| is_refused(status) && !is_unknown(status)).count();
+        // Standby nodes, and nodes that the others don't know, don't count against the quorum.
+        let refused = answers
+            .iter()
+            .filter(|status| is_refused(status) && !is_unknown(status) && !is_standby(status))
+            .count();
         let members = answers.iter().map(|status| count_first_site(status)).max().unwrap_or(0);
         Self {
             leader,

@@ -172,6 +172,16 @@ fn removed_node_is_no_lost_quorum() {
 }
 
 #[test]
+fn refused_standby_is_no_lost_quorum() {
+    let refused = |id, is_standby| NodeStatus {
+        leader_id: None,
+        ..status(id, NodeRole::Follower, &[("batcher_refused_by", 2), ("is_standby", is_standby)])
+    };
+    let found = find_problems(&rows(vec![refused(1, 0), refused(2, 1)]));
+    assert!(found[0].advice.contains("`tercet member replace"), "{}", found[0].advice);
+}
+
+#[test]
 fn clock_that_differs_from_most_is_wrong() {
     let offsets = |second, third| {
         let of_peer = |peer, offset| {
