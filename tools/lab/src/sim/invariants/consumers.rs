@@ -2,20 +2,21 @@
 //! outputs, and a stored one is never lost.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::{End, Invariant};
 use crate::sim::workload::filter_of;
 use crate::sim::workload::{Output, has_outputs, partition_of_input};
 use crate::sim::workload::{is_consumer, is_input};
-use tercet::base::ids::{Epoch, Offset, ProducerId};
-use tercet::entry::{Entry, EntryKind, partition_of, split_partition};
+use tercet::base::ids::{Epoch, LogIndex, Offset, ProducerId};
+use tercet::entry::{ArchiveRules, Entry, EntryKind, Passing, partition_of, split_partition};
 
 /// The consumer that uses `next`, and its filters.
 pub const READER: &str = "reader";
 pub const READER_TOPICS: [&str; 2] = ["quakes", "t/a"];
 
 /// A consumer, as of an entry of the log.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Known {
     id: ProducerId,
     epoch: Epoch,
@@ -24,6 +25,8 @@ struct Known {
     partition: Option<usize>,
     /// The prefix of its topics.
     filter: &'static str,
+    /// The inputs that were deleted before it began at the earliest stored event. They can lie between kept ones.
+    deleted: BTreeSet<Offset>,
 }
 
 #[derive(Default)]
@@ -78,6 +81,8 @@ struct Log<'a> {
     inputs: Vec<(Offset, &'a str)>,
     /// A new consumer may start after the first event.
     is_trimmed: bool,
+    log_start: Offset,
+    rules: BTreeMap<LogIndex, Arc<ArchiveRules>>,
 }
 
 impl<'a> Log<'a> {
@@ -91,7 +96,10 @@ impl<'a> Log<'a> {
                     let id = ProducerId(entry.index().0);
                     let filter = filter_of(open.name);
                     let first = Known { id, partition, filter, ..Known::default() };
-                    self.consumers.entry(open.name.to_owned()).or_insert(first).epoch.0 += 1;
+                    let deleted = self.list_deleted_inputs(open.passing);
+                    let known = self.consumers.entry(open.name.to_owned()).or_insert(first);
+                    known.epoch.0 += 1;
+                    known.deleted.extend(deleted);
                 } else {
                     self.publishers.insert(ProducerId(entry.index().0));
                 }
@@ -108,11 +116,29 @@ impl<'a> Log<'a> {
                     move_position(known, to.position, &self.inputs)?;
                 }
             }
-            EntryKind::Trim => self.is_trimmed = true,
+            EntryKind::Trim => {
+                self.is_trimmed = true;
+                self.log_start = entry.view().trim().map_err(|error| error.to_string())?.offset;
+            }
+            EntryKind::Configuration => {
+                let rules = entry.view().configuration().map_err(|error| error.to_string())?.archive;
+                self.rules.insert(rules.index, rules);
+            }
             EntryKind::Events => self.add_events(entry)?,
             _ => {}
         }
         Ok(())
+    }
+
+    /// The inputs that a consumer may pass: they have left the log, and no rule kept them when it began.
+    fn list_deleted_inputs(&self, passing: Passing) -> Vec<Offset> {
+        let Some(rules) = self.rules.get(&passing.rules_index) else { return Vec::new() };
+        let is_kept = |input: Offset, topic: &str| {
+            rules.rules.iter().any(|rule| rule.matches(topic) && input >= rule.keeping.first_offset)
+        };
+        let end = passing.before.min(self.log_start);
+        let trimmed = self.inputs.iter().take_while(|(input, _)| *input < end);
+        trimmed.filter(|(input, topic)| !is_kept(*input, topic)).map(|(input, _)| *input).collect()
     }
 
     fn add_events(&mut self, entry: &'a Entry) -> Result<(), String> {
@@ -190,6 +216,7 @@ fn move_position(known: &mut Known, position: Offset, inputs: &[(Offset, &str)])
     let next = inputs.partition_point(|(input, _)| *input < known.position);
     let is_own = |(input, topic): &&(Offset, &str)| {
         topic.starts_with(known.filter)
+            && !known.deleted.contains(input)
             && known.partition.is_none_or(|partition| partition_of_input(*input) == partition)
     };
     match inputs[next..].iter().find(is_own) {
