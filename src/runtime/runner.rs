@@ -5,6 +5,9 @@
 //!
 //! Input alone is not enough, because deadlines and shared flags notify no agent. So all agents also run at a deadline, before the
 //! thread sleeps, and each millisecond while it is awake.
+//!
+//! A *run* is a series of turns. The caller can end it after any pass. The thread `node` does that to write an entry itself: it must first
+//! release its agents, so that another thread can take them over if the disk hangs (`takeover.rs`).
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Line charts in SVG, for `report.html`. The colours are in `report.css`.
+//!
+//! The report of `tercet bench` is one file without scripts, so its charts are inline SVG. This file only builds their text.
 
 use std::fmt::Write;
 
