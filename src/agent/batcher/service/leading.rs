@@ -4,7 +4,8 @@
 //! example when the log has grown by several times its size. It prefers a follower, and puts the request into its own report. A running
 //! snapshot has no timeout, because slow snapshots would then cancel each other.
 //!
-//! This file changes the schedules of snapshots and transfers, and appends the parts that arrive. `batcher/run_service.rs` does the rest.
+//! This file changes the schedules of snapshots and transfers, and appends the parts that arrive. On each node, it also starts, cancels
+//! and paces the node's own snapshot, as the leader's report requests. `batcher/run_service.rs` opens services and transfers leadership.
 //!
 //! The *saver* is the node that takes the snapshot. A service's *claim* is the log that it needs, and the size of its next snapshot.
 

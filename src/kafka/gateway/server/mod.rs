@@ -1,8 +1,12 @@
 //! The ports and threads of a gateway. Each connection has a thread, which answers its requests in order.
 //!
 //! With its own thread, a request can wait for the cluster without blocking other connections. Further threads run the periodic tasks
-//! of `Gateway`. Some of them write to the cluster. For example, `kafka-names` deletes idle producers, and `kafka-advance` stores
-//! positions and topics.
+//! of `Gateway`:
+//!
+//! * `kafka-tidy` reads the certificate and the logins again, and closes unused groups, producers and subscribers.
+//! * `kafka-names` deletes idle producers in the cluster if its table is nearly full.
+//! * `kafka-advance` stores the positions of groups at quiet topics, and retries the rows of created topics.
+//! * `kafka-check` notes whether another gateway is up.
 
 mod checks;
 mod connection;
