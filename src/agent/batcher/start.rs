@@ -3,6 +3,9 @@
 //! The caller has already read the files, so nothing here touches the disk. `new` publishes the recovered commit position, terms and
 //! archive rules to the other agents. `start` runs in the first turn, which supplies the time. It starts the Raft core, and can send the
 //! log writer a hard state with the voters' incarnations.
+//!
+//! `start` also limits the core in two cases. In a new cluster, it may not vote before this node has connected to all voters. On a
+//! rolled-back data directory, it never votes, leads or acknowledges.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
 //! The reader: reads older entries from the files, for peers, subscribers and the service when they are far behind. A
-//! page fault or a bad sector stops this thread and never Raft (rule 9). In between, it writes the topic lists and the
+//! page fault or a bad sector stops this thread and never Raft (rule 3). In between, it writes the topic lists and the
 //! archive.
 //!
 //! All of these share one thread, so no request may run to its end. A search stops after a few milliseconds, and its answer says

@@ -30,6 +30,7 @@ pub struct IdsOptions {
 }
 
 pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
+    // A signal ends the command at once, because it has nothing to clean up.
     let _interrupt = Interrupt::install(Duration::ZERO)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet ids", options.timeout)?;
     if let Some(max) = max {
@@ -41,6 +42,7 @@ pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
     let answers = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
     let newest = answers().max_by_key(|status| status.commit_index).ok_or_else(|| no_answer(&rows))?;
     // The leader's numbers are preferred, because a node in `--servers` may have been removed, or run on a copied data directory.
+    // `last_offset` succeeds only if a quorum confirms that leader.
     let leader = cluster.last_offset().and_then(|_| cluster.leader_status());
     let newest = leader.as_ref().unwrap_or_else(|error| {
         output::print_stderr(format_args!(
@@ -50,7 +52,7 @@ pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
         newest
     });
 
-    // Older nodes report no limit for ids, so the limit for producer names is shown.
+    // Older nodes report no limit for ids. They apply the limit for producer names to ids too.
     let shown = [names::IDS_MAX, names::PRODUCERS_NAMES_MAX].map(|name| counter(newest, name));
     let max = max.map(u64::from).or(shown.into_iter().find(|max| *max > 0)).unwrap_or(0);
     let times = answers().map(|status| counter(status, names::IDS_REMEMBERED_MS));
