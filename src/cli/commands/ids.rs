@@ -57,7 +57,7 @@ pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
     let max = max.map(u64::from).or(shown.into_iter().find(|max| *max > 0)).unwrap_or(0);
     let times = answers().map(|status| counter(status, names::IDS_REMEMBERED_MS));
     let ids = counter(newest, names::IDS);
-    // A node reports zero if it knows of no forgotten id.
+    // A node reports zero if it has forgotten no id since its start. So the shortest time of any node counts.
     let remembered_ms = times.filter(|ms| *ms > 0).min();
 
     if options.json {

@@ -4,6 +4,9 @@
 //! refusal, they return an [`Answer`] that makes the queue reconnect and send the events again.
 //!
 //! The *identity* is the producer's id and epoch. The *outbox* holds the unacknowledged events, so that they can be sent again.
+//!
+//! The cluster can forget a producer. Opening it again restarts its sequences, which would store written events twice. So that is allowed
+//! only while no event can be in the log (`may_reopen`). The reactions also update the publisher's first sequences and its timeout.
 
 use super::core::{Core, Identity};
 use crate::base::ids::Sequence;

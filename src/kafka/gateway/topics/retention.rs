@@ -2,6 +2,9 @@
 //!
 //! Kafka has a retention for each topic. Tercet has limits for the whole log, and rules of the archive that keep some topics for
 //! longer. `Retention` combines both, so that they can be compared with a topic's settings. It changes nothing in the cluster.
+//!
+//! Nodes can have different limits, and the largest ones of the connected voters apply. When those nodes are down, smaller limits take
+//! over. So only the smallest can be promised. Reading can refresh the account's cached status, and log a warning.
 
 use std::time::Duration;
 
