@@ -17,6 +17,8 @@ use crate::base::ids::{GroupId, LogIndex, Offset, ProducerId, Term};
 use crate::base::limits::ENTRY_BYTES_MAX;
 
 /// The fields of an entry that depend on its place in the log.
+///
+/// `index` and `base_offset` must be at least 1. These two, `term` and `log_time_ns` must not exceed `COUNTER_MAX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SealContext {
     pub term: Term,
@@ -106,11 +108,12 @@ pub fn encode_noop(context: &SealContext) -> Entry {
     finish(start(0), EntryKind::Noop, 0, context)
 }
 
+/// An entry without a body. The tables apply only the rows after it.
 pub fn encode_begin_tables(context: &SealContext) -> Entry {
     finish(start(0), EntryKind::BeginTables, 0, context)
 }
 
-/// An entry with the cluster's configuration.
+/// An entry with the cluster's configuration. It gets the oldest format version that it needs, so that older builds can read it.
 ///
 /// # Panics
 /// If the context is out of range (see [`SealContext`]).

@@ -7,9 +7,10 @@
 //! The *image* is the same on disk and on the wire. A *file* also records where this node's own log starts, and its *runs*: the first index
 //! of each term.
 //!
-//! A checkpoint is *ahead* if it was received from a leader and the log does not reach its index yet. Then the log
+//! A checkpoint is *ahead* if it was *installed* from a leader with an empty log that ends before its index. Then the log
 //! starts at first_index, at the start of a segment, and the file has no runs. The entries up to the image's index are
-//! still to be fetched. A regular checkpoint lies within the log; if the log ends before it, the log is damaged.
+//! fetched afterwards. Otherwise, replacing all nodes in turn would lose the events that retention should keep.
+//! A regular checkpoint lies within the log; if the log ends before it, the log is damaged.
 //!
 //! There are two files, `checkpoint-0` and `checkpoint-1`. The parity of its number decides where a checkpoint is
 //! written, and it replaces the older file by a rename. The intact file with the higher number is used. A segment is
@@ -27,14 +28,15 @@ use crate::base::layout::{LayoutError, layout};
 use crate::entry::{Configuration, ENTRY_VERSION, ENTRY_VERSION_MAX, Entry, EntryKind, LogStart};
 use crate::raft::TermRuns;
 
-/// Maximum size of an image. 100,000 producers with the longest names and 32 runs each take a twentieth of it.
+/// Maximum size of an image. 100,000 producers with the longest names take a twentieth of it, if each has 32 runs of sequences
+/// (`stream/runs.rs`).
 pub const CHECKPOINT_BYTES_MAX: u64 = 2 << 30;
 
 /// The pause after a piece of a large image, which lets commits pass.
 pub const PIECE_PAUSE_NS: u64 = 2 * NS_PER_MS;
 
 /// The bytes of an image that are encoded or written at once. Pieces are small, but grow with the image, so that the pauses of
-/// each of these two tasks add up to about half a second.
+/// encoding add up to about half a second, and so do those of writing. `bytes_max` limits one piece.
 pub fn choose_piece_bytes(image_bytes: usize, bytes_max: usize) -> usize {
     // 256 pauses of `PIECE_PAUSE_NS` make that half second.
     (image_bytes / 256).clamp(bytes_max.div_ceil(16), bytes_max)
@@ -42,7 +44,7 @@ pub fn choose_piece_bytes(image_bytes: usize, bytes_max: usize) -> usize {
 
 layout! {
     pub(super) struct ImageHeader [magic b"TERCCKPT"] {
-        /// That of the configuration's entry, so a build can read both or neither.
+        /// The format version of the configuration entry in this image. So a build that can read that entry can read the image.
         version: u32, from ENTRY_VERSION, to ENTRY_VERSION_MAX;
         group: GroupId, reserved 2;
         cluster_id: ClusterId;
@@ -271,14 +273,14 @@ pub struct StoredCheckpoint {
     pub first_segment: SegmentHeader,
     /// Terms of the log from its start up to the checkpoint; none if the checkpoint is ahead.
     pub runs: TermRuns,
-    /// Whether the log may end before the checkpoint.
+    /// Whether the checkpoint was ahead when it was written. The log may have caught up since then.
     pub is_ahead: bool,
     pub checkpoint: Checkpoint,
 }
 
 impl StoredCheckpoint {
     /// The last entry that the log must have: the checkpoint's, or the one before the log's start if the checkpoint is
-    /// ahead.
+    /// ahead. A checkpoint doesn't know where its entry ends in a segment, so `end_position` is that of an empty segment.
     pub(super) fn guaranteed_tail(&self) -> Tail {
         if self.is_ahead {
             return Tail::before(&self.first_segment);

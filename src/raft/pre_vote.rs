@@ -1,7 +1,7 @@
 //! A pre-vote campaign: a node asks for pre-votes every few milliseconds, for a short time. It starts when the
-//! election timer expires, or when the leader's process is known to be down.
+//! election timer expires, or when the leader's process seems to be down.
 //!
-//! A leader's process is down if it closed its connections and refuses a new one. Then this node no longer refuses
+//! A leader's process counts as down if it closed its connections and refuses a new one. Then this node no longer refuses
 //! pre-votes for that leader's sake. The other nodes still refuse while they hear from a leader, so a wrong suspicion
 //! never deposes a live leader (PITFALLS 10b). They may notice the loss a moment later, so the node repeats its
 //! requests. A refused pre-vote changes no term and writes nothing.
@@ -11,8 +11,11 @@
 //! lower id. This order applies only to the first attempts, and a node defers to another only once. Otherwise a node
 //! that cannot win, because it receives no messages, could block the others forever (PITFALLS 10c).
 //!
-//! This file changes the role, the known leader, the campaign's counters and the timers, and queues messages. It changes neither the
-//! term nor the vote. A *round* is one period of the timer `PreVoteRetry`.
+//! This file changes the role, the known leader, whether the leader is suspected, the campaign's counters and the timers. It records to
+//! whom this node has deferred, clears the saved refused request, and queues messages. A candidate or pre-candidate that defers drops
+//! its collected votes and its held requests for votes. Neither the term nor this node's own vote changes.
+//!
+//! A *round* is one period of the timer `PreVoteRetry`.
 
 use super::message::Message;
 use super::node::Raft;
@@ -25,13 +28,13 @@ use crate::base::ids::{EntryId, NodeId};
 const ATTEMPTS: u8 = 40;
 /// Number of rounds, from the first one, in which the order of priority applies.
 const ORDERED_ATTEMPTS: u8 = 16;
-/// Rounds between the first requests of two nodes that notice the same loss.
+/// Rounds that a node skips for each remaining voter with a lower id. It asks in the round after those, or at once if there are none.
 const STAGGER_ROUNDS: u8 = 2;
 /// Rounds for which a node defers to another after it has granted its pre-vote.
 const DEFER_ROUNDS: u8 = 12;
 
 impl Raft {
-    /// Reports that the process of `peer` is certainly down: it closed its connections and refuses a new one. If `peer` is the
+    /// Reports that the process of `peer` counts as down: it closed its connections and refuses a new one. If `peer` is the
     /// leader, this node grants pre-votes from now on, and asks for them after a delay that grows with the number of remaining voters
     /// with lower ids.
     pub fn suspect_leader(&mut self, peer: NodeId) {
@@ -83,7 +86,7 @@ impl Raft {
     }
 
     /// Gives `from`, whose pre-vote was granted, time to win the election (PITFALLS 10c). Happens only once for each
-    /// node: one that sends but receives nothing would otherwise block all others.
+    /// node until `end_pre_vote_campaign` is called: one that sends but receives nothing would otherwise block all others.
     pub(super) fn defer_to(&mut self, from: NodeId) {
         if self.deferred_to.contains(&from) {
             return;
@@ -103,7 +106,7 @@ impl Raft {
         }
     }
 
-    /// Whether this node asks for pre-votes itself and has priority over `from`, whose log ends at `last`.
+    /// Whether this node asks for pre-votes itself and wins the tie between equal logs against `from`, whose log ends at `last`.
     pub(super) fn has_priority_over(&self, from: NodeId, last: EntryId) -> bool {
         let is_asking = self.role == Role::PreCandidate
             && self.pre_vote_campaign.attempts_left > ATTEMPTS - ORDERED_ATTEMPTS;
@@ -128,6 +131,7 @@ impl Raft {
 
     /// Becomes a pre-candidate, and asks the voters that have not granted their pre-vote yet. This uses one attempt.
     fn request_pre_votes(&mut self) {
+        // No campaign starts with an unconfirmed tail, and a node gets such a tail only when it starts.
         self.assert_no_unconfirmed_tail();
         if self.role != Role::PreCandidate {
             self.become_passive();

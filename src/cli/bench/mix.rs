@@ -3,6 +3,7 @@
 //! [`Mix`] has the share of each feature, from the command line. [`EventSource`] chooses the features of each event at random.
 //!
 //! So a benchmark can show the cost of each feature. [`EventSource::try_send`] publishes the event, and so can put a row or set a timer.
+//! The cluster's table of ids has a limited size. When it is full, the ids of the load can push out those of other programs.
 
 use std::io::Write;
 use std::time::Duration;
@@ -71,7 +72,8 @@ impl Mix {
         Ok(())
     }
 
-    /// The topics that this load uses, without the topic of the timers. Unused topics are left out, so they need no permission.
+    /// The topics for the subscriber that measures delivery. Timers are left out, because they arrive late on purpose. `bench` is always
+    /// listed. The other topics are listed only if they are used, so that unused ones need no permission.
     pub fn list_undelayed_topics(&self) -> Vec<&'static str> {
         let topics = [(TOPIC, true), (KEPT_TOPIC, self.kept > 0.0), (TABLE, self.rows > 0.0)];
         topics.into_iter().filter(|(_, is_used)| *is_used).map(|(topic, _)| topic).collect()
@@ -144,7 +146,7 @@ impl EventSource {
         }
     }
 
-    /// Like [`Publisher::try_send`], with the next event.
+    /// Like [`Publisher::try_send`], with the next event. Returns its sequence, or `None` if the publisher's window is full.
     pub fn try_send(
         &mut self,
         publisher: &mut Publisher,

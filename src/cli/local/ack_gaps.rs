@@ -1,4 +1,6 @@
 //! Records the times in which a load gets no acknowledgement. The longest gap after the kill of a leader is the outage.
+//!
+//! `tercet bench` and `tercet demo` report that outage. A gap is recorded only when an acknowledgement ends it.
 
 use std::time::Duration;
 
@@ -26,7 +28,8 @@ impl AckGaps {
         self.last_ack = now;
     }
 
-    /// Records the acknowledgement of an event that was sent at `since`. The time before that is no gap, because nothing was waiting.
+    /// Records the acknowledgement of an event that was due to be sent at `since`. The time before that is no gap, because nothing was
+    /// waiting.
     pub fn record_ack_of(&mut self, since: Duration, now: Duration) {
         self.last_ack = self.last_ack.max(since);
         self.record_ack(now);

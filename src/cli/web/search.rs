@@ -1,4 +1,4 @@
-//! `GET /v1/events` with `last` or `before`: the newest matching events before an offset, for the page.
+//! `GET /v1/events` with `last` or `before`: the newest matching events before an offset, for the web page.
 //!
 //! A subscriber reads only forwards, and reading the whole log would take too long. So the search reads a short range before the end, then
 //! a range of twice that length before it, and so on. It stops when the answer is full, or its time is over. The header
@@ -16,7 +16,7 @@ use crate::{Cluster, Error, LogEnd, Position, ReadFrom, StartAt, Until};
 
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: usize = 1_000;
-/// An answer has at most this many bytes, or one event.
+/// An answer is full at this size. It can exceed the size by one event, because each step keeps its newest match.
 const BYTES_MAX: usize = 8 << 20;
 /// How many events the first step searches.
 const FIRST_STEP: u64 = 256;
@@ -185,7 +185,7 @@ pub fn search(
     Ok(exchange.answer("200 OK", LINES, &body)?)
 }
 
-/// The newest matches in a range that fit into `space`. `None`: the time was over first.
+/// The newest matches in a range that fit into `space`. The newest one is kept even if it is too large. `None`: the time was over first.
 fn search_step(
     cluster: &Cluster,
     selection: &Selection,

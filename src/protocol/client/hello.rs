@@ -2,6 +2,9 @@
 //!
 //! The client names its versions and the purpose of the connection. The node refuses, or replies with its limits, the leader and
 //! the members.
+//!
+//! On request, two messages can precede that reply, and this file also encodes their parts. A list of [`MemberStart`] lets the client
+//! notice nodes that run on copies of a data directory. An [`Invitation`] offers to move the connection into shared memory.
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{ClusterId, Incarnation, NodeId, StartId, Term};
@@ -41,7 +44,7 @@ pub struct ClientHello<'a> {
     pub purpose: Purpose,
     /// The expected cluster, as an earlier reply for the same purpose named it; zero accepts any.
     pub cluster_id: ClusterId,
-    /// The client's name for the node's log, at most 64 bytes.
+    /// The client's name, at most 64 bytes. It is meant for diagnostic messages, but nodes don't use it.
     pub name: &'a str,
 }
 
@@ -61,7 +64,8 @@ pub struct ClientHelloAccept<'a> {
     pub protocol: u16,
     /// The features that both ends use.
     pub features: u64,
-    /// The node's cluster. Control connections get the id in the data directory.
+    /// The node's cluster. Control connections get the id in the data directory, which a node always knows. Two clusters with equal
+    /// settings share that id. So publishers and subscribers get the id that the first leader has made unique (decision 0006).
     pub cluster_id: ClusterId,
     pub node_id: NodeId,
     /// The leader, if the node knows it.
@@ -77,7 +81,7 @@ pub struct ClientHelloAccept<'a> {
     /// Most unacknowledged bytes of encoded events on this connection. A single event may exceed it if nothing else
     /// is in flight.
     pub credit_bytes: u32,
-    /// The client addresses of all nodes, ordered by id. At most 7.
+    /// The client addresses of the nodes, ordered by id. At most 7. Standby nodes other than this node are left out.
     pub members: Vec<MemberAddress<'a>>,
 }
 

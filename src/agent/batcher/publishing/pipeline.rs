@@ -1,6 +1,6 @@
 //! Whether a small batch is sealed while earlier entries are in flight (rule 8).
 //!
-//! Otherwise an event waits for the commit of the entry before it, which is half a round trip on average. But more entries cost
+//! Without early sealing, an event waits for the previous commit, which is half a round trip on average. But more entries cost
 //! CPU time and flushes. So the leader seals early only while its commits wait for nothing but the network.
 //!
 //! [`Pipeline`] only records recent commits and computes a time; `mod.rs` seals the batch.
@@ -16,14 +16,15 @@ const COMMITS_MIN: u32 = 12;
 pub struct Pipeline {
     /// One bit for each of the last 16 commits, with the newest in the lowest bit. It is set if the commit waited only for the network.
     commits: u16,
-    /// The shortest round trip to the follower that has completed the last of these commits.
+    /// The shortest round trip to the follower that has completed the newest commit that waited only for the network.
     round_trip_ns: u64,
     /// When the last batch was sealed.
     sealed_ns: u64,
 }
 
 impl Pipeline {
-    /// `round_trip_ns` is the shortest one to the node whose report has committed the batch, if that is another node.
+    /// The flush in `times` is that of the node that has completed the majority. If that is a follower, `round_trip_ns` is the shortest
+    /// round trip of a heartbeat on the current stream to it.
     pub fn note_commit(&mut self, times: &EventTimes, round_trip_ns: Option<u64>) {
         let [_, _, network_ns, flush_ns, _] = times.stages_ns;
         // More than 1.5 shortest round trips show a queue, for a CPU or a full network. A flush beyond one round trip shows a slow disk.

@@ -4,7 +4,8 @@
 //! then delete the last copy of the lost events, and mix the old archive with the new events.
 //!
 //! If the cluster's log still has the index of the backup's last entry, the check compares the chain values there. Otherwise it
-//! compares how that entry's term starts in both histories.
+//! compares the first recorded entry of that entry's term in both histories: its term, index and chain value. Checkpoints remember
+//! these. That is enough, because histories can part only where a term begins.
 //!
 //! The cluster doesn't know very old terms, or those from before cluster version 9. Then only the kept events can be compared. All
 //! events after a loss differ, so the end is enough: the cluster must have the backup's last kept event, and no further one up to the
@@ -48,6 +49,7 @@ impl KeptEnd {
         let headers = Vec::from_iter(names.iter().filter_map(|name| FileHeader::from_name(name)));
         // With the index of the newest file, the archive also reads the files that are from later rules.
         let index = headers.iter().map(|header| header.newest_rules).fold(rules.index, LogIndex::max);
+        // Opening and visiting an archive write no file. Damage is recorded only in memory.
         let mut archive = open_archive(RealDisk, dir, ArchiveRules { index, ..rules.clone() }.into())?;
         let in_log = read_log(dir, rules);
         let last = match in_log.last_kept {
@@ -55,6 +57,7 @@ impl KeptEnd {
             None => find_last_archived(&mut archive, headers)?,
         };
         let first = last.map_or(rules.first_offset(), |last| last.offset);
+        // The backup lacks what neither its archive nor its log has. The archive's last gap has no end, so `complete` ends with the backup.
         let gaps = Vec::from_iter(archive.gaps().iter().flat_map(|gap| gap.without([in_log.comparable])));
         Ok(Self { last, complete: Span::new(first, NEVER).without(gaps) })
     }
@@ -84,7 +87,7 @@ fn read_log(dir: &Path, rules: &ArchiveRules) -> LogSummary {
         first.get_or_insert(header.base_offset);
         next = header.next_offset();
         let Ok(events) = entry.events() else { return };
-        // With `LogIndex::ZERO`, the filter skips no erasure.
+        // With `LogIndex::ZERO`, the filter applies all erasures.
         let kept = events.iter().filter(|(offset, event)| keep_filter.keeps(*offset, event, LogIndex::ZERO));
         if let Some((offset, _)) = kept.last() {
             last = Some(EventStamp { offset, written_unix_ns: header.timestamp_unix_ns });
@@ -141,13 +144,14 @@ fn compare(end: &KeptEnd, state: &ArchiveState, source: &mut LogSource) -> Resul
         };
         let Some(piece) = source.read_archive(PieceRequest { rules_index: newest.index, span })? else {
             // The cluster's rules have changed. A node sends events only to a request that names its current rules.
+            // The filter keeps the old rules, because `end` was computed with them.
             newest = source.read_rules()?;
             continue;
         };
 
         let mut events = Vec::new();
         let visited = visit_runs(&piece.runs, |archived| {
-            // With `LogIndex::ZERO`, the filter skips no erasure.
+            // With `LogIndex::ZERO`, the filter applies all erasures.
             if keep_filter.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
                 events
                     .push(EventStamp { offset: archived.offset, written_unix_ns: archived.written_unix_ns });
@@ -241,7 +245,8 @@ impl HistoryCheck {
             if let Some(missing) = missing.filter(|missing| Some(*missing) == end.last) {
                 return Err(self.refuse(&format!("lacks its event at offset {}", missing.offset)));
             }
-            // The cluster has trimmed the backup's last entry, and so all events of the backup.
+            // The cluster has trimmed the backup's last entry, so in the same history all events of the backup are before the log's start.
+            // An event at or after that start shows that the histories differ.
             if let Some(event) =
                 end.last.filter(|event| self.last.is_some() && event.offset >= state.log_start)
             {

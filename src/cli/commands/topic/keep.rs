@@ -5,8 +5,8 @@
 //!
 //! `--accept-loss` gives up the archived events that no member has.
 //!
-//! A change of an existing rule also deletes the topic's row in the table `kafka/rules`. With that row, a Kafka client that deletes the
-//! topic would stop the operator's rule.
+//! A change of an existing rule also deletes the topic's row in the table `kafka/rules`. That row marks the rule as created for a Kafka
+//! client. If the row stayed, a Kafka client that deletes the topic would stop the operator's rule.
 
 use std::time::Duration;
 
@@ -96,6 +96,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
             "no rule has the pattern '{pattern}'; `tercet topic keep` shows all"
         )));
     }
+    // A process gives this warning about another system's syntax only once.
     if let Some(warning) = crate::client::take_filter_warning(pattern).filter(|_| !options.stop) {
         output::print_stderr(format_args!("{warning}{}", guess_patterns(pattern)));
     }
@@ -104,18 +105,21 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     let shortened = old.filter(|old| age_ns < old.keeping.age_ns);
     // This only counts, and deletes nothing. `None`: the change shortens no rule.
     let deleted = shortened.map(|old| Deleted::find(counting, &state, old, age_ns));
+    // These stored events stay for now, and are deleted when they reach the new age.
     let younger = deleted.iter().flatten().find_map(Deleted::describe_younger);
     let description = deleted.as_ref().map(|deleted| match deleted {
         Ok(deleted) => deleted.describe(),
         Err(error) => format!("events that can't be counted now ({error})"),
     });
     if let Some((old, events)) = shortened.zip(description.as_ref()).filter(|_| !options.yes) {
+        // The count leaves out the topics that this client has no permission to see.
         warn_if_limited(counting);
         let age = describe_age(old.keeping.age_ns);
         let younger = younger.map_or_else(String::new, |younger| format!(", and {younger}"));
         let line = format!(
             "'{pattern}' is kept for {age}, so this deletes {events}{younger}; to do that, add --yes"
         );
+        // `BadName` shows this text unchanged, and counts as bad input.
         return Err(Error::BadName(line).into());
     }
 
@@ -201,6 +205,7 @@ fn find_rule<'a>(state: &'a ArchiveState, pattern: &str) -> Option<&'a KeepRule>
 
 /// Before cluster version 9, a longer rule may not take over the earlier events of a shorter one. `old` is the rule before the change.
 fn explain_old_version(state: &ArchiveState, pattern: &str, old: Option<&KeepRule>) -> Option<String> {
+    // A stopped rule is compared as one with the age zero. The changed rule can be the longer or the shorter one of a pair.
     let stopped = old.map(|old| KeepRule { keeping: Keeping { age_ns: 0, ..old.keeping }, ..old.clone() });
     let changed = find_rule(state, pattern).or(stopped.as_ref())?;
     let others = state.rules.rules.iter().filter(|other| !other.is_remnant() && other.overlaps(pattern));
