@@ -175,7 +175,6 @@ pub fn check_event(bytes: &[u8]) -> Result<&RawEvent, EntryError> {
 }
 
 /// Splits off the first event of `bytes`, which [`parse_event`] accepted. `None` at the end.
-#[inline]
 pub fn next_checked(bytes: &[u8]) -> Option<(EventView<'_>, &[u8])> {
     let (raw, _) = RawEvent::ref_from_prefix(bytes).ok()?;
     let (encoded, rest) = bytes.split_at_checked(raw.event_bytes())?;
@@ -269,7 +268,11 @@ impl RawEvent {
             + self.body_bytes.get() as usize
     }
 
-    #[inline]
+    /// `bytes` begin with this event.
+    pub fn topic_text<'a>(&self, bytes: &'a [u8]) -> &'a str {
+        checked_text(self.topic(bytes))
+    }
+
     fn split<'a>(&self, encoded: &'a [u8]) -> EventView<'a> {
         let topic_end = EVENT_FIXED_BYTES + usize::from(self.topic_bytes);
         let attributes_end = topic_end + usize::from(self.attributes_bytes.get());

@@ -106,7 +106,6 @@ pub(super) fn decode_name(bytes: &[u8]) -> Result<&str, EntryError> {
 }
 
 /// The text in bytes that [`check_topic`] or [`check_name`] accepted.
-#[inline]
 pub(super) fn checked_text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap_or_default()
 }

@@ -20,7 +20,8 @@ use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{
-    AttributesView, EntryKind, EntryView, EventView, Passing, Stored, next_checked, split_partition,
+    AttributesView, EntryKind, EntryView, EventView, Passing, Stored, next_checked, raw_events,
+    split_partition,
 };
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
@@ -167,6 +168,21 @@ pub(super) struct Excluded {
     pub name: String,
     /// `None` for a shared consumer.
     pub id: Option<ProducerId>,
+}
+
+impl Excluded {
+    /// Whether the consumer must not get the first event of `bytes`, which are the rest of the current entry.
+    fn covers(&self, bytes: &[u8], current: &Current, filter: &Filter) -> bool {
+        let (event, rest) = next_checked(bytes).expect("the bytes begin with a checked event");
+        if event.is_timer_row() && !filter.names_timers(event.topic) {
+            return true;
+        }
+        let producer = current.producer(&event);
+        match self.id {
+            Some(id) => self.name == producer && current.is_output(id, &event, rest),
+            None => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
+        }
+    }
 }
 
 /// The subscription has been at this position, on this connection, since this time.
@@ -387,18 +403,14 @@ impl Feed {
     pub(super) fn has_event(&mut self, links: &mut Links) -> Result<bool, Error> {
         loop {
             if let Some(current) = &mut self.current {
-                while let Some((event, rest)) = next_checked(&self.frame[current.at..current.end]) {
+                // Most subscribers need only the topic here, so the rest of an event is not decoded.
+                for (raw, bytes) in raw_events(&self.frame[current.at..current.end]) {
                     if current.next_offset >= self.position.unwrap_or(Offset(1)) {
-                        let is_excluded =
-                            self.excluded.as_ref().is_some_and(|Excluded { name, id }| match id {
-                                _ if event.is_timer_row() && !self.filter.names_timers(event.topic) => true,
-                                Some(id) => {
-                                    name == current.producer(&event) && current.is_output(*id, &event, rest)
-                                }
-                                None => split_partition(current.producer(&event))
-                                    .is_some_and(|parts| parts.consumer == name),
-                            });
-                        if self.filter.matches(event.topic) && !is_excluded {
+                        let is_excluded = self
+                            .excluded
+                            .as_ref()
+                            .is_some_and(|excluded| excluded.covers(bytes, current, &self.filter));
+                        if self.filter.matches(raw.topic_text(bytes)) && !is_excluded {
                             // The node may have left out entries before it.
                             self.position = Some(current.next_offset);
                             return Ok(true);
@@ -406,7 +418,7 @@ impl Feed {
                         self.position = Some(current.next_offset.next());
                     }
                     current.next_offset = current.next_offset.next();
-                    current.at += event.encoded.len();
+                    current.at += raw.event_bytes();
                 }
                 // After runs, the node may have more events of the same entry.
                 self.last = (!self.has_runs).then_some(current.entry);
