@@ -8,7 +8,8 @@
 //! and restores. A repeated erasure moves to the end of the list, and then no note follows it.
 //!
 //! An *erasure* is the record of a `tercet topic erase` in the archive's rules. Its *selector* is a hash that says which events it removes.
-//! This file does no I/O. Only [`add_restore_note`] changes anything: the rules that it gets.
+//! That command stores and checks notes, and a restore can add a note. This file does no I/O. Only [`add_restore_note`] changes anything:
+//! the rules that it gets.
 
 use super::Erased;
 use crate::base::ids::Offset;

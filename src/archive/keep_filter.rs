@@ -1,4 +1,5 @@
-//! Applies the rules to single events: which ones are kept, and which ones are erased.
+//! Applies the rules to single events: which ones are kept, and which ones are erased. The archive filters the events that it reads and
+//! writes. Backups and restores use the same filter.
 //!
 //! An erasure has only a hash, so it costs up to five hashes to check an event. The filter avoids them for the topics without an
 //! erasure, and for files that were checked before. It changes only its own cache of topics.

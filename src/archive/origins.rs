@@ -4,7 +4,8 @@
 //! make no event expire. Then an operator can take it out again, and no own event is lost.
 //!
 //! A *mark* records that this node or backup has written a file itself; such a file is an *own* file. This module changes no file. It flags
-//! unmarked files in the catalog, checks the own files of the same offsets for damage, and counts files that appear later.
+//! unmarked files in the catalog, checks the own files of the same offsets for damage, and counts files that appear later. Damage becomes a
+//! hole in the catalog, and the archive's next step reports it.
 
 use std::collections::BTreeSet;
 

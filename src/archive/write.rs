@@ -6,6 +6,9 @@
 //!
 //! A *piece* is a span of events from a peer. A finished draft also gets a *mark* (`marks.rs`), unless it has events of a file that was
 //! copied in by hand.
+//!
+//! Besides writing the draft and its mark, this file creates the archive's directory, and deletes a useless or failed draft. If a source
+//! file in the archive is damaged, reading it records a hole in the catalog.
 
 use super::catalog::LogCheck;
 use super::file::{FileHeader, FileName, FileWriter};

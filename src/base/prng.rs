@@ -1,4 +1,6 @@
 //! A small seeded generator (xoshiro256**, Blackman and Vigna) for jitter and simulation. Not for secrets.
+//!
+//! The numbers depend only on the seed, so a simulation can be repeated. Each generator changes only its own state.
 
 use super::checksum::mix64;
 

@@ -2,6 +2,8 @@
 //!
 //! A certificate identifies a node or a client by a DNS name such as `node-1.tercet.internal`, which doesn't depend on its address.
 //! This file has only names and types; `net` does the handshake.
+//!
+//! [`Validity`] gives nodes, clients and health checks the same time for a renewal. A node reports a [`ClientRefusal`] in its status.
 
 use std::io;
 use std::time::{Duration, SystemTime};

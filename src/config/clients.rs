@@ -1,4 +1,5 @@
-//! Parses the file of `security.clients`, which says what each client with a certificate may do. The caller reads the file.
+//! Parses the file of `security.clients`, which says what each client with a certificate may do. `node/security.rs` reads the file, also
+//! while the node runs, and applies the result.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};

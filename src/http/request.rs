@@ -1,4 +1,6 @@
 //! Parses the head of a request: method, path, query and headers. This file does no I/O.
+//!
+//! `reader.rs` passes the received bytes to [`parse`]. The node's monitoring port and `tercet web` get the resulting [`Request`].
 
 use std::borrow::Cow;
 

@@ -4,7 +4,8 @@
 //! could never free any. Allocated files without data hold the space. The log gets one of them when the disk becomes full, and the archive
 //! borrows the others. A measurement of the free space would not do: other programs can take that space, and quotas don't show in it.
 //!
-//! [`Reserve`] creates, renames and deletes the files `reserve-N`. It lends their space by deleting them.
+//! [`Reserve`] creates, renames and deletes the files `reserve-N`. It lends their space by deleting them. A checkpoint that trims segments
+//! can get that space too. `spares.rs` owns the reserve, and the batcher chooses its size and its borrower ([`ReservePlan`]).
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,7 +1,10 @@
 //! Counters with a single writer, and their registry.
 //!
-//! Agents count on the data path, where a lock or an atomic addition would cost too much. So each counter has one owner and its own
-//! cache line, and needs only a load and a store. The registry lets any thread read all values.
+//! Agents count on the data path, where a lock or an atomic addition would cost too much. So each counter has one owner and its own cache
+//! line, and needs only a load and a store. The registry lets any thread read all values, for the status and `/metrics`.
+//!
+//! The registry also has the histograms, and two lists that are replaced as a whole: the batcher's late consumers, and the counters that
+//! carry texts.
 
 use std::cell::Cell;
 use std::fmt;

@@ -1,6 +1,8 @@
 //! Carries texts in a node's status, which has only counters with short names.
 //!
 //! A text is split into the names of several counters: `name.0.first part`, `name.1.second part`, and so on.
+//!
+//! The node splits the name of its service, and problems of the service, the tables or security. `cli/health` joins the parts again.
 
 const PART_BYTES: usize = 40;
 

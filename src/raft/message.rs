@@ -1,4 +1,6 @@
 //! Raft's messages between nodes, and the check that a message is well formed. `protocol/peer/raft.rs` encodes them.
+//!
+//! Each message also has a *slot*, by which `outbox.rs` replaces an older message of the same kind. This file changes no state.
 
 use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, Term};
 

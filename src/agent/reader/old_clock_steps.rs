@@ -3,9 +3,9 @@
 //! Any of these events can have a wrong time, and no index has the earliest time of a file. So the reader must read them all. It
 //! begins when a client first asks, continues in the background, and keeps the result in memory. Until then, clients must retry.
 //!
-//! A *step back* is an event with an earlier wall-clock time than the events before it. It makes a start time ambiguous, so clients
-//! that read from a time ask for such steps. This file reads the archive and the log into [`OldTimes`], and reports damage that it
-//! finds.
+//! A *step back* is an event with an earlier wall-clock time than the events before it. It makes a start time ambiguous, so clients that
+//! read from a time ask for such steps. This file reads the archive and the log into [`OldTimes`]. Damage that it finds in the archive is
+//! recorded for a repair. Damage in the log stops the node until the log is repaired.
 
 use super::{Reader, SCRUB_BYTES, SCRUB_EVERY_NS, SEARCH_NS};
 use crate::base::clock::Clock;

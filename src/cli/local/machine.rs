@@ -1,6 +1,6 @@
 //! Describes this machine, and measures its loopback round trips and its disk. These numbers bound what a cluster can reach here.
 //!
-//! The measurements write only to a temporary file.
+//! `tercet bench` and `tercet doctor` use the results. The measurements write only to a temporary file.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

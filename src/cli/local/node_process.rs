@@ -2,6 +2,8 @@
 //!
 //! A thread reads the node's stderr, passes each line on, and notes the line `node is ready`. The node gets `--die-with-parent`, so a
 //! killed parent leaves no node behind.
+//!
+//! [`NodeProcess`] starts, signals and kills only its own child. In this module, only [`append_to`] writes a file.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};

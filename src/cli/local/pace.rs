@@ -2,6 +2,8 @@
 //!
 //! A load that waits for each answer sends nothing while the cluster stalls, and so hides the stall (coordinated omission). This file
 //! only computes times, and reads no clock.
+//!
+//! [`Pace`] is the schedule for `bench`, `demo` and `publish`. With [`SendTimes`], `bench` sends several due events together.
 
 use std::time::Duration;
 

@@ -5,6 +5,8 @@
 //!
 //! `requests/queue.rs` calls [`Core`] to send, and to *rewind* after a lost connection. All events in the *outbox*, which holds the
 //! unacknowledged events, then count as unsent. Besides publishing, `release` deletes an anonymous producer in the cluster.
+//!
+//! `answers.rs` handles the replies. `owners` sends only queries, and `pending` updates the counts that the exit handler reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

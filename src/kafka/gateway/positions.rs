@@ -9,7 +9,8 @@
 //! An operator or another gateway can change a position too. The gateway opens each consumer first, so its next change notices
 //! that.
 //!
-//! `open`, `commit`, `advance_quiet` and `delete` write to the cluster through the `PositionStore`. Other methods change only memory.
+//! `coordinator.rs` keeps the `Positions` of each group under a lock. `open`, `commit`, `advance_quiet` and `delete` write to the cluster
+//! through the `PositionStore`. Other methods change only memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

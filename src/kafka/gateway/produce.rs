@@ -7,6 +7,9 @@
 //! An error for a batch means that nothing of the batch is stored. If that is unknown, the connection closes, and the client
 //! repeats all its open batches in order. Hence the nested results: a `Refusal` is for one batch, and a `PublishError` closes the
 //! connection.
+//!
+//! In the cluster, this file opens and closes producers, and publishes events. In memory, it changes state that connections share: the
+//! pool, the gateway's counters, and the account's lists of written and writable topics.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;

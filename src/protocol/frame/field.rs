@@ -1,6 +1,9 @@
 //! Reads and writes the fields of a frame's fixed part. They have no padding. Errors name the field.
 //!
 //! The *fixed part* has the fields of the message. The optional *tail* follows it, for example with entries.
+//!
+//! The messages of clients and peers share this code, so all check lengths and ranges in the same way. `wire_enum!` defines their one-byte
+//! codes. This file does no I/O.
 
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};

@@ -9,6 +9,9 @@
 //!
 //! The overlay is separate because uncommitted entries can be truncated, and the table must be equal on all nodes. Both are only in
 //! memory. An event is *staged* while it is in the leader's open batch.
+//!
+//! Applying an entry also updates the rest of the table: consumers' positions, records of snapshots, event ids, clock steps and the starts
+//! of terms. Idle producers expire at the same time.
 
 mod admit;
 mod open;

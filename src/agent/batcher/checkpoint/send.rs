@@ -7,6 +7,9 @@
 //! chooses where the peer's log starts; `peers/checkpoint.rs` sends the chunks.
 //!
 //! The *slack* is the part of the log that retention keeps beyond its limits, for readers that are behind. The first attempt includes it.
+//!
+//! The batcher calls `send_to_peers` in its turn, also to send ordinary entries. This file changes the peers' progress, can start the
+//! encoding of a checkpoint, and can request an entry from the reader. It doesn't change this node's log.
 
 use super::encode::CheckpointCopy;
 use crate::agent::batcher::Batcher;

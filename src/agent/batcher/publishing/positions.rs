@@ -3,6 +3,9 @@
 //!
 //! These changes have no event that could carry them, but a new leader must know them. An entry for each would be costly, so they are
 //! collected like a batch, together with the clients that wait for them.
+//!
+//! On the leader, this file stages skipped sequences in the producers' overlay, and appends the entry. A full entry seals the open batch
+//! too.
 
 use super::waiters::Waiter;
 use super::{Publishing, WaitingRequest};

@@ -6,6 +6,9 @@
 //! Other events continue meanwhile, so the leader counts the changes of each key for which a condition waits. If the version matches and
 //! the key is unchanged, the row joins the open batch. If it matches but the key has changed, the leader retries. Another version is a
 //! conflict. That uses up the event's sequence, so that a retry can't store the row later.
+//!
+//! The tables apply only the rows after the entry `begin_tables`, so this file appends that entry before the first row. It also notes each
+//! new row for the due timers, and for the consumers that cache a table (`states.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! A CA for one cluster, and certificates for its nodes and clients.
+//! A CA for one cluster, and certificates for its nodes and clients. `tercet certs` and `tercet dev` create them here.
 //!
 //! This file reads and writes the PEM files of one directory; `issue.rs` makes their contents. A run can be interrupted and repeated:
 //! each file gets its name only when it is complete, and the CA is never replaced. Only the owner can read a file with a private key
