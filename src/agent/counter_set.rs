@@ -1,4 +1,7 @@
 //! A macro for the counters of one agent.
+//!
+//! The generated `new` adds the counters to the node's registry, where `tercet status` finds them. The agent keeps each counter in a field,
+//! so an update needs no lookup by name.
 
 /// Declares a struct of counters, and a `new` that registers each under its name.
 macro_rules! counter_set {

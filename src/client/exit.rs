@@ -3,6 +3,8 @@
 //! Usually the program drops its publishers and consumers, which wait a little and log what is left. But `std::process::exit` drops
 //! nothing, and the end of `main` drops no `static`, and nothing that belongs to another thread. So the C library calls a function at
 //! the end of the process, after the destructors of C++ programs. After a signal that kills the process, nobody can say anything.
+//!
+//! Clients add their work to a static list with [`register`]. Before the process prints a warning, it begins to ignore SIGPIPE.
 
 use std::hint::black_box;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! Encodes and decodes entries, batches and events.
+//! Encodes and decodes entries, batches and events, and also the archive's rules and the counts of topics.
 //!
 //! An *entry* is one Raft log entry. The leader encodes it once. Every node stores the same bytes, and subscribers
 //! receive them. All integers are little-endian; all parts start at multiples of eight bytes. `docs/PROTOCOL.md` has

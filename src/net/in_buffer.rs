@@ -1,4 +1,4 @@
-//! The receive buffer of a stream.
+//! The receive buffer of a stream, in agents and in clients.
 //!
 //! A frame must be in one piece to be parsed, but the largest frame would be too much memory for each connection. So the buffer
 //! grows and shrinks with its use. [`SharedBytes`] pass received bytes to another agent without a copy.

@@ -1,4 +1,4 @@
-//! The send queue of a stream.
+//! The send queue of a stream, in agents and in clients.
 //!
 //! A non-blocking stream can accept any part of a write, so the rest must wait here. One entry goes to many streams, and a copy for
 //! each would be slow. So the queue keeps references to large chunks, and sends them with vectored writes.

@@ -2,6 +2,9 @@
 //!
 //! A [`RunningNode`] needs regular calls, for example to restart after a repair. The caller should not have to make them. So the thread
 //! `supervisor` owns the running node, and [`Node`] only reads its state and asks it to stop.
+//!
+//! This file also has the public constructors of [`Settings`], which return a [`NodeError`]. A start formats a new data directory if the
+//! caller asks for that, and logs what recovery has found.
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;

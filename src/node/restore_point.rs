@@ -3,7 +3,8 @@
 //! A log that was never trimmed can end anywhere. Any other needs a checkpoint, and can't end before it, because the state contains
 //! the entries up to there. The log must also contain the snapshots that its service and its tables need at that point.
 //!
-//! [`PointSearch`] gets each entry once, and does no I/O.
+//! [`PointSearch`] gets each entry once, and does no I/O. A restore uses it to find its last entry, and `tercet log verify` to find the
+//! oldest possible point. For a point in time, it also reports signs of a wrong clock (`restore_clocks.rs`).
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

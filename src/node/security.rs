@@ -3,6 +3,9 @@
 //! So a new certificate or permission needs no restart. The supervisor reads the files, and passes valid changes to the agents through
 //! [`Access`]. A changed file may be half written or wrong; then the old content stays in force. This module also sets the gauges for
 //! security, and writes no file.
+//!
+//! If new clients can't connect, or the certificate expires soon, this module notes that in [`Control`]. The batcher then tries to leave
+//! leadership to another node. `tercet doctor` checks the same files with [`check_security`].
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

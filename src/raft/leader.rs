@@ -3,8 +3,9 @@
 //! Entries are pulled. The caller asks [`Raft::next_send`], sends what it can, and reports that with [`Raft::sent`].
 //! So a slow peer delays no other, and no entry is queued twice.
 //!
-//! This file changes the [`Progress`] of the peers, and decides what is committed. A leader that is cut off never receives a
-//! higher term, so it steps down by itself when no quorum answers (*check-quorum*).
+//! This file changes the role, the timers and the [`Progress`] of the peers. It appends a term's first entry, queues heartbeats, confirms
+//! reads, and decides what is committed. A leader that is cut off never receives a higher term, so it steps down by itself when no quorum
+//! answers (*check-quorum*).
 //!
 //! A *round* is one numbered heartbeat to all peers. A *probe* is an empty append that tests where a peer's log agrees with the
 //! leader's. A peer's *window* limits its entries and bytes in flight.

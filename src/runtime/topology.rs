@@ -2,6 +2,9 @@
 //!
 //! A ring needs the handle that wakes its receiver, and an agent needs its rings. So a start has this order: a runner for each
 //! thread, the rings, the agents, and then the threads. When one of these threads ends, it stops all others.
+//!
+//! `src/node/mod.rs` starts and stops the threads through [`NodeThreads`], also for the repair of a damaged log. The conductor gets a
+//! function that starts the thread of a peer that joins later.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -7,8 +7,8 @@ use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventView, Eve
 
 use super::topics::TopicFilter;
 
-/// The next offset and the topic filter of a subscriber. The server uses it to skip entries without matching events. The
-/// client uses it to select the matching events, because entries are always sent unchanged.
+/// The next offset and the topic filter of a subscriber. Delivery and the reader use it to skip entries without matching events.
+/// Delivery also selects single events with it, for clients that don't get whole entries.
 ///
 /// The caller must pass only committed entries, in log order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -1,4 +1,5 @@
-//! The tables: a key-value store in memory, computed from the events that put or delete rows (decision 0028).
+//! The tables: a key-value store in memory, computed from the events that put or delete rows (decision 0028). Each node's built-in service
+//! owns the tables (`src/agent/service/machine.rs`). It uses them to answer reads, and to find the rows that are due.
 //!
 //! Every node must have the same rows at the same offset. So only applied events and snapshots change the rows, and this module
 //! reads no clock. Even a row that is due stays until the leader's delete arrives through the log. A row's version is the offset of

@@ -6,6 +6,9 @@
 //!
 //! `members/changes.rs` computes the next configuration. This file checks the request, appends the entry, and replies. The cluster
 //! version, the limit of ids and the archive's rules are in the configuration too, so they change in the same way.
+//!
+//! The leader also appends a configuration without a request: to raise the cluster version, or to name a standby node's incarnation. Each
+//! change first seals the open batch, and passes the new members to the Raft core.
 
 use std::fmt::Display;
 

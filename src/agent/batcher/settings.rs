@@ -1,4 +1,7 @@
 //! Settings and counters of the batcher.
+//!
+//! `src/node/mod.rs` fills the settings when the node starts. The parts of the batcher read the settings and update the counters through
+//! their `Context`.
 
 use std::collections::BTreeMap;
 

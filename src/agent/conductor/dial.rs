@@ -3,8 +3,8 @@
 //! Waiting for the election timeout would make each failover slow. But a closed connection alone can be a fault of the network. So
 //! the batcher is notified only when both streams have closed and the peer's machine has refused a new dial.
 //!
-//! This file changes the dials, opens sockets, and begins their handshakes. It also updates the shared cache of the peers' IP
-//! addresses, in memory. `copies.rs` explains the fields that detect a copy of a peer.
+//! This file changes the dials, opens sockets, and begins their handshakes. It also updates the shared cache of the peers' IP addresses,
+//! which the supervisor writes to the disk. `copies.rs` explains the fields that detect a copy of a peer.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -3,8 +3,9 @@
 //! The client's hello stays in the inbox meanwhile. Afterwards it is checked again, and answered on the transport that the stream
 //! has then. So an invitation needs no deadline: an idle client answers at its next call, and keeps its place until then.
 //!
-//! Shared memory lets a local client exchange frames without the kernel's TCP stack. This file lets the stream create that memory,
-//! sends the invitation, and changes the handshake's stage and deadline. If no memory can be offered, the client stays on TCP.
+//! Shared memory lets a local client exchange frames without the kernel's TCP stack. This file lets the stream create that memory, sends
+//! the invitation, and changes the handshake's stage and deadline. If no memory can be offered, the client stays on TCP. An invited client
+//! that loses its permission is disconnected.
 
 use super::Conductor;
 use super::handshake::{Handshake, Outcome, Stage};

@@ -4,8 +4,12 @@
 //! A subscriber never gets an uncommitted entry. The batcher sends entries after their commit, and reads of the log
 //! end at the published commit index (PITFALLS 29).
 //!
-//! A queue for each subscriber would grow without limit while that subscriber is slow. So a subscription is only a position, and
-//! gets entries when it has credit and its socket has space. Delivery changes its connections and its window, and never the log.
+//! A queue for each subscriber would grow without limit while that subscriber is slow. So a subscription is only a position, and gets
+//! entries when it has credit and its socket has space. Delivery changes its connections, its window and the shared count of subscribers,
+//! but never the log.
+//!
+//! Delivery also announces the leader, and answers requests for the commit index, the terms and the topics. It disconnects its subscribers
+//! if this node may run on a copied data directory.
 
 mod reads;
 mod start;

@@ -1,8 +1,9 @@
 //! Remembers at which event a process has ended. An abort or a stack overflow in the program would otherwise end all nodes at the
 //! same event, again after each restart. A second marker in the same file does that for saves.
 //!
-//! The service writes an event's offset into a mapped file before it calls the program, and clears the offset afterwards. An offset
-//! that is still there at the next start counts as an *end*: the process has died at that event.
+//! The service writes an event's offset into a mapped file before it calls the program, and clears the offset afterwards. An offset that is
+//! still there at the next start counts as an *end*: the process has died at that event. After three ends at one event, the node starts
+//! with its service stopped.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read};

@@ -1,4 +1,4 @@
-//! Latencies by the time at which the events were due.
+//! Latencies by the time at which the events were due. `tercet bench` has a timeline for each generator, and for its subscriber.
 //!
 //! One histogram for the whole measurement can't show when a stall happened. So a timeline also has a *slot* for each 100 ms, or for each
 //! second of a long measurement. A slot stores only the rounded latencies that occurred, and becomes a histogram when it is read.

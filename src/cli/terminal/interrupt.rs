@@ -2,6 +2,8 @@
 //!
 //! An immediate exit would not tell the user what was stored. A flag alone would not end a command that waits for a node. So the first
 //! signal sets the flag of [`Interrupt`], and wakes the polls. A thread ends the process after a grace time, or at a second signal.
+//!
+//! Servers wait for signals themselves, with [`stop_signals`] or [`node_signals`]. All handlers apply to the whole process.
 
 use std::ffi::c_int;
 use std::fmt::Display;

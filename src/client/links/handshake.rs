@@ -1,10 +1,12 @@
 //! The handshake: sends the hello, and decides from the reply whether the client uses the connection.
 //!
 //! An address can belong to another cluster, to a copy of this cluster, or to a node that is already connected. A wrong list of servers
-//! should fail at once, but one wrong node must not end a running client. So a permanent refusal is an error only at a listed address,
-//! and only while the policy is `strict`. Otherwise the connection is closed, and retried later.
+//! should fail at once, but one wrong node must not end a running client. So a permanent refusal is an error only at a listed address, and
+//! only while the policy is `strict`, which ends once a publisher, subscriber or consumer is open. Otherwise the connection is closed, and
+//! retried later.
 //!
-//! A reply also updates the known cluster id, addresses and leader. An accepted connection gets the node's limits, and becomes `Ready`.
+//! A reply also updates the known cluster id, addresses and leader. The checks for copies remember the processes that a node names, and can
+//! ping another connection. An accepted connection gets the node's limits, and becomes `Ready`.
 
 use super::link::{Link, Stage};
 use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};

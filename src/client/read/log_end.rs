@@ -1,4 +1,4 @@
-//! Finds the end of the log, also without a leader.
+//! Finds the end of the log for a read with `LogEnd::OfAnyNode`, also without a leader. It changes nothing in the cluster.
 //!
 //! Only the leader knows the end for sure, but a read should also work during an outage. It then ends where a node says, with a
 //! warning.

@@ -1,4 +1,5 @@
-//! Parses a reader's topic filters, and matches topics against them. Parsing logs a warning for a likely mistake.
+//! Parses a reader's topic filters, and matches topics against them. Parsing warns of a likely mistake. The process remembers these
+//! warnings, so that it logs each only once.
 //!
 //! Nodes can send whole entries with events of other topics, so the client must filter too. Consumers get the rows of timers only if a
 //! filter names their table, so such filters are also kept separately.

@@ -1,4 +1,6 @@
 //! Waits that spin before they sleep. Spinning saves the time in which the system wakes a thread.
+//!
+//! A client's poll and the callers of a shared publisher wait in this way. The functions keep no state, and read no bytes.
 
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};

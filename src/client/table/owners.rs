@@ -1,7 +1,7 @@
 //! Warns a program that writes a table which is the state of a consumer.
 //!
-//! That consumer (the *owner*) caches the rows, so it can overwrite the change. This check only asks the leader and logs. It stops no
-//! write.
+//! That consumer (the *owner*) caches the rows, so it can overwrite the change. Each publisher and consumer has an [`OwnerCheck`], which
+//! asks the leader, logs a warning, and remembers it. It stops no write.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
 //! Notices when the cluster uses offsets again. Readers and groups would skip events, so the gateway must end.
 //!
-//! The signs are another cluster id, for example after a restore, or a log that has become shorter. The guard remembers the first
-//! problem in memory, and calls `on_problem`. It doesn't end the process itself.
+//! The signs are another cluster id, for example after a restore, or a log that has become shorter. `ends.rs` calls the guard when it
+//! updates the high watermarks. The guard remembers the first problem in memory, and calls `on_problem`. That wakes `tercet kafka`, which
+//! exits with the problem as its error.
 
 use std::sync::OnceLock;
 

@@ -1,4 +1,7 @@
 //! The reply to a latency query: how long events spent in each stage, as a node has measured it while it was the leader.
+//!
+//! The dispatcher sends the reply, for example to `tercet status --slowest` and `tercet bench`. This file has only the types and their
+//! encoding.
 
 use crate::base::ids::{NodeId, Offset};
 

@@ -9,6 +9,9 @@
 //!
 //! A peer *doubts* this node if it is connected to another process with this node's identity. This node may then run on a copied data
 //! directory, so it can refuse clients.
+//!
+//! This file passes each new configuration to the Raft core and the conductor, and disconnects peers that are no longer accepted. A
+//! configuration that can't be used stops the node.
 
 mod changes;
 mod configurations;

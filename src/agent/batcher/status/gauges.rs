@@ -3,6 +3,9 @@
 //! Other threads can't read the batcher's state, so it is copied into counters, usually every 10 ms. The same schedule starts the work of
 //! each second: the reports to the peers, and the ticks of the archive and of the topic lists. This file also remembers the leader's
 //! commit index, from which other parts learn whether this node has caught up.
+//!
+//! Each update also decides whether publishers wait for disk space, and notifies the dispatcher of a member that doesn't support workers.
+//! The round trips of heartbeats are measured here, and stored in `peers/`.
 
 use crate::agent::batcher::{Batcher, Peer};
 use crate::agent::counter_set::counter_set;

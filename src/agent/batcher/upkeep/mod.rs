@@ -4,7 +4,8 @@
 //!
 //! The log is trimmed only after it is archived, and the archive needs space for that. So a full disk would never free itself. `space.rs`
 //! plans a reserve against that, and `archive_transfer.rs` chooses a successor for a leader that can't archive. This file collects their
-//! inputs, and acts: it sends commands to the log writer, requests a transfer of leadership, or lets publishers wait.
+//! inputs, and acts: it sends commands to the log writer, requests a transfer of leadership, or lets publishers wait. It also reports the
+//! free space to the peers, and notifies retention whether there are rules.
 //!
 //! A node is *short* if its disk can't hold the whole reserve. During a *loan*, the archive or the log may use the reserve. To get erased
 //! events trimmed in a quiet log, the leader also appends no-ops.

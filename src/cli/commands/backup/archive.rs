@@ -1,7 +1,8 @@
 //! Copies the archive of a cluster into a backup.
 //!
-//! The archive has the events of kept topics that retention has deleted from the log. An update first links the files of the old
-//! backup, so the nodes send only missing or damaged parts. This file writes only to the new copy.
+//! The archive has the events of kept topics that retention has deleted from the log. An update first checks that the cluster has the old
+//! backup's history. Then it links the files of the old backup, so the nodes send only missing or damaged parts. This file writes only to
+//! the new copy.
 //!
 //! An archive file doesn't name its cluster. So the backup gets a *mark*, an empty file, for its rules and for each archive file of
 //! known origin. Later commands warn of files without a mark, which somebody may have copied from another cluster.

@@ -1,7 +1,8 @@
-//! Warns of topics whose records retention can delete earlier than their clients expect.
+//! Warns of topics whose records retention can delete earlier than their clients expect. It also warns if clients write to a deleted topic,
+//! which then has no settings.
 //!
-//! A check at the creation is not enough, because operators can change retention and rules later. So this check runs periodically.
-//! It only logs, and clears the account's list of written topics.
+//! A check at the creation is not enough, because operators can change retention and rules later. So this check runs periodically. It
+//! writes nothing to the cluster. In memory, it can refresh the account's cached facts, and it clears the account's list of written topics.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,9 @@
 //!
 //! This file changes [`ArchiveTracker`], and as leader appends new rules when events have become too old. Rules with the index zero mean
 //! that the cluster has never had any. Their *history* (from cluster version 9 on) has the indexes of the last changes that removed events.
+//!
+//! It also shares the committed rules with the other agents, and fetches *pieces* (spans of archived events) from peers to fill gaps. Each
+//! report of the reader starts the work of `upkeep/`. On a full disk, the log writer is asked to free space.
 
 mod changes;
 mod copies;
