@@ -2,6 +2,9 @@
 //!
 //! glibc has several heaps for the threads of a process, and keeps freed memory. These calls change only where a queue is allocated,
 //! and how much memory the process keeps.
+//!
+//! The caches of recent entries grow in the heap of their own thread, because a spinning thread prepares its heap to avoid page faults.
+//! `tercet kafka` returns free memory to the system, and so do the tables after a compaction.
 
 use std::collections::VecDeque;
 

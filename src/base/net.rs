@@ -2,6 +2,9 @@
 //!
 //! Readiness is edge-triggered: an agent is notified once when a socket becomes readable or writable. It must then
 //! work until `WouldBlock` (or a short read, which means the same), or remember that bytes are left.
+//!
+//! A local connection can move into shared memory: the node sends an [`Invitation`], and the client answers on a Unix socket. Both ends
+//! keep their [`NetStream`]. By default, a stream supports neither this nor TLS.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -79,8 +82,8 @@ pub trait NetStream: io::Read + io::Write {
     /// Like [`keep_alive`](Self::keep_alive), but within seconds. It is for a stream on which the other end sends every second.
     fn keep_alive_strictly(&mut self) {}
 
-    /// If this process is killed, this stream closes before those of clients. Call this only while the stream is not registered. By
-    /// default nothing happens.
+    /// If this process is killed, this stream closes before those of clients, so the peers can begin an election sooner. Call this only
+    /// while the stream is not registered. By default nothing happens.
     fn close_first(&mut self) {}
 
     /// Discards what the other end has sent. True: it has closed the stream, or there is no need to wait for that.

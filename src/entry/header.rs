@@ -1,8 +1,8 @@
 //! The header and trailer of an entry, and its chain value.
 //!
-//! The header has its own checksum, so recovery can identify an entry even if its body is damaged. Checksums alone would accept
-//! an intact entry of another history, such as a stale one in a recycled file. So each header also has the chain value of the
-//! entry before it.
+//! The header has its own checksum, so recovery can identify an entry even if its body is damaged. Checksums alone would accept an intact
+//! entry of another history, such as a stale one in a recycled file. So each header also has the chain value of the entry before it. The
+//! trailer has the entry's own chain value and repeats its size. An entry is intact only if both match its header.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};

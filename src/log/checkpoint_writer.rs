@@ -1,4 +1,4 @@
-//! The checkpoints on disk, which decide where the log starts, and the progress of the next one.
+//! The checkpoints on disk, which decide what segments must stay, and the progress of the next one.
 //!
 //! A segment may be deleted only when neither checkpoint needs it. A checkpoint can be large, and appends would wait too long if it
 //! were written at once.

@@ -177,7 +177,8 @@ impl Ends {
         Ok(())
     }
 
-    /// Position and length of the written bytes whose writeback should start now.
+    /// Position and length of the written bytes whose writeback should start now. In a `memory` cluster, the next sync would otherwise have
+    /// to write a whole segment at once.
     pub fn take_writeback(&mut self) -> Option<Writeback> {
         let end = self.written.end_position;
         if end < self.writeback_begun {

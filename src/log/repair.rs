@@ -4,9 +4,9 @@
 //! is synced and replaces the old one. A crash at any step leaves either the old file or the new one. The old file is
 //! never written, because a reader may have mapped it (rule 9).
 //!
-//! A *lost run* is a range of consecutive entries that were durable and are damaged now (`damage.rs`). The caller fetches the copies.
-//! [`LogRepair`] also rebuilds segment headers in place when it opens the directory. It can raise the term in the hard state, and end the
-//! log before a run that was never committed.
+//! A *lost run* is a range of consecutive entries that were durable and are damaged now (`damage.rs`). The repair agent fetches the copies,
+//! and answers the requests of peers with [`LogRepair::read`]. [`LogRepair`] also rebuilds segment headers in place when it opens the
+//! directory. It can raise the term in the hard state, and end the log before a run that was never committed.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};

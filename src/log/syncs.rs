@@ -4,7 +4,10 @@
 //! time, and continues writing. The reader passes each to the thread `sync`, so that reads don't wait for it. Where the log
 //! writer needs the result, for example before a truncation, it waits.
 //!
-//! [`Syncs`] only tracks the sync in progress. The store supplies the function that does the I/O, and handles its result.
+//! [`Syncs`] only tracks the work in progress. The store supplies the function that does the I/O, and handles its result.
+//!
+//! Entries don't wait for the syncs of a new segment either. They go to its file while that is still called `spare`. [`Unnamed`] records
+//! how far `store/roll.rs` is with syncing and renaming that file.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -80,7 +83,7 @@ pub(super) struct FinishedSync {
 pub(super) struct Syncs {
     current: Option<PendingSync>,
     unnamed: Option<Unnamed>,
-    /// Writeback starts in short steps, with pauses.
+    /// Writeback starts in short steps, with pauses, because the thread `sync` may share its core with a spinning thread.
     pub is_sliced: bool,
 }
 

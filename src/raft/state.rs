@@ -1,6 +1,8 @@
 //! The parts of a node's state that only some roles use.
 //!
 //! These are plain data inside `Raft`. The files for elections, replication, reads, transfers and the unconfirmed tail change them.
+//!
+//! A *read barrier* ([`PendingRead`]) delays a read until a quorum has confirmed that this node still leads.
 
 use std::hash::{Hash, Hasher};
 

@@ -5,6 +5,8 @@
 //!
 //! There are two copies: one in the producers' table, and one in the *overlay*, which has the leader's uncommitted changes. A method
 //! changes only its own copy. It says which producers have expired, but removes none.
+//!
+//! The state also has a [`TablesRow`], which says where the last snapshot of the tables is in the log.
 
 use super::ids::IdLimits;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};

@@ -10,6 +10,8 @@
 //! A *run* is a series of events with consecutive sequences and offsets. A *skip* is a sequence whose event is not stored, for
 //! example because its id is a duplicate. An `advance` entry *uses up* that sequence, so that the publisher can continue with the
 //! next one.
+//!
+//! The overlay also has the ids of uncommitted events, so that the leader recognizes their duplicates too. `producers/` updates these ids.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

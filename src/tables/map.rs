@@ -4,6 +4,9 @@
 //!
 //! A snapshot needs the rows of one moment while new events change them. Cloning a `BTreeMap` would stop the tables and double
 //! their memory. Here a clone copies one pointer, and a change copies only the shared nodes on its path.
+//!
+//! The tables keep their rows and due times in such maps. A change spends most of its time waiting for memory, so [`Map::prefetch_entries`]
+//! loads the paths to several keys at the same time.
 
 use std::borrow::Borrow;
 use std::hint::select_unpredictable;

@@ -1,7 +1,8 @@
 //! The handshakes of new connections, from the first byte until another agent gets the socket.
 //!
-//! A slow or silent connection must not delay the others. So each handshake is a state machine ([`Stage`]) with a deadline, and no
-//! step blocks. This file changes the conductor's handshakes and dials. Only the batcher decides about a new incarnation or start.
+//! A slow or silent connection must not delay the others. So each handshake is a state machine ([`Stage`]) with a deadline, and no step
+//! blocks. This file changes the conductor's handshakes and dials, and the count of client connections. It also passes the addresses that a
+//! peer sends to `learn_addresses`, which can add peers. Only the batcher decides about a new incarnation or start.
 //!
 //! A *start* identifies a run of a node. A *pin* is the incarnation and the latest start that this node has stored for a peer. A
 //! *rival* is a second process with the same incarnation: a restart, or a copy of the data directory (see `copies.rs`).

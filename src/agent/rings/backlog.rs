@@ -1,7 +1,8 @@
 //! Messages that must not be lost while the ring to another agent is full (rule 4).
 //!
-//! An agent must not block, so it keeps such messages in its own queue, and flushes the queue in later turns. The queue itself has no
-//! limit.
+//! An agent must not block, so it keeps such messages in its own queue, and flushes the queue in later turns. The batcher, the log writer
+//! and services use this. The queue itself has no limit, so its owner must limit what it adds. For example, the batcher takes no requests
+//! while replies wait.
 
 use std::collections::VecDeque;
 

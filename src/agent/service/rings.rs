@@ -1,4 +1,5 @@
-//! The messages and rings between a service, the batcher and the reader.
+//! The messages and rings between a service, the batcher and the reader. The batcher sends assignments, committed entries and queries. The
+//! service returns outputs, answers and snapshots, and asks the reader for entries from the files. The tables use the same types.
 //!
 //! A service can hang inside the program's code, and would then answer no request for its status. So it publishes its [`Progress`]
 //! in atomics, which the batcher reads at any time.
@@ -260,7 +261,7 @@ pub struct ReadEntries {
 
 /// The batcher's ends.
 pub struct BatcherServiceRings {
-    /// A push doesn't wake the service.
+    /// A push doesn't wake the service, because the tables need not apply each entry at once. The batcher decides when to use `wake`.
     pub entries: RingSender<Entry>,
     pub wake: WakeHandle,
     pub assignments: RingSender<Option<ServiceAssignment>>,

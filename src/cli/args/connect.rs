@@ -1,6 +1,7 @@
 //! The arguments of commands that connect to a cluster.
 //!
-//! They are defined once, so that these commands have the same flags and environment variables. `cluster` turns them into a client.
+//! They are defined once, so that these commands have the same flags and environment variables. `cluster` turns them into a client: it
+//! looks up host names and reads the certificate, but connects to no node. `check_topic` checks the value of `--topic`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Turns a line of the input into an event. It only parses, and sends nothing.
+//! Turns a line of the input into an event, for `publish`, `table import` and `web`. It only parses, and sends nothing.
 //!
 //! A line is a plain body, an event as `subscribe --json` prints it (`--input-format json`), or a row as `table export` prints it.
 //! [`Fields`] has the options that add a key, an id or a due time.

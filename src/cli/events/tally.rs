@@ -1,4 +1,6 @@
 //! Counts the lines that a run of `publish` has sent, skipped and got acknowledged, and formats the result as text or JSON.
+//!
+//! `table import`, `demo` and `web` use it too. A [`Tally`] changes only itself, and prints nothing.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;

@@ -1,4 +1,4 @@
-//! Output, exit codes and signals, for all commands.
+//! Output, exit codes, signals, the limit of heaps, and the state that the process has inherited. The commands share these.
 
 pub mod exit;
 pub mod heap;

@@ -1,5 +1,5 @@
-//! Asks the leader how long events took in each stage up to their acknowledgement. Only the command line uses this. It changes nothing in
-//! the cluster.
+//! Asks the leader how long events took in each stage up to their acknowledgement. The commands `status --slowest`, `top`, `web` and
+//! `bench` use this. It changes nothing in the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

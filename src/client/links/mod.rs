@@ -11,6 +11,9 @@
 //!
 //! Clients that write connect to all members, because any node can report a new leader before the old leader's silence shows. [`Links`]
 //! has no thread: [`Links::run_once`] does the work. The other files of this folder add methods to it.
+//!
+//! Besides its own state, [`Links`] updates the [`KnownAddresses`], which all clients of a [`Cluster`] share. A call that waits also runs
+//! the program's [`Check`], which can interrupt the call, for example after Ctrl-C.
 
 mod balancer;
 mod copies;

@@ -1,4 +1,5 @@
-//! Reads single events by their offsets, in any order, on one connection.
+//! Reads single events by their offsets, in any order, on one connection. `tercet publish` uses this to compare duplicates with the stored
+//! events.
 //!
 //! A lookup moves the subscriber's position. It reads forward to a near offset, and subscribes again (*jumps*) for any other offset.
 

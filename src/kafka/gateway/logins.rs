@@ -5,6 +5,9 @@
 //!
 //! The gateway reads the file again while it runs. An unchanged login keeps its account. The account of a changed or removed login
 //! is revoked, which closes its connections.
+//!
+//! An *account* has the client with a login's certificate, and its caches. All accounts share the [`ResetGuard`], which notices when the
+//! cluster uses offsets again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -41,7 +44,7 @@ pub struct Logins {
     /// Each login gets a clone of this client, with the login's certificate.
     cluster: Cluster,
     guard: Arc<ResetGuard>,
-    /// The account of `--tls-cert`.
+    /// The account of `--tls-cert`. Each login's account gets it, because the gateway can have permissions that the login lacks.
     of_gateway: Option<Arc<Account>>,
     known: Mutex<BTreeMap<String, KnownLogin>>,
 }

@@ -7,6 +7,8 @@
 //! node 1 ── connects ──▶ node 2: PeerHello, then all messages from 1 to 2    (◀─ PeerHelloReply, once)
 //! node 1 ◀── connects ── node 2: PeerHello, then all messages from 2 to 1    (─▶ PeerHelloReply, once)
 //! ```
+//!
+//! This module only encodes and decodes. The conductor calls [`decode_peer_frame`] during the handshake, and the ack receiver afterwards.
 
 mod checkpoint;
 mod hello;

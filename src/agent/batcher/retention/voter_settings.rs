@@ -2,7 +2,7 @@
 //! settings file of one node never deletes what another one keeps.
 //!
 //! A voter that restarts must still count, but a dead one could fill the disks of the others. So an absent voter counts for 30 seconds.
-//! This file only judges and describes settings; `log_start.rs` puts them in force.
+//! This file judges and describes settings, and changes only the gauges that show them. `log_start.rs` puts the settings in force.
 
 use crate::agent::batcher::peers::PeerRetention;
 use crate::base::clock::NS_PER_S;

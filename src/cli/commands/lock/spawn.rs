@@ -7,8 +7,9 @@
 //! * With a parent in another group of the session, Ctrl-Z stops a script that no shell can continue.
 //! * With a parent in another session, a command such as `timeout` gets errors from the terminal.
 //!
-//! So the guard takes a session of its own, and the command gets a parent that stays in the group. That parent only waits, and
-//! reports its signals to the guard.
+//! So the guard takes a session of its own, and the command gets a parent that stays in the group. That parent only waits, and reports its
+//! signals to the guard. The guard needs them to recognize a signal for the whole group, which the command has got already. The guard also
+//! becomes the parent of the command's orphans.
 
 use std::ffi::{OsString, c_int};
 use std::io::{self, Read, Write};

@@ -2,6 +2,9 @@
 //!
 //! So the call that opens a consumer already reports a refusal or deleted events. Meanwhile the engine opens the assigned partitions in the
 //! cluster, stores the start of new partitions, and moves the readers to the positions. The `Admin` only reads positions.
+//!
+//! If another program works, this program *stands by*. A [`Standby`] then records how far this process reads the consumer's outputs. That
+//! shows after a takeover whether the program has built its state too early.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The next rules of the archive, after a request or as events age. Each error is a line for the client.
+//! The next rules of the archive, after a request or as events age. A request can also give up events that no member has (an accepted
+//! loss). Each error is a line for the client.
 //!
 //! The promise is that an event stays while any rule covers its topic and its age. A rule that was added later doesn't have the older
 //! events of its topics, so it can't keep them by itself. Therefore a rule that deletes first leaves a remnant for the events that
