@@ -1,4 +1,5 @@
-//! Reads events, topics and times from the archive. Each call reads at most one block.
+//! Reads events, topics and times from the archive. The reader uses this, and so do the commands that open a data directory. `scrub` reads
+//! only to find damage. Each call except `find_time` reads at most one block.
 //!
 //! A read changes no file. But it records damage in the catalog, so the damaged span becomes a gap, which later steps fill again. The
 //! directories of the last files stay in memory.

@@ -1,7 +1,7 @@
 //! Decides when the watermark is written, and what it says (rule 11).
 //!
-//! The watermark names an entry that was certainly flushed. Recovery needs it to distinguish corruption from a torn write. Writing it
-//! with each flush would make every commit slower. This file does no I/O.
+//! The watermark names an entry that was certainly flushed. Recovery needs it to distinguish corruption from a torn write. Writing it with
+//! each flush would make every commit slower. This file does no I/O: `store/sync.rs` writes the watermark.
 //!
 //! Every eighth flush also writes the watermark (64 bytes). It covers the previous flush. So it never covers bytes of its own
 //! sync, which may be written in any order. An idle log writes it by itself.

@@ -6,6 +6,8 @@
 //!
 //! The *rules* say which topics are kept and which events are erased. A *gap* is a span of kept events that the archive lacks. The
 //! functions that read take `&mut Archive`, because a read records damaged parts as gaps in memory.
+//!
+//! A restored cluster can continue from an earlier entry. So `restart_rules` returns a copy of the rules without later indexes and offsets.
 
 use std::io::IoSlice;
 use std::path::Path;

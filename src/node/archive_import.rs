@@ -1,4 +1,5 @@
-//! Fills the gaps in the archive of a stopped node from another data directory.
+//! Fills the gaps in the archive of a stopped node from another data directory. The caller, `tercet log import-archive`, locks the node's
+//! directory, and compares the histories first.
 //!
 //! Copying whole files could replace intact blocks by damaged ones, and would miss the kept events that are still in the input's log.
 //! So the input acts as a peer: the archive asks for its gaps, and writes its own files.

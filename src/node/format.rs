@@ -1,7 +1,8 @@
 //! Formats a data directory: writes the identity of a new node and the first log entry.
 //!
 //! `log::format` writes the files. This module derives their contents from the settings, and checks that an existing directory belongs to
-//! this node.
+//! this node. `tercet format` and local clusters format directories. A starting node uses `check_owner`, so that it never runs on another
+//! node's data.
 
 use std::path::PathBuf;
 
@@ -36,7 +37,7 @@ pub struct Formatted {
 }
 
 /// The identity of a data directory that is already formatted for this node and cluster, also if the node was used since.
-/// `None` without an identity. Changes nothing.
+/// `None` without an identity. Syncs the directory, but changes no file.
 ///
 /// # Errors
 /// The directory belongs to another node or cluster, or its identity is damaged.

@@ -2,6 +2,9 @@
 //!
 //! The chain values at one index would answer that, but the later copy may have deleted that entry. So a [`Lineage`] compares the start of
 //! the term that contains the entry, which checkpoints remember. This module changes no file.
+//!
+//! A cluster that has lost entries uses their offsets for other events. So `tercet backup` compares an earlier backup with the cluster, and
+//! `tercet log import-archive` compares its input with the node.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! The unconfirmed tail (rule 11): the last entry above the durable watermark that has a valid header but damaged bytes. This node
 //! may have acknowledged it. Until that is settled, the node votes only for candidates whose logs reach at least as far, and does not
 //! campaign. The tail is part of the hard state, so it survives restarts. This file lowers or clears the tail, and can adopt a higher
-//! term. It changes no entry.
+//! term, which makes the node a follower. It also records replies and queues messages, but changes no entry.
 //!
 //! # How it is settled
 //!

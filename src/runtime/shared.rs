@@ -1,8 +1,9 @@
 //! The threads `node` and `log-writer` in `shared` mode. Both can use the log writer.
 //!
-//! Passing an entry to `log-writer` costs two wake-ups, and a write to the page cache is shorter than one. So `node` writes entries
-//! itself where that is faster (decision 0024). It can't always do that, because its other agents wait during a write.
-//! [`InlinePolicy`] says when `node` may write, and [`Takeover`] keeps the node alive if the disk hangs.
+//! Passing an entry to `log-writer` costs two wake-ups, and a write to the page cache is shorter than one. So `node` writes entries itself
+//! where that is faster (decision 0024). It can't always do that, because its other agents wait during a write. [`InlinePolicy`] says when
+//! `node` may write, and [`Takeover`] lets `log-writer` run the agents of `node` while such a write hangs. This file only runs the agents;
+//! `topology.rs` creates the threads.
 
 use std::sync::Arc;
 

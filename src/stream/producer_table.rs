@@ -9,6 +9,9 @@
 //!
 //! To *open* a name is to apply an `open_producer` entry: it creates the producer, or increases its epoch. A *run* maps consecutive
 //! sequences to their offsets. This file changes only the table in memory; `state.rs` encodes it for checkpoints.
+//!
+//! The table also holds other applied state: the ids of events, the clock steps and the starts of terms. `producers/mod.rs` applies each
+//! entry: it calls the methods here, and updates those fields directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

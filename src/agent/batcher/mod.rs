@@ -18,8 +18,8 @@
 //! | `LogStore` | what the files contain: appended, written, flushed |
 //! | `LogWriter` | what it has last reported to the batcher |
 //!
-//! The state belongs to parts with private fields, which `docs/CODE_STRUCTURE.md` lists. The methods of [`Batcher`] connect
-//! them.
+//! The state belongs to parts with private fields, which `docs/CODE_STRUCTURE.md` lists. The methods of [`Batcher`] connect them.
+//! This file also appends the trims that `retention/` plans, and has read-only methods for the invariants of the simulator.
 
 mod checkpoint;
 mod commit;

@@ -3,6 +3,9 @@
 //! A node has up to two state machines: the program's service, and the built-in tables. `service/` decides for each one, from a read-only
 //! `View` of the batcher. This file carries out the decisions that change other parts: it opens a new service, requests a transfer of
 //! leadership, and stores in the `Context` whether puts are refused.
+//!
+//! `run_service` also lends `Publishing` and `Peers` to `service/`. So a turn can append outputs and parts of snapshots, send parts and
+//! reports to peers, and answer queries.
 
 use super::Batcher;
 use super::service::{Services, View, service_start};

@@ -1,8 +1,9 @@
 //! One non-blocking connection with its buffers. Readiness is edge-triggered, so it is remembered until a read or
 //! write has found the socket empty or full.
 //!
-//! A socket can deliver or accept a part of a frame, and agents must not wait for the rest. So the buffers keep such parts between
-//! turns. [`PeerStream`] also registers a peer's socket with the poll, and closes it.
+//! A socket can deliver or accept a part of a frame, and agents must not wait for the rest. So the buffers keep such parts between turns.
+//! The conductor uses a [`Connection`] for handshakes, and the agents that serve clients have one for each client. Peer senders and ack
+//! receivers use [`PeerStream`], which also registers a peer's socket with the poll, and closes it.
 
 use std::io;
 

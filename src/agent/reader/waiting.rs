@@ -3,8 +3,9 @@
 //! A consumer's position doesn't show whether it is behind: later events may have other topics, or be its own outputs. So the
 //! events must be searched. [`Searched`] remembers how far each search has come, and the next request continues there.
 //!
-//! The batcher requests these searches for clients and for the metrics. Each consumer's `result` gets the age of its event. A search
-//! moves no consumer's position, and writes no file.
+//! The batcher requests these searches for clients and for the metrics. Each consumer's `result` gets the age of its event. A search moves
+//! no consumer's position, and writes no file. It updates the reader's caches, and notes damaged lists and archive files, which the reader
+//! replaces later.
 
 use std::collections::BTreeMap;
 

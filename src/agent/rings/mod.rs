@@ -2,6 +2,9 @@
 //!
 //! A lock around shared state would let one slow agent stop the others. So each direction between two agents has bounded queues
 //! with one sender and one receiver. Values of which only the newest matters, such as the commit index, are shared atomics instead.
+//!
+//! This file only creates the queues and values. The batcher sets `commit_tail`, `terms` and `archive_rules`, and the conductor sets
+//! `client_addresses`. The agents that accept or close connections change the gauges.
 
 pub(super) mod archive_rules;
 pub mod backlog;

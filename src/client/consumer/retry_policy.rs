@@ -11,6 +11,8 @@
 //! A program that crashes can't count its attempt, and storing each attempt in advance is slow. So during its first events, a program
 //! stores a *mark* with its positions: the count that it found at its start, plus one. A program that finds the highest mark knows that two
 //! programs have died there. It then stores each attempt in advance, to find the event that causes the crash.
+//!
+//! A failed batch doesn't show which event is bad. So [`Search`] halves the next batches until that event is alone.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! A wait, and what ends it: the network, a timer, a signal, or another thread.
 //!
-//! A wait only sets flags in [`Links`] and its connections, and reads no message. A flag stays set until a `take_…` method clears it. So a
-//! call that ignores wakers, such as `flush`, leaves the wake for the next `poll`.
+//! A wait only sets flags and times in [`Links`] and its connections, and reads no message. A flag stays set until a `take_…` method clears
+//! it. So a call that ignores wakers, such as `flush`, leaves the wake for the next `poll`. `set_timer` and `watch_other` change what the
+//! system's poll waits for.
 
 use std::io;
 use std::sync::Arc;

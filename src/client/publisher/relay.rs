@@ -1,4 +1,5 @@
-//! Publisher calls for a gateway, which passes on the batches of other programs, and does the thread's work in its own loop.
+//! Publisher calls for `tercet kafka` and `tercet web`. These gateways pass on the batches of other programs, and poll the publisher
+//! themselves, so it needs no thread.
 //!
 //! `send` would send the first event of a batch alone. So `add` only buffers the events in the publisher, until a frame is full.
 //! `expiring_publisher` opens the producer in the cluster, which fences an earlier publisher with that name.

@@ -5,7 +5,8 @@
 //! checksums that it remembers, or else with the log. Without either, it refuses a first batch. A later one is a repetition, because
 //! no client begins again there.
 //!
-//! The check stores no event. But it can send a duplicate, which moves the publisher's next sequence, so the caller must set that again.
+//! The check stores no event. But it can send a duplicate, which moves the publisher's next sequence, so the caller (`produce.rs`) must set
+//! that again.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Writes the log. The log writer's thread owns the only [`LogStore`], and only this store writes the log's files.
+//! Writes the log. The log writer owns the only [`LogStore`], and only this store writes the log's files.
 //!
 //! Call [`LogStore::open`] first and `close` last. After each other call, pass [`LogStore::catalog_changes`] to the
 //! readers.

@@ -2,6 +2,9 @@
 //!
 //! The memory has a [`Header`], the node's ring, and the client's ring. No reference to the bytes of a ring ever exists, because
 //! the other process can change them.
+//!
+//! `invitation.rs` creates the mapping, and `channel.rs` copies the bytes. A copy writes only this side's ring or the caller's buffer, and
+//! moves no position. One socket option names the other process for messages; the other refuses descriptors from clients.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};

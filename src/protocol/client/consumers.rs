@@ -3,7 +3,8 @@
 //! A consumer opens its name, and gets its position and a new epoch. Each [`Advance`] then carries the new position together with
 //! the outputs. With two requests, a crash between them would lose or repeat outputs.
 //!
-//! *Outputs* are the events that a consumer publishes. This file has only the types and their encodings.
+//! *Outputs* are the events that a consumer publishes. [`ConsumerRow`], [`ConsumerDetails`] and [`Waiting`] are for clients that list or
+//! monitor consumers. This file has only the types and their encodings.
 
 use std::borrow::Cow;
 

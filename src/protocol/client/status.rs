@@ -1,4 +1,7 @@
 //! The replies to queries for a node's status and for the commit index, and their encodings.
+//!
+//! The batcher answers both queries. Delivery also answers commit queries, and the repair agent status queries. Encoding and decoding
+//! change only the caller's buffers.
 
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{LogIndex, NodeId, Offset, Term};

@@ -1,7 +1,7 @@
 //! Copies of the log and of the state for `tercet backup`. Every node makes them, in any role.
 //!
-//! The client requests one piece after the other. It gets only committed entries, which the reader fetches from the files. The only state
-//! is the encoded checkpoint, which stays in memory so that all its pieces belong together.
+//! The client requests one piece after the other. It gets only committed entries, which the reader fetches from the files. A request for
+//! the checkpoint can start the encoder (`encode.rs`). The result stays in `backup_checkpoint`, so that all its pieces belong together.
 
 use crate::agent::batcher::Batcher;
 use crate::agent::repair::clip_answer;

@@ -1,7 +1,11 @@
 //! The leader deletes the rows that are due, and adds their delayed events. `batcher/tables/timers.rs` describes the whole way of a timer.
 //!
 //! The tables run on another thread, so their list of due rows can be outdated when it arrives: a client may have renewed a lock. So the
-//! leader records which rows change while its question is open, and skips those. This file changes that record and the open batch.
+//! leader records which rows change while its question is open, and skips those. This file changes that record, seals the open batch, and
+//! appends entries. Like any row, a delete can outdate waiting conditions and the caches of consumers (`note_rows`).
+//!
+//! `timers.rs` also calls `check_timed_row` before the leader accepts a row with a due time. Rows in a consumer's state can't expire,
+//! because only that consumer may write them.
 
 use std::collections::BTreeSet;
 

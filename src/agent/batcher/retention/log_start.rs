@@ -8,7 +8,11 @@
 //! nodes do it by the log's time. So in a quiet log the leader appends no-ops until all events are deleted.
 //!
 //! A *mark* is the start of a segment. The *slack* is how much more than its limits the log may keep for readers that are behind. Without
-//! that bound, one stopped consumer would fill all disks. This file moves the log's start; the log writer removes the files later.
+//! that bound, one stopped consumer would fill all disks.
+//!
+//! The batcher appends the trims and no-ops. `apply_trim` moves the log's start in [`Retention`], in the Raft core, and for the other
+//! agents. The log writer removes the files later. This file also updates the schedule of checkpoints, and sends the age limit of segments
+//! to the log writer.
 
 use std::collections::VecDeque;
 use std::fmt;

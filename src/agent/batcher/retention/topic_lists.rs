@@ -1,4 +1,5 @@
-//! Passes the topic lists of deleted events between the reader and the peers (decision 0021).
+//! Passes the topic lists of deleted events between the reader and the peers (decision 0021). With these lists, a subscription can pass
+//! deleted events that don't match its filter.
 //!
 //! Nobody reports which lists it has. A node asks one peer for as long as that answers, and otherwise the next one, once a second. A
 //! learner gets no vote while it copies from its leader: the operator could then remove the only node that has the lists.
