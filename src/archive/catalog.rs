@@ -1,4 +1,5 @@
-//! Which file has which events, and what should be written next. It does no I/O.
+//! Which file has which events, and what should be written next. It changes only the [`Catalog`] in memory; `work.rs` rewrites, merges and
+//! deletes the files that the catalog proposes.
 //!
 //! Files can overlap after a crash, damage or a new rule. The catalog chooses one for each offset. Each file that it uses only in
 //! part is written again, so at rest the files follow each other.

@@ -1,7 +1,8 @@
 //! Recognizes files that must be converted first, by how they begin.
 //!
-//! Examples are UTF-16, gzip, and CSV in place of JSON lines. A parser's error would not help the user, so each format comes with
-//! the command that converts it. This file only guesses the format, and converts nothing.
+//! Examples are UTF-16, gzip, and CSV in place of JSON lines. A parser's error would not help the user, so each format comes with the
+//! command that converts it. This file only guesses the format, and converts nothing. The readers of input lines, settings and certificates
+//! use it.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
 //! A note that a leader's checkpoint has replaced a log whose end the cluster may have given up (decision 0008).
 //!
-//! The archive can have events from that end, and the new log starts too late for a comparison. The note is an empty file, whose name
-//! says which events are in question. It is durable before the old log is removed. The archive deletes it when it has replaced these
-//! events.
+//! The archive can have events from that end, and the new log starts too late for a comparison. The note is an empty file, whose name says
+//! which events are in question. The log writer makes it durable before the old log is removed. The archive deletes it when it has replaced
+//! these events.
 //!
 //! *Given up* means discarded with `--accept-loss`; other events can then have the same offsets. This file only builds and parses the name.
 

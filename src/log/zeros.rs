@@ -1,6 +1,8 @@
 //! Fills files with zeros, so that later writes only overwrite.
 //!
 //! Allocating the space is not enough: the first write to a block makes its sync wait for the file system's journal.
+//!
+//! The log prepares new segments this way, and `store/purge.rs` overwrites erased events. The functions here flush nothing.
 
 use std::io::IoSlice;
 

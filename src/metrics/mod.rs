@@ -4,6 +4,8 @@
 //!   atomic read-modify-write. Any thread can read them.
 //! - [`Histogram`]: the same for times. It is small and always on.
 //! - [`LatencyRecorder`]: a more precise histogram of latencies, owned by one thread.
+//!
+//! `names` has the names of the counters that commands read. `texts` carries texts in a status, which has only counters.
 
 mod counters;
 mod histogram;

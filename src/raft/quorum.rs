@@ -1,4 +1,6 @@
 //! Quorums. A quorum is a majority, so any two quorums share a voter.
+//!
+//! This file only computes. A recovering node uses [`blocking_others`] to decide how many voters must answer (`unconfirmed_tail.rs`).
 
 use crate::base::limits::NODES_MAX;
 

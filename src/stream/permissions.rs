@@ -1,6 +1,6 @@
 //! What a client may do, by the topics of events and the names of producers.
 //!
-//! This file only answers questions about permissions. Its callers refuse the requests.
+//! This file only answers questions about permissions. The agents ask through `agent/connections/access.rs`, and refuse the requests.
 
 use std::collections::BTreeMap;
 

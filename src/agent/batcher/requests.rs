@@ -24,6 +24,7 @@ use crate::protocol::frame::Frame;
 use crate::raft::{ProgressState, Role};
 use crate::stream::join_filter;
 
+/// The messages that a node still accepts while it refuses requests, because it may run on a copy of its data directory.
 const fn is_allowed_on_copy(message: &ClientMessage<'_>) -> bool {
     matches!(message, ClientMessage::StatusQuery { .. } | ClientMessage::UseProducer { .. })
 }
@@ -90,6 +91,7 @@ impl<C: Clock> Batcher<C> {
                         self.change_archive(ReplyTo { connection, request_id }, change, features);
                     }
                     ClientMessage::OpenConsumer { request_id, name, reset_to } => {
+                        // For a client of release 0.3, a reset to the log's start must not skip unread events of the archive.
                         let reset_to = self.correct_old_reset(name, reset_to, features);
                         self.open_consumer(ReplyTo { connection, request_id }, name, reset_to, "", "");
                     }

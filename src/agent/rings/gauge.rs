@@ -1,7 +1,7 @@
 //! The number of open client connections, shared by threads. Checked by `tools/lab/tests/threads`.
 //!
-//! The conductor enforces the limit of connections, but the dispatcher and delivery close them. So all three change the same atomic
-//! counts.
+//! The conductor enforces the limit of connections, but the dispatcher and delivery close them. So all three change the same atomic counts.
+//! Connections in shared memory have a limit of their own, and so a second count. Another gauge of this type counts the subscribers.
 
 use crate::base::sync::{Arc, AtomicUsize, Ordering};
 

@@ -1,4 +1,4 @@
-//! The service: it runs the program's state machine over the committed log.
+//! The service: it runs the program's state machine over the committed log. The tables have a runner of their own.
 //!
 //! ```text
 //! batcher ═ new entries, assignments, queries ═▶ service ═ outputs, answers, saved states ═▶ batcher
@@ -13,6 +13,9 @@
 //!
 //! An *assignment* is the batcher's latest message about the service: its id, its snapshot, and whether this node leads. The runner
 //! *pauses* while too many of its outputs are not in the log yet. It writes only the `marker` file, which detects repeated crashes.
+//!
+//! Each node keeps its outputs until it finds them in the log. So a new leader can write the missing outputs, and a difference reveals a
+//! program that is not deterministic. Another thread encodes each snapshot.
 
 mod feed;
 mod machine;

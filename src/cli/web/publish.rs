@@ -4,7 +4,8 @@
 //! sequence, or ids. Duplicates are compared with the stored events, so that a reused sequence or id gives an error instead of a loss.
 //!
 //! A single event goes through [`Publishers`]. Lines go through the [`Engine`] of `tercet publish` while the body still arrives. So a
-//! failed request can have stored some lines, and its error has their number.
+//! failed request can have stored some lines, and its error has their number. A request with lines opens its named producer again, which
+//! ends any other publisher with that name.
 
 use std::path::Path;
 use std::time::Instant;

@@ -8,7 +8,8 @@
 //!
 //! This file changes nothing in the cluster. Requests with `last` or `before` go to `search.rs`.
 //!
-//! [`Streams::new`] raises this process's limit of open files.
+//! [`Streams::new`] raises this process's limit of open files. `rows.rs` also uses [`Streams`] and [`Output`], and `tables.rs` uses
+//! [`Semaphore`].
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,5 @@
-//! [`Cluster`]: the list of servers, and the settings that each client starts with. This file opens no connection.
+//! [`Cluster`]: the list of servers, and the settings that each client starts with. This file looks up host names on short-lived threads
+//! and reads certificate files, but connects to no node.
 //!
 //! Methods such as `publisher` and `subscribe` are defined beside the clients that they open. Clones of a `Cluster` share the addresses
 //! that the nodes have reported, and the connections of open tables.

@@ -6,6 +6,8 @@
 //!
 //! The *lease* is the time for which the leader's assignment of partitions is valid. Each turn and each wait can send queued requests,
 //! which open partitions and store positions and outputs in the cluster. A set of partitions has one bit for each partition.
+//!
+//! The *descriptor* is the file descriptor on which a caller, such as an event loop, waits for all connections of the consumer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +60,7 @@ impl LeaderQueue {
         })
     }
 
+    /// From now on, a node that refuses permanently or belongs to another cluster only counts as unreachable.
     pub(super) const fn tolerate_refusals(&mut self) {
         self.queue.links.tolerate_refusals();
     }

@@ -6,8 +6,11 @@
 //! A publisher closes its connection after a temporary refusal. For a consumer, the leader would take that as the end of the worker. So
 //! the connection stays open, and the refused request is repeated after a pause.
 //!
-//! `work` is the heartbeat, whose reply assigns the partitions for a limited time (the *lease*). The other requests change the cluster:
+//! `work` is the heartbeat, whose reply assigns the partitions for a limited time (the *lease*). Two other requests change the cluster:
 //! opening a partition fences its earlier program, and an *advance* stores a position with the events that the handler has published.
+//!
+//! Two requests only read. `ListTerms` checks that a new leader's log has the events that the consumer has passed. [`OwnerCheck`] warns if
+//! an output writes the state of another consumer.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! One node can have a wrong certificate, so one failure is only retried. If TLS fails with all servers, the call fails at once. That
 //! applies only while the policy is `strict`; publishers, subscribers and consumers end that once they are open.
+//!
+//! This file changes only [`Links`]: it records the failure, and lengthens the pause before the next attempt.
 
 use std::io;
 

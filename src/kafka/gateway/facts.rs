@@ -1,6 +1,9 @@
 //! A cache of what the status of the nodes says about the cluster: its id, its retention and its number of producers.
 //!
 //! A status asks all nodes, and waits for a node that hangs. So each caller says how old the facts may be.
+//!
+//! Each account has this cache. The gateway uses it to describe the cluster, and to decide when to delete idle producers or advance empty
+//! groups. This file changes only the cache.
 
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 //! those of the shared log, with gaps. Idempotent producers become named producers (`producers.rs`), and committed offsets become
 //! positions of consumers (`positions.rs`). Created and deleted topics are rows in tables (`topics/`).
 //!
-//! Gateways share only what the cluster stores, and any gateway can serve any topic. This file has the state that all connections
-//! of one gateway share, and its periodic tasks.
+//! Gateways share only what the cluster stores, and any gateway can serve any topic. This file has the state that all connections of one
+//! gateway share, and its periodic tasks. Two of these write to the cluster: `advance_groups` and `check_created_topics`.
 //!
 //! Only `server` has sockets and threads. All else answers decoded requests, and takes its time and its waits from the [`Cluster`],
 //! so the simulator runs it.
@@ -144,6 +144,7 @@ pub struct Gateway {
     unanswered: AtomicUsize,
     is_stopping: AtomicBool,
     pauses: Pauses,
+    /// Notices if the cluster uses offsets again, for example after a restore. The gateway must then end, or readers would skip events.
     reset_guard: Arc<ResetGuard>,
     counts: Counts,
 }

@@ -1,4 +1,6 @@
 //! The kinds of requests with their versions, and the error codes.
+//!
+//! The gateway offers these versions to Kafka clients. Only versions without tagged fields are offered, except ApiVersions 3.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;

@@ -5,6 +5,8 @@
 //!
 //! *Spare files* wait to become segments, and the *reserve* holds disk space for the archive. The *image* is the encoded state in a
 //! checkpoint. Installing a leader's checkpoint replaces both checkpoint files and all segments.
+//!
+//! This file also flushes the log if a checkpoint's entries are not durable yet, and creates the empty file of a [`ReplacedLog`].
 
 use std::io::IoSlice;
 use std::ops::Range;

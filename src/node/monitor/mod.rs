@@ -1,7 +1,7 @@
 //! Health checks and metrics, for the HTTP port.
 //!
 //! The port must also answer during recovery, and while a thread hangs. So it asks no agent. The node stores its phase and its counters in
-//! a [`Monitor`], which the HTTP threads only read.
+//! a [`Monitor`], which the HTTP threads only read. `tercet node` reads it too, for example to add the role and the term to its log lines.
 
 mod families;
 mod host;

@@ -4,6 +4,8 @@
 //! A short timeout makes failover fast, but then each pause of a processor causes an election. So the timeout is raised only after
 //! evidence: a *false election*, whose replaced leader turns out to be alive. This file changes only [`LeaderWatch`] and counters;
 //! `raft_timeouts.rs` computes the timeouts.
+//!
+//! `leadership.rs` also asks the watch when to warn of a missing leader, and whether a pause of this node explains a lost leadership.
 
 use crate::agent::batcher::context::Context;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};

@@ -3,7 +3,8 @@
 //! A slow peer must not hold up the batcher, or fill its memory. So no message waits outside the ring: it is dropped if the ring is
 //! full, and the Raft core is asked for the next entries only while there is space. The reader fetches entries that have left the memory.
 //!
-//! Sending entries advances the peer's progress in the Raft core. It never changes the log. A *slot* is a peer's position in [`Peers`].
+//! Sending entries advances the peer's progress in the Raft core, and starts timing the peer's acknowledgement. It never changes the log. A
+//! *slot* is a peer's position in [`Peers`].
 
 use super::Peers;
 use crate::agent::batcher::context::Context;

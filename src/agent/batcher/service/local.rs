@@ -1,11 +1,12 @@
-//! This node's service: what it gets from the batcher, what it sends, and its condition.
+//! The batcher's side of a service on this node, which is a program's service or the tables: its input, its output, and its condition.
 //!
 //! The service runs on another thread, and must not hold up the batcher. So it gets committed entries only up to a limit of bytes, and
 //! reads the rest from the files. Its *assignment* says which snapshot is valid, whether this node leads, and whether to save. It returns
 //! outputs, answers and snapshots, which this file passes to the open batch, the clients and the leader.
 //!
 //! From the service's progress, this file derives the condition that the node reports, whether the node is ready, and whether the tables
-//! refuse puts.
+//! refuse puts. If a leader's tables are full, it stores a copy of the rows in the `Context`, so that puts that enlarge no row are still
+//! accepted.
 
 use std::collections::VecDeque;
 

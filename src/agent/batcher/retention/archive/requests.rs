@@ -3,7 +3,8 @@
 //! The committed rules answer most questions; the others go to the reader, which has the files. A new leader may not have applied the
 //! latest rules, so it answers only after it has committed an entry. Any node answers for the topics and events in its own files.
 //!
-//! A change (keep, erase, or accept a loss) makes new rules, which the leader appends in a configuration entry.
+//! A change (keep, erase, or accept a loss) makes new rules, which the leader appends in a configuration entry. The leader first seals the
+//! open batch, so that its events come before the new rules.
 //!
 //! Questions change no state. `limited` has the permissions of a restricted client. A client without `FEATURE_STORED` is of an older
 //! release, and gets the rules without their *history*: the indexes of the last changes that removed events.
