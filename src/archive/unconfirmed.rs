@@ -5,6 +5,7 @@
 //! again. Their files stay until then, because they may be the last copy. A [`ReplacedLog`] remembers this across restarts.
 //!
 //! The log stores each [`ReplacedLog`] as an empty file, a *note*. This module hides the events in the catalog, and deletes only the notes.
+//! When a checkpoint replaces the log, the reader calls [`Archive::unload`], so that the next load finds the new note.
 
 use super::Archive;
 use super::catalog::Catalog;

@@ -1,4 +1,4 @@
-//! Parses and prints durations and sizes: `250ms`, `10s`, `24h`, `64MiB`.
+//! Parses and prints durations and sizes: `250ms`, `10s`, `24h`, `64MiB`. It also formats dates and counts for messages.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,6 @@
 //! Turns settings into the text of a configuration file. It writes nothing to the disk.
+//!
+//! `tercet config show` prints this text, and local test clusters use it for the files of their nodes.
 
 use crate::base::settings::{Row, SECTIONS, Settings, TOP_ROWS};
 

@@ -1,4 +1,7 @@
 //! The rules for topics and names. Encoders and decoders both check them.
+//!
+//! A wildcard of another system can be a valid topic here, so such a filter would silently miss events. [`explain_foreign_wildcard`] makes
+//! the message for that mistake.
 
 use super::error::EntryError;
 use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX};

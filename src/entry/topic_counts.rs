@@ -1,7 +1,8 @@
 //! How many events each topic has in a part of the log. Topic lists and the replies to `topics` contain these rows.
 //!
 //! The rows of consecutive parts can be added up, so a count need not read their events again. This file adds, encodes and
-//! decodes rows in memory.
+//! decodes rows in memory. [`CopiedList`] carries rows to a node that lacks a topic list. [`ArchivedTopics`] has the rows for the archive,
+//! with the size of each topic.
 //!
 //! A *row* here is the count of one topic ([`TopicRow`]), and no row of the key-value store.
 

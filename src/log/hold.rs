@@ -1,4 +1,7 @@
 //! Decides when a file that left the log may be written again. Tested by `tools/lab/tests/threads`.
+//!
+//! A reader can still hold a removed segment, and recycling would overwrite the bytes that it reads. So `segments.rs` releases a file only
+//! after this check, which changes nothing.
 
 use crate::base::sync::Arc;
 

@@ -7,8 +7,9 @@
 //! cluster a new id, which old nodes and clients refuse. It reads its input once to find the last entry, and again to copy the entries.
 //! It never changes the input. The hard state is written last, so an interrupted copy can be recognized.
 //!
-//! The *point* of a restore is the last entry that it copies. A restore writes the log, the archive and the topic lists of the new
-//! directory. Before that, it deletes the files that an interrupted run of the same restore has left there.
+//! The *point* of a restore is the last entry that it copies. A restore writes the log, the archive with its marks, and the topic lists of
+//! the new directory. Before that, it deletes the files that an interrupted run of the same restore has left there. [`remove_copy`] deletes
+//! an unfinished copy.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The parts of messages about the archive, between nodes and with clients (decision 0033).
 //!
 //! Nodes report what their archives lack ([`ArchiveReport`]), and fetch missing events from each other ([`Piece`]). Clients ask
-//! about the archive ([`ArchiveQuestion`]), and change its rules ([`ArchiveChange`]). This file has only the types and their
-//! encodings.
+//! about the archive ([`ArchiveQuestion`]), and change its rules ([`ArchiveChange`]). The questions also cover a client's permissions, and
+//! whether a leader's clock went back. This file has only the types and their encodings.
 //!
 //! A *gap* is a range of offsets that a node's archive lacks. An *erasure* removes the events of a topic, a key or an offset. The
 //! *index* of the rules is their version: the index of the entry that last changed them.

@@ -9,7 +9,7 @@
 //!
 //! A node that is cut off would raise its term at each timeout, and depose a working leader when it returns. So it first asks for
 //! pre-votes, which change no term. This file changes the role, the term, the vote and the count of votes. `pre_vote.rs` decides
-//! when pre-votes are requested.
+//! when pre-votes are requested. The winner calls `become_leader` in `leader.rs`, which appends the first entry of its term.
 //!
 //! It writes and sends nothing itself: the caller takes the hard state, the messages and the timer requests from `Raft::ready`.
 

@@ -3,6 +3,9 @@
 //!
 //! A part can't borrow the whole batcher, because it is one of its fields. So the state that all parts share is here. Replies and
 //! commands for the log writer must not be lost: if their ring is full, they wait in a backlog.
+//!
+//! Some fields pass a result between parts. For example, `run_service.rs` sets `refusal_of_puts`, and `publishing/` then refuses rows. The
+//! methods here only read, queue messages, or stop the node.
 
 use super::log_tail::LogTail;
 use super::settings::{BatcherCounters, BatcherSettings};

@@ -2,6 +2,9 @@
 //!
 //! The Raft core trusts each message. So this file first checks that the sender is the accepted incarnation of its node, and that the
 //! logs have not diverged. Then it passes the message to the core, or to the part that it concerns. It has no state of its own.
+//!
+//! The core's decisions are carried out at once (`ready.rs`), so a message can change the hard state and the log, and apply entries. A
+//! divergence stops the node. The reader's entries also answer requests for a backup, a time or a repair.
 
 use super::Batcher;
 use super::divergence::is_from_leader;

@@ -13,7 +13,8 @@
 //!
 //! The batcher checks each message again, because the conductor's view may be slightly old.
 //!
-//! A *start* identifies a run of a node. The conductor owns the listeners, the dials, the unfinished handshakes and a copy of the pins.
+//! A *start* identifies a run of a node. The conductor owns the listeners, the dials, the unfinished handshakes and a copy of the pins. It
+//! marks the node as ready, and updates the peers' known IP addresses, which the supervisor writes to the disk.
 
 mod checks;
 mod copies;

@@ -6,6 +6,9 @@
 //!
 //! A [`Feed`] moves the cursors that it is given, sends requests to the reader, and publishes how many bytes it has taken from the
 //! batcher.
+//!
+//! The batcher uses that number to limit the bytes in its ring. The service has separate cursors for events, for its own outputs, and for
+//! the parts of a snapshot.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,7 @@
 //! Lists the commands of `tercet`, and calls the chosen command. Each command defines its arguments in its own module, and imports no
 //! other command.
+//!
+//! Only `tercet node` gets `disk` and `extend`. With them, the lab injects disk faults, and a program gives the node a service.
 
 mod backup;
 mod certs;

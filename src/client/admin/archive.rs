@@ -1,4 +1,5 @@
-//! Requests that read the state of the archive, change its rules, and place consumers before missing events.
+//! Requests that read the state of the archive, change its rules, and place consumers before missing events. A gateway also asks here for a
+//! client's permissions, because that question uses the same message.
 //!
 //! The archive stores the events of *kept* topics after retention has deleted them from the log. So before the log's start, a reader
 //! can find some of its events and lack others. A reader *passes* missing events if it skips them without an error. The leader knows

@@ -1,6 +1,7 @@
 //! Asks the leader whether an event was erased from the archive. It changes nothing in the cluster.
 //!
-//! A client that may read all topics gets the erasures with the archive's rules. Other clients don't, and must ask for each event.
+//! A client that may read all topics gets the erasures with the archive's rules. Other clients don't, and must ask for each event. `tercet
+//! consumer retry` needs the answer to leave out erased dead letters.
 
 use super::archive::none_if_too_old;
 use super::{Admin, Verdict};

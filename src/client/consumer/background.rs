@@ -32,7 +32,8 @@ struct Shared {
     only_refills: AtomicBool,
 }
 
-/// The engine during a call. The process can end after any call, so each one ends with a note of the unacknowledged work.
+/// The engine during a call. The process can end after any call, so each call ends by updating a flag for the warning about unacknowledged
+/// work at exit.
 pub(super) struct LockedEngine<'a>(MutexGuard<'a, Engine>);
 
 impl Deref for LockedEngine<'_> {

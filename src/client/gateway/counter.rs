@@ -1,4 +1,5 @@
-//! Gives the Kafka gateway the last offset of each topic. It changes nothing in the cluster.
+//! Gives the Kafka gateway the last offset of each topic, in the log and in the archive. It also fetches the offset for a time, and the
+//! archive's rules and gaps, and checks the permission to read. It changes nothing in the cluster.
 //!
 //! The gateway asks often, so the connections stay open, and each count continues at an offset. Earlier counts can be wrong after a
 //! reconnect, so [`TopicCounter::has_reconnected`] reports that.

@@ -1,6 +1,7 @@
 //! A precise timeout for a poll, whose own timeout is rounded up to milliseconds.
 //!
-//! A `timerfd` is registered with the poll, and ends the wait when it expires.
+//! A `timerfd` is registered with the poll, and ends the wait when it expires. `os.rs` sets it for each short wait of a client, which could
+//! otherwise end up to a millisecond late.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};

@@ -1,4 +1,4 @@
-//! Reads rows from the nodes' tables.
+//! Reads rows from the nodes' tables. It also lists the tables, and their *owners*: the consumers that keep their state in them.
 //!
 //! Each answer names the last event that it includes. A long list needs several answers, and different nodes can give them. So each
 //! further request asks for at least the offset of the page before. `watch.rs` brings the pages to one offset.

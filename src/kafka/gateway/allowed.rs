@@ -1,5 +1,6 @@
 //! A cache in memory of the topics that the nodes have allowed an account to read, or to publish. It saves a test of the permission
-//! for each request. Clearing the cache is safe: the nodes still check each access.
+//! for each request. The gateway clears the cache when permissions may have changed. That is always safe: the nodes still check each
+//! access.
 
 use std::collections::HashSet;
 

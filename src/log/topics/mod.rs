@@ -3,8 +3,9 @@
 //! All topics share one log, so a search for a rare topic would read every entry. With the lists, it skips the parts without that topic.
 //! A list also outlives its segment, and then shows whether a reader has missed deleted events.
 //!
-//! A list only repeats the log. So it is never synced, and one that is missing or damaged is made again. Its name contains
-//! its whole header, so a start opens no list.
+//! A list only repeats the log. So the reader never syncs it, and a list that is missing or damaged is made again. Its name contains its
+//! whole header, so a start opens no list. A backup or a restore writes lists of deleted events, and syncs them, because its log can't give
+//! them again.
 //!
 //! A list has one *row* for each topic, with the number of its events and their first and last offset. A *place* is the boundary between
 //! two entries. This module writes and deletes files only in the directory `topics`.

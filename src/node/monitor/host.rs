@@ -2,6 +2,9 @@
 //!
 //! The supervisor samples these values once a second, and sets gauges. It also watches the batcher's thread, which can't report that it
 //! hangs. An idle thread is silent too, so it is woken before it counts as stuck.
+//!
+//! This file only measures; it also has the gauges for refused clients and repaired entries. The supervisor stops a node that has lost its
+//! directory, and lets `/livez` fail while the thread is stuck.
 
 use std::collections::VecDeque;
 use std::io;

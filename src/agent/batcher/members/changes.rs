@@ -5,6 +5,8 @@
 //!
 //! `Incarnation(0)` means that the configuration doesn't *name* the member's data directory yet (rule 13). Until it does, this node uses
 //! its *pin*: the incarnation that it has stored at the first contact with that member.
+//!
+//! The file also builds a leader's first entry, which can be a configuration, and the list of members for operators.
 
 use super::Members;
 use crate::agent::batcher::context::{Context, Refusal};

@@ -1,10 +1,12 @@
-//! Requests of consumers: opening a name, and storing a position together with its outputs.
+//! Requests of consumers: opening a name, and storing a position together with its outputs. This file also lists the consumers.
 //!
 //! If outputs and position were in two entries, a failover between them would lose or repeat outputs. So the last output carries the
 //! position, and all outputs of a request join one batch. A consumer is a producer: its sequence numbers reveal a repeated request, and
 //! its epoch a replaced program. A position without outputs goes to `positions.rs`.
 //!
-//! Requests change the open batch or append an entry. A consumer's stored position changes only when that entry is committed.
+//! Requests change the open batch or append an entry. A consumer's stored position changes only when that entry is committed. Until then,
+//! the reply waits, and the producers' table has the outputs' sequences as uncommitted. Requests, refusals and closed connections are also
+//! noted in `programs.rs`, which decides whether an attempt has failed.
 
 use super::producers::consumer_row;
 use super::{Publishing, Query, WaitingRequest, accepts_events, release};

@@ -2,6 +2,8 @@
 //!
 //! A snapshot first makes the log larger on every node, and only then allows a trim. A leader that waited for a full disk could
 //! never save again. So these functions compare the snapshot's size with the free space of the voters. They change no state.
+//!
+//! A *save* writes a snapshot. There are two kinds of service, the program's and the tables, and their snapshots share the same disks.
 
 use super::{Services, View};
 use crate::base::ids::LogIndex;

@@ -3,7 +3,8 @@
 //! Programs act on these answers. A program that gets 'it exists' never asks for compaction, and retention then deletes its state.
 //! So an answer that can't be verified at the moment is an error that clients retry. Only a missing permission gets a final error.
 //!
-//! This file answers Metadata, which can create the topics that it names, and so write to the cluster.
+//! This file answers Metadata, which can create the topics that it names, and so write to the cluster. [`is_deleted`] checks the topic of a
+//! produced batch or a committed offset. That check can update the accounts' watermarks in memory.
 
 mod configs;
 mod create;
