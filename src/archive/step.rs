@@ -1,6 +1,7 @@
 //! The input and the results of one step of the archive's work (`work.rs`).
 //!
-//! The archive has no thread or socket. So a [`Step`] can ask the caller to run a sync, or to fetch events from a peer.
+//! The archive has no thread or socket. So a [`Step`] can ask the caller to run a sync, or to fetch events from a peer. In a node, the
+//! caller is the reader.
 
 use std::sync::Arc;
 
@@ -48,7 +49,9 @@ pub enum Step {
 
 /// What the sync in progress makes durable.
 pub(super) enum Syncing {
+    /// The contents of a new file, which gets this name after the sync.
     Draft(FileName),
+    /// The rename of that file.
     Name(FileName),
     /// Files were deleted or renamed. Until that is durable, a crash can bring back events that rules after this index remove.
     Directory(LogIndex),

@@ -1,4 +1,4 @@
-//! Where a read ends: before an offset, or before the first event of a time.
+//! Where a read ends: before an offset, or before the first event of a time. Subscribers and `tercet subscribe` use it.
 //!
 //! Only the leader knows when no further event of a time can come. But it searches only its log, so for an older time it answers with
 //! the log's start. Its answer is therefore a limit, and the time of each event is checked as well.

@@ -1,6 +1,8 @@
 //! The body of a `trim` entry: the new start of the log (retention).
 //!
 //! All nodes delete the earlier entries when they apply this entry, so they agree on the start of the log.
+//!
+//! A node that installs a checkpoint restarts its log without the earlier entries. It continues from a [`LogBase`].
 
 use super::error::EntryError;
 use crate::base::bytes::ByteReader;

@@ -3,8 +3,8 @@
 //! A node with a reformatted data directory has forgotten its votes and entries, but has the same node id. So each `format` stores a new
 //! random *incarnation*, by which the peers notice the change.
 //!
-//! `format` writes `identity.tmp` first and renames it to `identity` last. So a directory with only `identity.tmp` contains an
-//! unfinished `format`.
+//! `format` writes `identity.tmp` first and renames it to `identity` last. So a directory with only `identity.tmp` contains an unfinished
+//! `format`. The next `format` replaces its hard state and first segment, and deletes no other file.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};

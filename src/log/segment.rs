@@ -3,6 +3,8 @@
 //! The writer *publishes* how far a [`Segment`] can be read, and never changes these entries again. Only the writer has a [`Live`], with
 //! which it writes the watermark slots and the *seal*: the number of the next segment. Readers learn of new and removed segments from
 //! [`CatalogChange`]s.
+//!
+//! A segment also has a *sparse index* in memory: the positions of some entries, so that a lookup need not scan the whole file.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -157,7 +159,7 @@ pub struct SegmentStart {
     pub log_time_ns: u64,
 }
 
-/// Tells readers which segments form the log. Must be applied in order.
+/// Notifies readers of the log's segments. It also carries topic counts, syncs and reports of purges. Must be applied in order.
 #[derive(Debug)]
 pub enum CatalogChange<F> {
     /// A new segment at the end of the log.

@@ -9,6 +9,9 @@
 //! Damage in the log, and a flush on a full disk, both need a new recovery. Ending the process would also end a program that embeds the
 //! node. So [`RunningNode`] stops and starts only the agents' threads. It keeps what outlives them: the HTTP port, the certificates, the
 //! known addresses and the services. Other files of this module format, copy and restore directories that no node uses.
+//!
+//! A start can change the data directory: it recovers the log, rebuilds damaged segment headers, and creates the archive's marks. It also
+//! raises the process's limit of open files. [`RunningNode::restart_if_needed`] rereads the certificates, and writes the file `addresses`.
 
 mod archive_copy;
 mod archive_import;

@@ -102,7 +102,7 @@ impl HardStateCell {
         }
     }
 
-    /// Creates a new version of the same state, so that it is written again.
+    /// Creates a new version of the same state, so that it is written again. A restored unconfirmed tail may not be durable yet.
     pub(super) fn require_write(&mut self) {
         self.version += 1;
     }

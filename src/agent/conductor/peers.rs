@@ -2,6 +2,9 @@
 //!
 //! Members change while the node runs, so the settings file is not enough. Addresses come from that file, then from the log, then
 //! from peers. This file updates the conductor's dials and the addresses for clients, and starts the agents of a new peer.
+//!
+//! It also closes the streams of removed members and removed CAs, and builds the offer and the reply of a handshake. A *copy* is a second
+//! process with a clone of a node's data directory (`copies.rs`).
 
 use std::collections::BTreeMap;
 use std::io;

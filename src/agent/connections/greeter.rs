@@ -1,7 +1,8 @@
 //! How the dispatcher and delivery receive clients: the reply to the hello, and messages about a new leader.
 //!
-//! Both agents also decode each message of a client here, so no message can bypass the check of its permissions. A greeter changes
-//! only the connection that it is given, and its own notes of the leader and of changed permissions.
+//! Both agents also decode each message of a client here, so no message can bypass the check of its permissions. A greeter changes the
+//! connection that it is given, and its own notes of the leader and of changed permissions. Through `access.rs`, it also records refusals
+//! and clients without TLS, and logs the requests of administrators.
 
 use std::sync::Arc;
 

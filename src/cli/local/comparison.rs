@@ -1,4 +1,4 @@
-//! Compares the events of a load with their acknowledgements.
+//! Compares the events of a load with their acknowledgements, for `tercet demo` and the tests in `tools/lab`.
 //!
 //! The comparison counts lost, duplicated, misplaced and damaged events. Each body is computed from its sequence number, so the load
 //! need not keep the events that it has sent.

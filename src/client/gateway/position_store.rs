@@ -2,6 +2,8 @@
 //!
 //! A [`Consumer`](crate::Consumer) for each name would need its own connections and thread. [`PositionStore`] sends the same requests
 //! for all names through one queue, many at a time. It can create, advance, reset and delete consumers.
+//!
+//! `tercet kafka` and `tercet consumer retry` use the store. It can also list producers, and read the permissions for a topic.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The state of the publisher's thread. Calls read it to decide whether they must wake the thread; `background.rs` has the transitions.
+//! The state of the publisher's thread, which sends buffered events between the program's calls. Calls read this state to decide whether
+//! they must wake the thread; `background.rs` has the transitions.
 //!
 //! The thread is `Sleeping` while all events are acknowledged, `Pausing` while calls do its work, and `Polling` while it waits for the
 //! network.

@@ -3,6 +3,9 @@
 //! Offsets are the same on all nodes, so a subscriber needs no leader, and can continue at any node. This file chooses the server,
 //! waits, and moves to the next server after a failure. A node that is cut off still answers, so the subscriber also leaves a node that
 //! knows no leader. `feed.rs` keeps the position and verifies the entries.
+//!
+//! A subscriber writes nothing to the cluster. It records how far it has read the outputs of this process's standby consumers
+//! (`consumer/standby.rs`). An end time, or a start position that its node hasn't reached, needs an answer from the leader.
 
 mod end;
 mod feed;

@@ -3,8 +3,8 @@
 //! JoinGroup and SyncGroup can't be answered before other members have sent their requests. Such a request blocks its thread, and
 //! looks again after each change of the group. A silent member causes no change, so the thread also wakes at intervals.
 //!
-//! Members exist only in memory. If a group is removed here, its members get `UNKNOWN_MEMBER_ID` and rebalance. Their committed
-//! offsets are in the cluster.
+//! Members exist only in memory. If a group is removed here, its members get `UNKNOWN_MEMBER_ID` and rebalance. Their committed offsets are
+//! in the cluster. This file writes nothing there; it only shares each group's [`Positions`] between threads.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

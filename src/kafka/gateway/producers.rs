@@ -258,6 +258,7 @@ impl Names<'_> {
     }
 }
 
+/// Converts a Kafka record to an event. The event borrows temporary attributes, so it is passed to `send` and not returned.
 pub fn with_event<T>(topic: &str, record: &Record<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
     let owned: Vec<_> = record.attributes().collect();
     let attributes: Vec<_> = owned.iter().map(|(name, value)| (&**name, *value)).collect();

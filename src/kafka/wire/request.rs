@@ -1,6 +1,8 @@
 //! Decodes requests. They borrow from the received bytes, and lack the fields that the gateway ignores.
 //!
 //! The order of the fields, and the versions that have them, are those of Kafka's protocol. Decoding changes only the `Reader`.
+//!
+//! A [`Header`] also encodes the beginning of a response, or of a request for the gateway's own checks.
 
 use super::api::{Api, Code, Refusal};
 use super::fields::{Malformed, Reader, Writer};

@@ -5,6 +5,9 @@
 //!
 //! The steps write, sync, rename and delete files, but change no entry. To *seal* a full segment is to store the number of its successor in
 //! its watermark slots. To *prepare* the next segment is to create its file and fill it with zeros.
+//!
+//! The *reserve* is space that is set aside for a full disk. A *purge* removes erased events from recycled files; after a deletion, this
+//! file reports its progress to the reader.
 
 use super::LogStore;
 use crate::log::disk::{Disk, DiskErrorKind};

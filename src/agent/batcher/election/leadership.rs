@@ -1,7 +1,8 @@
 //! Who leads: notifying clients of a new leader, explaining why the old one was lost, and passing leadership on.
 //!
 //! This file connects the Raft core with `leader_watch.rs`, `disk_watch.rs` and `transfer.rs`. It changes which leader is announced to
-//! clients, and starts and finishes transfers.
+//! clients, and starts and finishes transfers. Starting a transfer seals the open batch. The file also chooses the length of the core's
+//! timeouts, probes whether a replaced leader is alive, and reports members that don't support workers.
 
 use std::collections::BTreeMap;
 

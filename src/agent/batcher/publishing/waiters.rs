@@ -1,6 +1,7 @@
 //! Clients that wait until an entry is committed.
 //!
-//! Entries are committed in order. So a queue with one slot for each entry finds the clients of a commit without a search.
+//! Entries are committed in order. So a queue with one slot for each entry finds the clients of a commit without a search. This file
+//! changes only that queue; `commit.rs` sends the replies.
 
 use std::collections::VecDeque;
 

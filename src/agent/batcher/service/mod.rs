@@ -13,6 +13,9 @@
 //! | `late_parts.rs` | parts that an erasure would leave |
 //! | `space.rs` | what a save needs and frees on the disks |
 //! | `leading.rs` | as leader: opens the service, chooses who saves, and passes leadership to a working service |
+//!
+//! This file changes [`Services`] and its counters. It also sends reports to peers, replies to queries, and the service's *assignment*: the
+//! last snapshot, whether this node leads, and whether to take a snapshot.
 
 mod late_parts;
 mod leading;

@@ -1,4 +1,5 @@
-//! Figures and answers about the log for operators and clients. Only `write_times.rs` appends an entry: a no-op that ends a time window.
+//! Figures and answers about the log for operators and clients: gauges, the stages of latency, the lag of standby nodes and consumers, and
+//! the event at a given time. Only `write_times.rs` appends an entry: a no-op that ends a time window.
 
 pub(super) mod gauges;
 pub(super) mod stages;

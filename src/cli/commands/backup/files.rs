@@ -1,6 +1,7 @@
 //! Moves, copies, locks and deletes the files of a backup.
 //!
-//! An update must leave a valid backup after a crash at any step. So each move and each copy is flushed before the next step begins.
+//! `tercet backup --update` must leave a valid backup after a crash at any step. So each move and each copy is flushed before the next step
+//! begins.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,6 +1,7 @@
 //! The owner of a restored data directory. Root runs the restore, but a service user runs the node.
 //!
-//! So after a restore by root, this file gives the new files and directories to the owner of the input.
+//! So after a restore by root, this file gives the new files and directories to the owner of `--input`: the backup or data directory that
+//! was restored.
 
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};

@@ -22,6 +22,7 @@ pub enum Order {
     },
     /// The reply to [`CommandEnded`]. A signal for the group can end the command before its order arrives, so the guard waits for this.
     Finish {
+        /// `tercet lock` has received a stop signal, so the guard also ends the processes that the command has left.
         has_stop: bool,
     },
 }
