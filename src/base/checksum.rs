@@ -1,7 +1,7 @@
 //! CRC32 (IEEE) and the 64-bit function that computes the log's chain values.
 //!
-//! The chain can't be a CRC32, because it covers data that contains its own CRC32: such a value is constant. It is
-//! the finalizer of SplitMix64 (Steele, Lea, Flood 2014), folded over the words.
+//! The chain can't be a CRC32, because it covers data that contains its own CRC32: such a value is constant. It is the finalizer of
+//! SplitMix64 (Steele, Lea, Flood 2014), folded over the words. [`hash64`] does the same for any bytes, such as names, keys and boot ids.
 
 /// CRC32 (IEEE polynomial) of `bytes`.
 #[must_use]

@@ -1,6 +1,7 @@
 //! A dead letter is the copy of an event that a consumer has given up.
 //!
-//! This file has the names that mark dead letters, and finds the oldest event of which an entry may contain a copy.
+//! This file has the names that mark dead letters, and finds the oldest event of which an entry may contain a copy. `log/purge.rs` needs
+//! that offset: a segment that may contain a copy of an erased event must not be recycled. This file changes no state.
 
 use super::event::EventView;
 use super::events::EventsView;

@@ -1,4 +1,7 @@
-//! The disk interface of the log. The simulator implements it too.
+//! The disk interface of the log and the archive, with its errors, file locks and mappings.
+//!
+//! The interface consists of traits, so that tests can inject disk faults. `real_disk.rs` implements them for a node, and the simulator
+//! has its own disk. The caller chooses which files change.
 //!
 //! Implementations retry only short writes and interrupted calls. A failed [`DiskFile::sync_data`] is final (PITFALLS
 //! 55): the caller must treat the written data as lost and must not sync again.

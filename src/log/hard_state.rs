@@ -9,8 +9,11 @@
 //! other block; that copy is synced later. So a vote waits for one sync, and a torn write loses only state that was
 //! never sent.
 //!
-//! A *start* identifies one start of a node by a count and a random number. A *pin* is the incarnation and the latest start that this node
-//! has accepted from a peer. With the pins, peers notice a data directory that was reformatted, or replaced by an older copy.
+//! A *start* identifies one start of a node by a count and a random number. A *pin* is the incarnation and the latest start that this
+//! node has accepted from a peer. With the pins, peers notice a data directory that was reformatted, or replaced by an older copy.
+//!
+//! This module changes only that file. Besides `create` and `write`, [`note_possible_cache_loss`] can change the stored state. Opening
+//! the file for writing can rewrite a slot with the same bytes.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;

@@ -1,7 +1,8 @@
 //! The segments that form the log, those that have left it, and what readers must learn of both.
 //!
 //! A reader may still use a segment that is trimmed or superseded, and recycling its file would change the bytes under that reader. So
-//! the segment waits in a list until nobody else holds it. [`Segments`] writes seals and watermark slots, but creates and deletes no file.
+//! the segment waits in a list until nobody else holds it. `LogStore` owns [`Segments`], which writes and syncs seals and watermark
+//! slots, but creates and deletes no file. It also queues changes for the reader, and the starts of new segments for the batcher.
 //!
 //! A segment is *superseded* if a newer one replaces its entries, for example after a truncation. A *seal* is the number of the next
 //! segment, stored in both watermark slots. With it, recovery notices a missing file.

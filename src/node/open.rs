@@ -1,7 +1,7 @@
 //! Opens a data directory and checks that it matches the settings.
 //!
-//! `agent::boot` does the recovery, which can change the files. This module refuses the directory of another node or cluster, and warns of
-//! settings that the configuration in the log overrides.
+//! `agent::boot` does the recovery, which can change the files. This module refuses the directory of another node or cluster, and warns
+//! of settings that the configuration in the log overrides. It also describes what the started node waits for.
 
 use super::NodeFailure;
 use super::format::{check_owner, log_options};

@@ -3,7 +3,8 @@
 //! Most clusters have no tables, so their thread starts only at its first wake-up. After a restart of the node's threads, a new
 //! thread first waits for the earlier thread. So two state machines of one service never run together.
 //!
-//! The thread opens or creates the service's marker file, which records the event at which the process has crashed.
+//! The thread opens or creates the service's marker file, which records the event at which the process has crashed. Snapshots can use a
+//! further thread, `service-save`. If the thread of the tables can't be started, the node fails.
 
 use std::io;
 use std::path::{Path, PathBuf};

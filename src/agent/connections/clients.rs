@@ -1,7 +1,8 @@
 //! The table of client connections, of which the dispatcher and delivery each have one.
 //!
-//! A client's slot is also its token in the poll. Slots are reused, so a [`ConnectionId`] adds a generation: a late reply must not
-//! reach the next client in that slot. The table owns the sockets, and lowers the node's count of connections when it closes one.
+//! A client's slot is also its token in the poll. Slots are reused, so a [`ConnectionId`] adds a generation: a late reply must not reach
+//! the next client in that slot. The table owns the sockets, and lowers the node's count of connections when it closes one. It also
+//! queues two messages for clients: a change of leader, and the goodbye after a protocol violation.
 
 use super::access::User;
 use super::connection::Connection;

@@ -4,7 +4,8 @@
 //! takes one task and does at most one step, and syncs go to another thread. The batcher sends the ticks and carries the messages
 //! of peers.
 //!
-//! This file changes the [`ArchiveWork`], and through it the archive's files. It never changes the rules or the log.
+//! This file changes the [`ArchiveWork`], and through it the archive's files. It also copies topic lists for peers, and stores the lists
+//! that peers send. It never changes the rules or the log. But `check` reports damage in the log, which stops the node for a repair.
 //!
 //! The *rules* say which topics are kept. A *gap* is a span of kept events that no archive file has, and a *piece* is a peer's answer
 //! for a gap. The *scrub* reads the files in the background to find damage.

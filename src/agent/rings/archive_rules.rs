@@ -2,6 +2,9 @@
 //!
 //! The rules say which topics are kept. They are shared instead of sent, because a message could arrive after an agent has seen a newer
 //! log start. Only the batcher sets them, and only in memory.
+//!
+//! When a checkpoint replaces the log, the archive may have events that the cluster has given up. The batcher then sets `new_log_start`,
+//! and the reader loads the archive again once it has the new log's files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Divides the cores of this machine between local nodes and the load.
+//! Divides the cores of this machine between local nodes and the *load*: the clients of a benchmark such as `tercet bench`.
 //!
 //! A spinning thread needs a core of its own, and a load on a node's core would distort the measurement. So this file sets the CPU
 //! affinity of the calling thread, and of the node processes.

@@ -1,6 +1,7 @@
 //! The state of one connection: its stage, its buffers, its last failure, and when a silent node gets a ping or is left.
 //!
-//! TCP doesn't report a frozen node, so silence has a limit. This file only computes what is due; `mod.rs` pings and closes.
+//! TCP doesn't report a frozen node, so silence has a limit. This file computes what is due; `mod.rs` pings and closes. The methods
+//! change only their [`Link`], but `has_moved` can start a DNS lookup on another thread.
 
 use std::net::SocketAddr;
 

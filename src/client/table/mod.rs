@@ -2,7 +2,8 @@
 //!
 //! A put or a delete is an ordinary event: its topic is the table, and its attributes have the key and mark it as a row. The event's
 //! offset is the row's version, which compare-and-set uses. So writes go through a publisher. Reads don't search the log: they ask a
-//! node, which keeps the last value of each key. A [`Table`] borrows its connections from `pool.rs` for each call.
+//! node, which keeps the last value of each key. A [`Table`] borrows its connections from `pool.rs` for each call. This file also has the
+//! methods with which publishers put and delete rows, and cancel timers.
 //!
 //! In a condition, `Offset::ZERO` means that the key must have no row. Before a `get` or a write, `settle` makes the cluster refuse this
 //! table's earlier writes that had no result and are not stored yet.

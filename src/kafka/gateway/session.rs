@@ -1,6 +1,7 @@
-//! A connection without a socket, for the simulator.
+//! A Kafka client's connection without a socket, so that the simulator can test the gateway's real code.
 //!
-//! Each method calls the same code as a request in `server/connection.rs`, but takes and returns decoded values.
+//! Each method calls the same code as a request in `server/connection.rs`, but takes and returns decoded values. So the effects are the
+//! same too: a session publishes events, creates and deletes topics, joins groups and commits offsets.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

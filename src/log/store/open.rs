@@ -10,6 +10,9 @@
 //!
 //! Step 1 writes only bytes that the files already have, so a directory of an unknown version stays unchanged.
 //!
+//! Before step 1, the file `spare` becomes a segment if it continues the log. If the disk fails during the examination, the boot id in
+//! the hard state may be cleared. The next start then assumes a power loss.
+//!
 //! A segment *supersedes* all earlier entries from its first index on. A *seal* is the number of the next segment in a watermark slot.
 //! *Obsolete* files precede the first segment that the checkpoint needs.
 

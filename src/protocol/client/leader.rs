@@ -1,4 +1,7 @@
 //! The parts of replies that say which node leads, and how a leadership transfer has ended.
+//!
+//! Only the leader accepts events, so a client must learn its address from any node. The term lets the client ignore outdated reports.
+//! This file has only the types and their encodings.
 
 use std::borrow::Cow;
 

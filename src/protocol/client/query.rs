@@ -1,4 +1,7 @@
 //! The reply to a query of a service, or to a read of a table.
+//!
+//! Each node has its own copy of the service, which can be behind or stopped. So the outcome shows the client whether a retry or another
+//! node can help. This file has only the type and its encoding.
 
 use crate::base::ids::Offset;
 use crate::base::limits::PAGE_BYTES_MAX;

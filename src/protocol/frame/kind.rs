@@ -1,4 +1,5 @@
-//! The kinds of frames. Both ports share one range of numbers, so that errors can name a frame on the wrong port.
+//! The kinds of frames: the byte in a frame's header that says which message follows. The peer port and the client port share one range
+//! of numbers, so that errors can name a frame on the wrong port.
 //!
 //! | range | kinds |
 //! |---|---|

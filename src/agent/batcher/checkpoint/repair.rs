@@ -1,7 +1,8 @@
 //! Answering peers that repair damaged entries (`agent/repair`). Any node answers, in any role and term.
 //!
 //! The reader fetches the entries, for one request of each peer at a time. If this node can't send them, its answer says why: they are
-//! absent, damaged or trimmed, or the node is unsure. This file never changes the log.
+//! absent, damaged or trimmed, or the node is unsure. This file queues the reads and the answers, and sets the peer's
+//! `is_reading_for_repair`. It never changes the log.
 
 use crate::agent::batcher::Batcher;
 use crate::agent::repair::{ANSWER_BYTES, clip_answer};

@@ -4,7 +4,8 @@
 //! its sequence, or the producer's next event would follow a gap. An `advance` entry stores that (`positions.rs`). The reply waits until
 //! both that entry and the original are committed.
 //!
-//! This file adds events and used-up sequences to the open batch, and records them as uncommitted in the producers' table.
+//! This file adds events and used-up sequences to the open batch, and records them as uncommitted in the producers' table. It sends or
+//! queues the replies to duplicates. `refuse_frame` serves other files, for frames with or without ids.
 
 use super::{Publishing, WaitingRequest, ack_run, refuse_events, release};
 use crate::agent::batcher::context::Context;

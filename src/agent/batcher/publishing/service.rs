@@ -1,7 +1,11 @@
-//! The entries of the service: its name, its outputs, and the parts of its state. No client waits for them.
+//! Appends the entries of the service: its name, its outputs, and the parts of its snapshot or of the tables' snapshot. No client waits
+//! for them.
 //!
 //! Every node computes the same outputs, with the same sequence numbers. The leader appends only those that continue the sequence in its
 //! log, so each output is stored once, also after an election.
+//!
+//! Each method can seal the open batch, append entries to the log, and record them as uncommitted in the producers' table. An output that
+//! is a row can also begin the tables.
 
 use super::consumers::{Outputs, count_dead_letters};
 use super::{Publishing, accepts_events};

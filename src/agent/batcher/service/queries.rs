@@ -1,8 +1,10 @@
-//! Queries that wait for this node's service. Those that it has not begun in time go to another node. The others never do,
-//! or one slow query would hold up all nodes.
+//! Queries that wait for this node's service. If the service has not begun a query in time, the client gets `NotYet`, and can try another
+//! node. A query that has begun has no such timeout, or one slow query would hold up all nodes.
 //!
 //! The service's thread and the batcher's timeout compete for a query; whoever takes its atomic `Claim` first decides. The leader's own
 //! questions to the tables, about conditions and due rows, wait here too.
+//!
+//! This file pushes queries into the service's ring, replies to clients, and keeps the leader's answers until they are taken.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,10 @@
 //!
 //! A read with an offset goes to this node's tables, which answer when they have applied that event. A read of the current value first
 //! waits until a quorum has confirmed the leader. Rows are checked here, and then published like other events; their conditions wait in
-//! `publishing/rows.rs`. This file has no state of its own.
+//! `publishing/rows.rs`. The batcher itself lists the consumers that use a table as their state.
+//!
+//! This file has no state of its own. It replies to clients, and queues questions for the tables. Through `publishing`, it appends rows
+//! whose conditions hold, and starts to watch tables for writes. Checking a row with a due time advances `cx.now_ns`.
 
 use crate::agent::batcher::context::Refusal;
 use crate::agent::batcher::publishing::Query;

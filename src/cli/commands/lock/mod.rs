@@ -1,6 +1,6 @@
 //! `tercet lock` runs a command while it holds a lock in the cluster.
 //!
-//! A lock that is not renewed expires, and another program can take it. The command must have ended by then.
+//! The lock is a row of a table. Unless it is renewed, it expires, and another program can take it. The command must have ended by then.
 //!
 //! ```text
 //! tercet lock ══ deadlines, signals ══▶ guard ─▶ a waiting parent ─▶ the command ─▶ its processes

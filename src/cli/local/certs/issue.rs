@@ -1,4 +1,5 @@
-//! Creates keys and certificates for a cluster's CA, nodes and clients, and checks existing certificates. It reads and writes no files.
+//! Creates keys and certificates for a cluster's CA, nodes and clients, and checks existing certificates. Its caller, `mod.rs`, reads and
+//! writes the files.
 //!
 //! A certificate names a node id or a client, and no host. So it stays valid if its holder gets another address.
 
