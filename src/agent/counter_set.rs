@@ -4,6 +4,7 @@
 //! so an update needs no lookup by name.
 
 /// Declares a struct of counters, and a `new` that registers each under its name.
+/// `new` panics if a name is in use, because a counter can have only one writer.
 macro_rules! counter_set {
     ($name:ident { $($field:ident = $text:expr,)* }) => {
         #[derive(Debug)]

@@ -6,6 +6,9 @@
 //!
 //! `run_service` also lends `Publishing` and `Peers` to `service/`. So a turn can append outputs and parts of snapshots, send parts and
 //! reports to peers, and answer queries.
+//!
+//! In the `Context`, a turn also sets `service_position` and the gauge `timers_late_ms`, and stores or drops `full_rows`. At setup, the
+//! program's service is added to the count of subscribers.
 
 use super::Batcher;
 use super::service::{Services, View, service_start};
@@ -22,7 +25,7 @@ impl<C: Clock> Batcher<C> {
     #[must_use]
     pub fn with_services(mut self, services: [Option<(String, BatcherServiceRings)>; 2]) -> Self {
         if services[Program as usize].is_some() {
-            // The service needs each commit at once, so it counts as a subscriber, without a limit. The tables of a follower can wait for
+            // The service needs each commit at once, so it counts as a subscriber, even at the limit. The tables of a follower can wait for
             // the next message.
             let _ = self.cx.rings.subscribers.try_enter(usize::MAX);
         }
@@ -44,12 +47,14 @@ impl<C: Clock> Batcher<C> {
         self.services[kind as usize].problem()
     }
 
-    /// The applied entry, if an erasure after it would reach all snapshots of the tables.
+    /// The applied entry, if an erasure after it would reach all snapshots of the tables. Only the simulator asks for it.
+    /// `service/late_parts.rs` explains which parts an erasure can miss.
     pub fn index_without_late_parts(&self) -> Option<LogIndex> {
         self.services[Tables as usize].index_without_late_parts()
     }
 
-    /// Whether this node saves its tables at less than the pace of the events.
+    /// Whether this node saves its tables at less than the pace of the events. It does so on purpose while all disks have space, to
+    /// delay the events less. Only the simulator asks for this.
     pub fn has_slow_save(&self) -> bool {
         self.services[Tables as usize].has_slow_save()
     }
@@ -88,6 +93,7 @@ impl<C: Clock> Batcher<C> {
         // Nodes at which the other kind of service works worse are excluded, or the two kinds could pass leadership back and forth.
         let (other, view) = self.services_with_view(if kind == Tables { Program } else { Tables });
         let worse = other.list_worse_nodes(&view);
+        // The other kind also keeps a part of the log, which affects the disk space for this kind's snapshot.
         let other_claim = other.log_claim(&view);
 
         let (services, view) = self.services_with_view(kind);
@@ -104,13 +110,14 @@ impl<C: Clock> Batcher<C> {
         }
         self.services[kind as usize].send_report(report, &mut self.peers, &self.cx);
         let (services, view) = self.services_with_view(kind);
+        // This is the first event that no node's service has applied.
         let position = services.finish_update(&view);
         match kind {
             Program => self.cx.service_position = position,
             Tables => {
                 let is_full = services.is_full_leader(view.cx);
                 self.cx.refusal_of_puts = services.decide_refusal_of_puts(&view);
-                // The copy of the rows is needed only while this leader's tables are full.
+                // Full tables still accept a put that makes no row larger. Only that check needs the copy of the rows.
                 self.cx.full_rows.take_if(|_| !is_full);
                 let late_ns = self.measure_lateness_ns().and_then(|ns| u64::try_from(ns).ok());
                 self.cx.counters.timers_late_ms.set(late_ns.unwrap_or(0) / NS_PER_MS);
@@ -124,8 +131,8 @@ impl<C: Clock> Batcher<C> {
         service.query(reply_to, name, offset, question, self.publishing.producers(), &mut self.cx);
     }
 
-    /// The other voters that have nearly the whole log, and at which both kinds of service work. If there are none, a working service of
-    /// the program counts, and then working tables.
+    /// The other voters that have nearly the whole log, and at which both kinds of service work. If there are none, it returns those at
+    /// which the program's service works. If there are none of these either, it returns those at which the tables work.
     pub(super) fn working_successors(&mut self) -> Vec<NodeId> {
         let [program, tables] = ServiceKind::ALL.map(|kind| {
             let (services, view) = self.services_with_view(kind);

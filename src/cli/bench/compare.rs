@@ -49,7 +49,7 @@ pub fn run(options: &CompareOptions) -> Outcome {
 /// Why the differences may say nothing about the cluster.
 fn warnings(before: &Value, after: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
-    // `--rate ladder` derives its rates from the measured maximum, so different rates are no reason for a warning.
+    // Only a single measurement has its rate compared. `--rate ladder` derives its rates from the measured maximum, so they may differ.
     let rate = before["steps"].is_null().then_some("rate");
     let settings = ["size", "connections", "send_interval_us", "duration_s", "durability", "environment"];
     for setting in rate.into_iter().chain(settings) {

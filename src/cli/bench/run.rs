@@ -21,7 +21,7 @@ use crate::metrics::{LatencyRecorder, LatencySummary};
 
 /// The largest share of missed events in a valid run.
 const MISSED_MAX: f64 = 0.01;
-/// The generator may send events late by this time (p99), or by the measured latency divided by [`LATE_PART`]. If it is
+/// The generator may send events late by this time (p99), or by the measured latency divided by [`LATE_PART`], whichever is more. If it is
 /// later, the result shows the speed of this machine instead of the cluster's. The delay is part of the latency, so the
 /// reported latency is never too small.
 const LATE_MAX: Duration = Duration::from_millis(1);
@@ -110,7 +110,8 @@ pub struct Run {
     pub size: u64,
     pub duration: Duration,
     pub connections: u16,
-    /// `None`: after a send, a connection waits for an acknowledgement, unless it spins.
+    /// The fixed time between two sends of a connection. `None`: after a send, it waits at most 1 ms for an acknowledgement, unless it
+    /// spins.
     pub send_interval: Option<Duration>,
     /// The load must not share a core with the nodes, so the report doesn't advise `taskset`.
     pub needs_own_core: bool,
@@ -246,7 +247,7 @@ impl Run {
             ));
         }
 
-        // A closed loop has no schedule, so it can't be too slow or late.
+        // A closed loop has no schedule, so it can't be too slow or late. It fails the check above only by unacknowledged events.
         let Some(rate) = self.rate else { return Ok(()) };
         let achieved = self.achieved();
         if achieved < rate * (1.0 - MISSED_MAX) {

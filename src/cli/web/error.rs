@@ -1,6 +1,8 @@
 //! Turns errors into HTTP answers: a status, and a JSON object with `error` and `kind`.
 //!
 //! A stream has sent its status before an error occurs. There the error becomes the last line, and the connection closes.
+//!
+//! This file also adds warnings to successful answers.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -30,6 +32,7 @@ pub enum WebError {
         fields: Map<String, Value>,
     },
     /// A CORS preflight: a browser asks whether it may send the real request. `guards` has added the headers that allow it.
+    /// The answer is 200. It is an error only so that the request ends before it reaches a handler.
     Preflight,
     /// The connection has failed, so nobody gets an answer.
     Connection(io::Error),
@@ -133,6 +136,7 @@ fn to_line(kind: &str, text: &str, mut fields: Map<String, Value>) -> Vec<u8> {
     to_json_line(&fields.into())
 }
 
+/// A `Failure` no longer has the original `Error`, so it gets the general status of its kind.
 impl From<Failure> for WebError {
     fn from(failure: Failure) -> Self {
         let kind = failure.kind.unwrap_or(match failure.code {

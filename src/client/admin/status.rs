@@ -1,7 +1,10 @@
 //! Asks each listed server for its status, all at once. This needs no leader, and changes nothing in the cluster.
 //!
 //! An old address can belong to a node of another cluster, and that node can answer first. So the client collects all answers, and
-//! reports a server as foreign if most servers belong to another cluster.
+//! reports a server as foreign if its cluster is not the most common one.
+//!
+//! These calls use temporary connections, and change nothing in the `Cluster`. Only `leader_status` differs: it needs a leader, and
+//! updates the known addresses and node processes that all clones of the `Cluster` share.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -57,7 +60,7 @@ pub struct NodeStatus {
     pub first_offset: Option<u64>,
     /// Newest committed event.
     pub last_offset: Option<u64>,
-    /// The index to which both checksums apply.
+    /// The index to which `log_checksum` and `producers_checksum` apply.
     pub log_checksum_index: u64,
     /// Nodes with equal logs up to this index have equal checksums.
     pub log_checksum: u64,
@@ -127,6 +130,7 @@ impl NodeStatus {
 
     pub(super) fn of(formatted_id: ClusterId, reply: &StatusReply<'_>) -> Self {
         // Clients know the cluster by the directory's id with a random low half. A counter reports that half; zero means not known yet.
+        // The random half distinguishes clusters whose directories have the same id.
         let random = reply.counters.iter().find(|counter| counter.name == "cluster_id_low");
         let random = random.map(|counter| counter.value).filter(|random| *random != 0);
         let peers = reply.peers.iter().map(|peer| PeerStatus {
@@ -178,7 +182,7 @@ struct StatusRound {
 }
 
 impl StatusRound {
-    /// The cluster of a server, if most servers belong to another one. An address can now belong to someone else
+    /// The cluster of a server, if it is not the most common one. An address can now belong to someone else
     /// (PITFALLS 47).
     fn other_cluster(&self, slot: usize) -> Option<ClusterId> {
         let formatted = self.clusters[slot]?;
@@ -271,12 +275,13 @@ impl Cluster {
         Ok(answers.filter_map(|ServerStatus { address, answer }| Some((address?, answer))).collect())
     }
 
+    /// Finds the leader, and asks it for its status. Fails if no leader answers in time.
     #[cfg(feature = "cli")]
     pub(crate) fn leader_status(&self) -> Result<NodeStatus, Error> {
         super::Admin::new(self)?.leader_status()
     }
 
-    /// Like [`status`](Self::status), but with all servers. Those that answer have an address, the others are called as in
+    /// Like [`status`](Self::status), but with all servers. Those that answer have an address, the others are named as in
     /// the list.
     #[cfg(feature = "cli")]
     #[expect(clippy::type_complexity, reason = "an alias would only hide it")]
@@ -292,6 +297,7 @@ impl Cluster {
     }
 
     fn status_of_all(&self) -> Result<Vec<ServerStatus>, Error> {
+        // `connect_timeout` is two seconds by default.
         let timeout = self.timeout.min(self.connect_timeout);
         // `false`: connect only to the listed servers. The next two calls keep a refusing or foreign server from failing the whole call.
         let mut links = Links::new(&self.for_control(), Purpose::Control, INBOX_BYTES, false)?;

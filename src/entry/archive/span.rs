@@ -7,7 +7,7 @@ use crate::base::layout::layout;
 pub const NEVER: Offset = Offset(COUNTER_MAX);
 
 layout! {
-    /// The events from one offset to the one before another.
+    /// The events from `first` up to, but not including, `next`.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
     pub struct Span {
         /// The first event.

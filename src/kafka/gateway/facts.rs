@@ -2,8 +2,11 @@
 //!
 //! A status asks all nodes, and waits for a node that hangs. So each caller says how old the facts may be.
 //!
-//! Each account has this cache. The gateway uses it to describe the cluster, and to decide when to delete idle producers or advance empty
-//! groups. This file changes only the cache.
+//! Each account, which is one login's access to the cluster, has this cache. This file changes only the cache.
+//!
+//! The gateway reports the id to clients, and deletes idle producers when their number nears the limit. With the retention, it checks
+//! whether a topic is kept as long as its Kafka settings ask, and warns otherwise. It also moves the positions of groups without members
+//! before retention reaches them.
 
 use std::time::Duration;
 
@@ -51,7 +54,8 @@ impl Facts {
         let value = |name: &str| {
             newest.counters.iter().find(|(known, _)| known == name).map_or(0, |(_, value)| *value)
         };
-        // The cluster forgets unused producers when a new name needs their place.
+        // Producers don't count if the cluster deletes them when a new name needs their place. Such a producer is called unused if it is
+        // active, and unneeded if it has expired.
         let used = |name| value(name).saturating_sub(value(names::PRODUCERS_UNUSED));
         let active = Usage { count: used(names::PRODUCERS_ACTIVE), max: value(names::PRODUCERS_MAX) };
         let all_names = Usage {
@@ -93,7 +97,7 @@ impl KnownFacts {
         Self { cluster: cluster.clone().with_timeout(TIMEOUT), state: Mutex::default() }
     }
 
-    /// The facts can be older than `age_max` if the nodes don't answer. `None`: the nodes have never answered.
+    /// The facts can be older than `age_max` if the nodes don't answer. `None`: no node that knows a leader has answered yet.
     pub fn get(&self, age_max: Duration) -> Option<Facts> {
         let retry_at = self.state.lock().retry_at;
         if self.cluster.now() >= retry_at && self.get_current(age_max).is_err() {

@@ -4,10 +4,13 @@
 //! the last copy of the kept events. So if anything but their age or an erasure removes events, the previous backup stays in a
 //! subdirectory `previous-N`, until `--prune`.
 //!
-//! A shorter rule can remove further events later, which the first backup after the change still has. Then that backup stays too.
+//! A backup that was made after a rule was shortened can still have events that this change removes later. The update that removes them
+//! keeps that backup too, unless an older `previous-N` reaches these events, or `--prune` has accepted their removal.
 //!
 //! To decide, this file reads the stored events of the previous backup, and applies the rules of both backups to each event. It moves
-//! and deletes whole previous backups, and writes the file `pruned`.
+//! and deletes whole previous backups, and writes the file `pruned`. Opening and comparing the backups writes nothing.
+//!
+//! A *previous backup* is either the backup that this update replaces, or a `previous-N` that an update has kept.
 //!
 //! A *stop* removes a rule, and a *shortening* lowers the time for which a rule keeps events. *Given-up* offsets are those whose loss
 //! an operator has accepted with `--accept-loss`. An archive file is *of unknown origin* if it may come from another cluster or
@@ -56,7 +59,8 @@ fn find_earlier_rules(dir: &Path, rules: &ArchiveRules) -> Option<Arc<ArchiveRul
     paths.filter_map(|path| read_rules(&path).ok()).rfind(|earlier| earlier.index < rules.index)
 }
 
-/// The stops and shortenings that can remove events of a previous backup, although its own rules, `old`, have them already.
+/// The stops and shortenings that can remove events of a previous backup, although they happened before it was made.
+/// `old` are the rules of that backup.
 ///
 /// Release 0.4 records no stops, and later releases record only the latest stops. So this also compares all earlier rules that it
 /// finds.
@@ -175,7 +179,7 @@ impl Removals {
         visit_stored(&RealDisk, previous, &old, end, |stored| {
             let KeptEvent { offset, event, .. } = stored;
             let is_removed = *offset < new.keeps_topic_from(event.topic) || is_given_up(*offset);
-            // With `LogIndex::ZERO`, the filter skips no erasure.
+            // `LogIndex::ZERO` says that no erasure was checked yet, so the filter applies all erasures.
             let was_kept = old_keep_filter.keeps(*offset, event, LogIndex::ZERO)
                 || (was_kept_later(event.topic, stored.index) && !old_keep_filter.is_erased(*offset, event));
             if is_removed && was_kept {
@@ -215,7 +219,7 @@ pub(super) fn must_keep(previous: &Path, dir: &Path) -> bool {
         return true;
     }
 
-    // The remaining removals come from an earlier change. An older previous backup may have these events already.
+    // The remaining removals come from an earlier change. The newest `previous-N` may have these events already.
     if removals.last_before_change <= read_end_of_previous(dir) {
         return false;
     }
@@ -237,6 +241,7 @@ fn find_erased(previous: &Path, dir: &Path) -> Result<EventSummary, NodeFailure>
     // A log has all its events, whether they are erased or not.
     let old_log_start = read_first_stored(&RealDisk, previous)?;
     let new_log_start = read_first_stored(&RealDisk, dir)?;
+    // The previous backup can have an erased event if the erasure is newer than its rules, or if the event is in its log.
     let may_match = |erasure: &&Erasure| erasure.since > old.index || erasure.before > old_log_start;
     if let Some(end) = new.erasures.iter().filter(may_match).map(|erasure| erasure.before).max() {
         let keep_filter = KeepFilter::new(new);
@@ -348,7 +353,7 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
         }
         let contents = describe_with_erased(&previous, dir, &rules);
         if prunes {
-            // A restore may be reading this backup. NFS can't delete an open file, so the lock ends at once.
+            // This fails without waiting if a restore is reading the backup. NFS can't delete an open file, so the lock ends at once.
             drop(lock(&previous)?);
             delete_backup(&previous).map_err(explain)?;
             print_stderr(format_args!("deleted the previous backup {}. {contents}", previous.display()));

@@ -1,6 +1,9 @@
 //! `tercet consumer` shows the consumers, resets or deletes their positions in the cluster, and publishes their dead letters again.
 //!
 //! A consumer can keep its state in a table. A reset or a deletion leaves that table unchanged, so these commands warn of it.
+//!
+//! `retry` publishes as the producer `NAME/retry`, which ends an earlier retry. It records its progress in the names of further producers,
+//! which it creates and deletes (`cli/events/retry/`). It deletes no dead letter, and doesn't move the consumer.
 
 mod workers;
 
@@ -83,6 +86,7 @@ pub struct ConsumerRetryOptions {
 }
 
 pub fn run(command: &ConsumerCommand) -> Outcome {
+    // A signal ends the process at once, without a grace period.
     let _interrupt = Interrupt::install(Duration::ZERO)?;
     match command {
         ConsumerCommand::List(options) => {
@@ -136,6 +140,7 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
 
 /// The table with the consumer's state. It is only a hint, and older nodes have no states, so errors are ignored.
 fn find_state_table(cluster: &Cluster, name: &str) -> Option<String> {
+    // A partition's name is reduced to that of its consumer. The empty name stands for any table.
     let states = cluster.clone().with_timeout(ANSWER_TIMEOUT).list_state_owners(consumer_of(name), "");
     states.ok()?.pop().map(|owner| owner.table)
 }
@@ -162,6 +167,7 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
 
+    // A reset to `latest` or to a time warns, unless the old status shows that it skips nothing.
     let skips_nothing =
         |old: ConsumerStatus| old.time_waiting == Some(Duration::ZERO) || old.position >= Some(position);
     if before.is_some_and(|status| !status.is_ok_and(skips_nothing)) {
