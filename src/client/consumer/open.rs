@@ -185,13 +185,15 @@ fn open(cluster: &Cluster, wanted: &Wanted<'_>) -> Result<Consumer, Error> {
 }
 
 /// Subscribes where the partitions without a position begin. If they pass missing events there, the cluster stores that now.
+///
+/// `None`: another program has created the consumer meanwhile, and the cluster has stored other events to pass.
 fn begin_new(
     cluster: &Cluster,
     admin: &mut Admin,
     wanted: &Wanted<'_>,
     filter: &Filter,
     from: ReadFrom,
-) -> Result<Subscriber, Error> {
+) -> Result<Option<Subscriber>, Error> {
     // This runs before the name is opened. So if the start or the filter is refused, the name stays as it is.
     if let ReadFrom::At(StartAt::Offset(offset)) = from {
         cluster.check_offset(offset, Reader::Filter(filter.text()))?;
@@ -200,7 +202,7 @@ fn begin_new(
     let position = Offset(subscriber.position().offset);
     let passing = subscriber.passing();
     if passing.is_none() {
-        return Ok(subscriber);
+        return Ok(Some(subscriber));
     }
     // `true`: create the name at this position, unless it already has a position.
     let mut place = |name: &str| admin.place_consumer(name, position, passing, true).map(drop);
@@ -212,9 +214,11 @@ fn begin_new(
         // An older cluster can't store which events a consumer passes, so the consumer starts after all missing events.
         Err(Error::NeedsUpgrade { text }) => {
             log_warnings(&[explain_skip(position.0, passing, &text)]);
-            Subscriber::open(cluster, StartAt::Offset(passing.before.0), filter.clone(), None)
+            Subscriber::open(cluster, StartAt::Offset(passing.before.0), filter.clone(), None).map(Some)
         }
-        placed => placed.map(|()| subscriber),
+        Err(error) => Err(error),
+        // This subscription must not pass events that were deleted after the other program's start.
+        Ok(()) => Ok((admin.fetch_passing(wanted.name, u64::MAX)? == passing).then_some(subscriber)),
     }
 }
 
@@ -231,8 +235,13 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
         ));
     }
 
-    let mut list = vec![match start {
+    let begun = match start {
         Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
+        None => None,
+    };
+    let start = start.filter(|_| begun.is_some());
+    let mut list = vec![match begun {
+        Some(subscriber) => subscriber,
         None => Subscriber::open(cluster, StartAt::Latest, filter.clone(), None)?,
     }];
     // For a known consumer, this subscription only checks the filter and finds the cluster's id. No position depends on where it began.

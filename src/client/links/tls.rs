@@ -1,7 +1,7 @@
 //! Closes a broken connection, and adds advice if TLS was the reason.
 //!
-//! One node can have a wrong certificate, so one failure is only retried. If TLS fails with all servers, the call fails at once. That
-//! applies only while the policy is `strict`; publishers, subscribers and consumers end that once they are open.
+//! One node can have a wrong certificate, so one failure is only retried. If TLS fails with all servers, the call fails at once. An open
+//! publisher, subscriber or consumer keeps retrying instead (its policy is no longer `strict`), because a certificate can be replaced.
 //!
 //! This file changes only [`Links`]: it records the failure, and lengthens the pause before the next attempt.
 

@@ -2,6 +2,8 @@
 
 use std::io::Write;
 use std::net::TcpStream;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Barrier};
 use std::time::{Duration, SystemTime};
 
 use tercet::base::ids::{ClusterId, GroupId, Offset};
@@ -108,6 +110,42 @@ fn consumer_stops_at_events_deleted_after_its_start() {
     tercet(&cluster, "topic keep prices --stop --yes").expect_code(0);
     assert!(client(&cluster).consumer_status("late").unwrap().deleted_unread > 0);
     assert_eq!(read(&cluster, &consumer).expect_code(1).expect_line("--to earliest").text(), "");
+}
+
+#[test]
+fn second_creator_of_a_consumer_passes_nothing_more() {
+    let cluster = start_keeping();
+    archive_orders(&cluster, &["ada"]);
+    let open = |nodes: Cluster| nodes.consumer_of("twins", StartAt::Earliest, &["orders.*", "prices"]);
+
+    // Each connection runs the check. The first one has found no consumer, and the second one subscribes.
+    let pause = Arc::new(Barrier::new(2));
+    let pause_of_check = Arc::clone(&pause);
+    let checks = AtomicU32::new(0);
+    let paused = client(&cluster).with_timeout(LIMIT).with_check(move || {
+        if checks.fetch_add(1, Ordering::Relaxed) == 1 {
+            pause_of_check.wait();
+            pause_of_check.wait();
+        }
+        true
+    });
+    let second = std::thread::spawn(move || open(paused));
+    pause.wait();
+    drop(open(client(&cluster)).unwrap());
+    let ack = client(&cluster).publisher("feed").unwrap().publish(Event::new("prices", "new")).unwrap();
+    let price = ack.offset.expect("a new event");
+    archive_orders(&cluster, &["bob"]);
+    pause.wait();
+
+    let mut second = second.join().unwrap().unwrap();
+    let reached = loop {
+        match second.next(LIMIT).map(|event| event.expect("an event").offset) {
+            Ok(offset) if offset < price => {}
+            reached => break reached,
+        }
+    };
+    // The files of the log can still have the price.
+    assert!(reached == Ok(price) || matches!(reached, Err(Error::DeletedUnread { .. })), "{reached:?}");
 }
 
 #[test]
