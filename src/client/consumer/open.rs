@@ -201,16 +201,17 @@ fn begin_new(
     let subscriber = cluster.open_start(filter, from, wanted.read.is_strict)?.into_subscriber();
     let position = Offset(subscriber.position().offset);
     let passing = subscriber.passing();
+    // Before that offset, the consumer gets only the kept tables. The warning comes first, because only a new consumer gives it.
+    let first_complete = position.max(passing.before);
+    if from == ReadFrom::At(StartAt::Earliest) && first_complete > Offset(1) {
+        let is_hidden = |other: &str| target_topic(other).is_some() && !filter.names_timers(other);
+        let is_read = |other: &str| other != wanted.table && filter.matches(other) && !is_hidden(other);
+        cluster.warn_of_deleted_rows(wanted.name, is_read);
+    }
     if passing.is_none() {
         return Ok(Some(subscriber));
     }
-    // `true`: create the name at this position, unless it already has a position.
-    let mut place = |name: &str| admin.place_consumer(name, position, passing, true).map(drop);
-    let placed = match wanted.is_shared {
-        true => (0..PARTITIONS).try_for_each(|partition| place(&partition_name(wanted.name, partition))),
-        false => place(wanted.name),
-    };
-    match placed {
+    match place_new(admin, wanted, position, passing) {
         // An older cluster can't store which events a consumer passes, so the consumer starts after all missing events.
         Err(Error::NeedsUpgrade { text }) => {
             log_warnings(&[explain_skip(position.0, passing, &text)]);
@@ -220,6 +221,35 @@ fn begin_new(
         // This subscription must not pass events that were deleted after the other program's start.
         Ok(()) => Ok((admin.fetch_passing(wanted.name, u64::MAX)? == passing).then_some(subscriber)),
     }
+}
+
+/// Stores the start of each partition that has no position yet.
+fn place_new(
+    admin: &mut Admin,
+    wanted: &Wanted<'_>,
+    position: Offset,
+    passing: Passing,
+) -> Result<(), Error> {
+    let consumer = wanted.name;
+    if !wanted.is_shared {
+        return admin.place_consumer(consumer, position, passing, true).map(drop);
+    }
+    let mut later_count = 0;
+    for partition in 0..PARTITIONS {
+        let name = partition_name(consumer, partition);
+        let stored = admin.place_consumer(&name, position, passing, true)?;
+        // With the same events to pass, a later position is only the progress of a faster worker.
+        if stored.position > position && admin.fetch_passing(&name, 0)? != passing {
+            later_count += 1;
+        }
+    }
+    if (1..PARTITIONS).contains(&later_count) {
+        warn(format_args!(
+            "warning: another worker has created consumer '{consumer}' at the same time, with a later start, so {later_count} of its \
+             {PARTITIONS} partitions skip old events; to read all of them, run `tercet consumer reset {consumer} --to {position}`"
+        ));
+    }
+    Ok(())
 }
 
 fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<Consumer, Error> {
@@ -249,13 +279,6 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
         list[FRONT].forget_passed();
     }
     let position = list[FRONT].position();
-    // Before that offset, the consumer gets only the kept tables.
-    let first_complete = position.offset.max(list[FRONT].passing().before.0);
-    if start == Some(ReadFrom::At(StartAt::Earliest)) && first_complete > 1 {
-        let is_hidden = |other: &str| target_topic(other).is_some() && !filter.names_timers(other);
-        cluster
-            .warn_of_deleted_rows(name, |other| other != table && filter.matches(other) && !is_hidden(other));
-    }
 
     let expected = Cluster { cluster_id: Some(position.cluster_id), ..cluster.clone() };
     if is_shared {

@@ -149,6 +149,22 @@ fn second_creator_of_a_consumer_passes_nothing_more() {
 }
 
 #[test]
+fn workers_create_a_mixed_consumer_together() {
+    let cluster = start_keeping();
+    archive_orders(&cluster, &["ada"]);
+    let workers = Vec::from_iter((0..8).map(|_| {
+        let nodes = client(&cluster);
+        std::thread::sleep(Duration::from_millis(5));
+        std::thread::spawn(move || {
+            nodes.shared_consumer_of("team", StartAt::Earliest, &["orders.*", "prices"]).map(drop)
+        })
+    }));
+    for worker in workers {
+        assert_eq!(worker.join().unwrap(), Ok(()));
+    }
+}
+
+#[test]
 fn reset_moves_only_the_stopped_partitions() {
     let cluster = start_keeping();
     archive_orders(&cluster, &["ada"]);

@@ -16,7 +16,9 @@ use crate::stream::ConsumerState;
 
 /// The missing events that one subscription may skip for all these consumers. None of them reads the events before its own position.
 fn join_passings(consumers: &[ConsumerState]) -> Passing {
-    let before = consumers.iter().map(|state| state.passing.before.max(state.position)).min();
+    // A partition that is just being created has no position yet.
+    let placed = consumers.iter().filter(|state| state.position > Offset::ZERO);
+    let before = placed.map(|state| state.passing.before.max(state.position)).min();
     let passing = consumers.iter().filter(|state| !state.passing.is_none());
     let rules_index = passing.map(|state| state.passing.rules_index).min();
     before.zip(rules_index).map_or(Passing::NONE, |(before, rules_index)| Passing { before, rules_index })
