@@ -12,6 +12,7 @@ use super::leader_queue::LeaderQueue;
 use super::outputs::dead_letter_topic;
 use super::partitions::{BEHIND, FRONT};
 use super::readers::Readers;
+use super::reports::warn_of_different_starts;
 use super::worker::Worker;
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
@@ -193,6 +194,7 @@ fn begin_new(
     wanted: &Wanted<'_>,
     filter: &Filter,
     from: ReadFrom,
+    has_own_start: bool,
 ) -> Result<Option<Subscriber>, Error> {
     // This runs before the name is opened. So if the start or the filter is refused, the name stays as it is.
     if let ReadFrom::At(StartAt::Offset(offset)) = from {
@@ -211,45 +213,52 @@ fn begin_new(
     if passing.is_none() {
         return Ok(Some(subscriber));
     }
-    match place_new(admin, wanted, position, passing) {
+    match place_new(admin, wanted, has_own_start, position, passing) {
         // An older cluster can't store which events a consumer passes, so the consumer starts after all missing events.
         Err(Error::NeedsUpgrade { text }) => {
             log_warnings(&[explain_skip(position.0, passing, &text)]);
             Subscriber::open(cluster, StartAt::Offset(passing.before.0), filter.clone(), None).map(Some)
         }
         Err(error) => Err(error),
+        Ok(false) => match choose_start(admin, wanted.name, wanted.is_shared, from)? {
+            Some(adopted) => begin_new(cluster, admin, wanted, filter, adopted, false),
+            None => Ok(None),
+        },
         // This subscription must not pass events that were deleted after the other program's start.
-        Ok(()) => Ok((admin.fetch_passing(wanted.name, u64::MAX)? == passing).then_some(subscriber)),
+        Ok(true) => Ok((admin.fetch_passing(wanted.name, u64::MAX)? == passing).then_some(subscriber)),
     }
 }
 
 /// Stores the start of each partition that has no position yet.
+///
+/// The first partition decides between workers with different starts. Returns false if another worker has won, and nothing is stored.
 fn place_new(
     admin: &mut Admin,
     wanted: &Wanted<'_>,
+    has_own_start: bool,
     position: Offset,
     passing: Passing,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let consumer = wanted.name;
     if !wanted.is_shared {
-        return admin.place_consumer(consumer, position, passing, true).map(drop);
+        return admin.place_consumer(consumer, position, passing, true).map(|_| true);
     }
     let mut later_count = 0;
     for partition in 0..PARTITIONS {
         let name = partition_name(consumer, partition);
         let stored = admin.place_consumer(&name, position, passing, true)?;
-        // With the same events to pass, a later position is only the progress of a faster worker.
-        if stored.position > position && admin.fetch_passing(&name, 0)? != passing {
+        if partition == 0 && has_own_start && stored.position != position {
+            return Ok(false);
+        }
+        // A worker with nothing to pass stores its start without this function. Other later positions are a faster worker's progress.
+        if stored.position > position && admin.fetch_passing(&name, 0)?.is_none() {
             later_count += 1;
         }
     }
     if (1..PARTITIONS).contains(&later_count) {
-        warn(format_args!(
-            "warning: another worker has created consumer '{consumer}' at the same time, with a later start, so {later_count} of its \
-             {PARTITIONS} partitions skip old events; to read all of them, run `tercet consumer reset {consumer} --to {position}`"
-        ));
+        warn_of_different_starts(consumer, position);
     }
-    Ok(())
+    Ok(true)
 }
 
 fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<Consumer, Error> {
@@ -266,7 +275,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     }
 
     let begun = match start {
-        Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
+        Some(from) => begin_new(cluster, &mut admin, wanted, filter, from, from == wanted.read.from)?,
         None => None,
     };
     let start = start.filter(|_| begun.is_some());

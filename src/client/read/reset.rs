@@ -17,7 +17,7 @@ use crate::client::consumer::check_name;
 use crate::client::error::Error;
 use crate::client::error::warn::log_warnings;
 use crate::client::subscriber::StartAt;
-use crate::entry::{Passing, Span, Stored, consumer_of};
+use crate::entry::{PARTITIONS, Passing, Span, Stored, consumer_of};
 use crate::protocol::archive::StoredAnswer;
 
 /// The first offset from this one on that is stored, as far as the rules say.
@@ -69,6 +69,12 @@ impl Cluster {
         let mut admin = Admin::new(self)?;
         let names = admin.stored_names(name)?;
         let Reset { mut start, moves } = self.plan_reset(&mut admin, &names, to)?;
+        if names[0] != name && names.len() < PARTITIONS {
+            start.warnings.push(format!(
+                "only {} of the {PARTITIONS} partitions of consumer '{name}' exist yet; reset it again when a worker has started",
+                names.len()
+            ));
+        }
         let moves = moves.unwrap_or_else(|| {
             names.into_iter().map(|name| NamedPosition { name, offset: start.offset }).collect()
         });

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use tercet::base::ids::{ClusterId, GroupId, Offset};
 use tercet::protocol::client::{ClientHello, ClientMessage, Purpose};
 use tercet::protocol::frame::{ProtocolOffer, cluster_version_features};
-use tercet::{Cluster, Error, Event, StartAt, Subscriber};
+use tercet::{Cluster, Error, Event, Read, ReadFrom, StartAt, Subscriber};
 
 use super::archive::{archive_orders, client, give_up, keep_briefly, publish_orders, tercet, to_order};
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, wait_for};
@@ -161,6 +161,27 @@ fn workers_create_a_mixed_consumer_together() {
     }));
     for worker in workers {
         assert_eq!(worker.join().unwrap(), Ok(()));
+    }
+}
+
+#[test]
+fn one_start_wins_for_all_partitions() {
+    let cluster = start_keeping();
+    publish_orders(&cluster, &["ada"]);
+    let between = SystemTime::now();
+    archive_orders(&cluster, &["bob"]);
+    for name in ["a", "b", "c"] {
+        let workers = [ReadFrom::At(StartAt::Earliest), ReadFrom::Time(between)].map(|from| {
+            let nodes = client(&cluster);
+            std::thread::spawn(move || {
+                nodes.open_consumer(name, true, &Read::new(&["orders.*", "prices"], from)).map(drop)
+            })
+        });
+        assert_eq!(workers.map(|worker| worker.join().unwrap()), [Ok(()), Ok(())]);
+        let nodes = client(&cluster);
+        let position_of = |partition| nodes.consumer_status(&format!("{name}*{partition}")).unwrap().position;
+        let positions = Vec::from_iter((0..64).map(position_of));
+        assert_eq!(positions, [positions[0]; 64]);
     }
 }
 

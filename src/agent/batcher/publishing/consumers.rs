@@ -67,6 +67,10 @@ impl<C: Clock> Publishing<C> {
                 };
                 return cx.answer(reply_to.connection, &ServerMessage::ConsumerOpened(opened));
             }
+            // A producer's id is the index of its first entry. Until that is applied, a second start would replace the first one.
+            Some(known) if is_new && known.id.0 > self.producers.applied_index().0 => {
+                Some((RequestErrorCode::NotReady, "another program is creating this consumer"))
+            }
             None if is_reset => Some((RequestErrorCode::UnknownConsumer, "no consumer has this name")),
             known => match self.describe_name_conflict(name).filter(|_| known.is_none()) {
                 Some(text) => Some((RequestErrorCode::OtherKindOfName, text)),

@@ -142,5 +142,6 @@ mod tests {
         assert_eq!(join_passings(&[at(5, Passing::NONE), at(9, Passing::NONE)]), Passing::NONE);
         assert_eq!(join_passings(&[at(5, passing(90, 7)), at(9, passing(80, 8))]), passing(80, 7));
         assert_eq!(join_passings(&[at(5, passing(90, 7)), at(40, Passing::NONE)]), passing(40, 7));
+        assert_eq!(join_passings(&[at(5, passing(90, 7)), at(0, Passing::NONE)]), passing(90, 7));
     }
 }
