@@ -64,6 +64,8 @@ pub(super) struct Dial {
     pub(super) replacements: Replacements,
     /// The source of the last inbound stream. It stays when that stream closes.
     last_source: Option<Source>,
+    /// The IP address of the last dial.
+    dialled_ip: Option<IpAddr>,
     /// The number of streams that the ack receiver was given.
     inbound_count: u64,
     /// The last process that has answered at the peer's address.
@@ -104,6 +106,7 @@ impl Dial {
             rivals: Rivals::default(),
             replacements: Replacements::default(),
             last_source: None,
+            dialled_ip: None,
             inbound_count: 0,
             answered: None,
         }
@@ -138,6 +141,11 @@ impl Dial {
             second: ip,
             is_clone: answers_at_first && self.inbound.is_some(),
         })
+    }
+
+    /// The source of the open inbound stream, if this node dials another IP address. A clone looks like that while its original is frozen.
+    fn other_source(&self) -> Option<IpAddr> {
+        self.inbound.as_ref()?.ip.filter(|ip| self.dialled_ip != Some(*ip))
     }
 
     /// The IP address of the process that has answered. The peer's host name may resolve to another address by now.
@@ -290,6 +298,7 @@ impl<N: Net> Conductor<N> {
             };
 
             self.counters.dials.increment();
+            dial.dialled_ip = Some(address.ip());
             let uses_tls = self.settings.access.is_secure() && !std::mem::take(&mut dial.is_plaintext);
             let name = uses_tls.then(|| node_name(peer));
             match self.net.connect(address, name.as_deref()) {
@@ -377,6 +386,12 @@ impl<N: Net> Conductor<N> {
         let is_far = configuration.is_standby(peer) || configuration.is_standby(*node_id);
         let now_ns = self.now_ns;
         let Some(dial) = self.dial_of(peer) else { return };
+        let text = &match dial.other_source() {
+            Some(ip) => {
+                format!("{text}; but node {peer} is connected from {ip}. If that machine is a clone, stop it")
+            }
+            None => text.to_owned(),
+        };
         let should_log = if is_far {
             // With a constant time, a warning never expires.
             dial.outage_warnings.should_log(text, 0)

@@ -271,12 +271,16 @@ fn pitfall_47_and_48_foreign_peers_are_refused() {
     cluster.stop_and_verify();
 }
 
-/// Sends a hello to node 1, from the address 127.0.0.`host`.
-fn reply_from(cluster: &TestCluster, host: u8, hello: &PeerHello) -> Option<RefuseCode> {
+/// Connects to node 1, from the address 127.0.0.`host`.
+fn connect_from(cluster: &TestCluster, host: u8) -> TcpStream {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
     socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into()).expect("binds");
     socket.connect(&first_settings(cluster).own().peer.to_listen().into()).expect("connects");
-    peer_reply_on(socket.into(), hello)
+    socket.into()
+}
+
+fn reply_from(cluster: &TestCluster, host: u8, hello: &PeerHello) -> Option<RefuseCode> {
+    peer_reply_on(connect_from(cluster, host), hello)
 }
 
 #[test]
@@ -308,6 +312,17 @@ fn clone_of_a_running_node_is_refused() {
     wait_for("the acceptance of the clone", || reply_from(&cluster, 3, &hello).is_none().then_some(()));
     reply_from(&cluster, 4, &hello);
     cluster.nodes[0].wait_log("and also from 127.0.0.4, which is accepted");
+
+    // After a restart, node 1 has never seen the original's source address.
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    wait_for("the port of node 1", || {
+        TcpStream::connect(first_settings(&cluster).own().peer.to_listen()).ok()
+    });
+    let clone = connect_from(&cluster, 5);
+    assert_eq!(peer_reply_on(clone.try_clone().expect("a descriptor"), &hello), None);
+    cluster.nodes[0].wait_log("but node 2 is connected from 127.0.0.5");
+    drop(clone);
     cluster.nodes[1].start();
     cluster.stop_and_verify();
 }
