@@ -273,7 +273,7 @@ impl Overlay {
     ) {
         let pending = self.get_or_insert(id, committed);
         // Only a reset names a position. Zero means that the consumer continues at its stored position.
-        pending.is_reset = open.consumer > Some(Offset::ZERO);
+        pending.is_reset = open.is_reset();
         pending.epoch = Epoch(pending.epoch.0.saturating_add(1));
         pending.last_active_ns = log_time_ns;
         pending.last_index = index;

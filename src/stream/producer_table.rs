@@ -80,19 +80,23 @@ impl ConsumerState {
         Self { position: start.offset, service: Some(saved), ..Self::default() }
     }
 
-    /// Opens the consumer again. A `position` above zero resets the consumer; zero keeps its stored position.
-    fn open(&mut self, position: Offset, passing: Passing) {
-        self.is_reset = position > Offset::ZERO;
-        if self.is_reset {
+    /// Opens the consumer again. It keeps its stored position, unless the entry has one.
+    fn open(&mut self, open: OpenProducer<'_>) {
+        self.is_reset = open.is_reset();
+        if let Some(position @ Offset(1..)) = open.consumer {
             self.position = position;
             self.attempts = 0;
-            self.passing = passing;
+            self.passing = open.passing;
         }
     }
 
-    /// A new consumer has no position, unless it passes missing events.
-    fn of_new(position: Offset, passing: Passing) -> Self {
-        if passing.is_none() { Self::default() } else { Self { position, passing, ..Self::default() } }
+    /// A new consumer has no position, unless the entry has its start.
+    fn of_new(open: OpenProducer<'_>) -> Self {
+        let mut state = Self::default();
+        if open.is_start {
+            state.open(open);
+        }
+        state
     }
 
     /// Within an epoch, a position never moves back: a late copy of an older request changes nothing.
@@ -514,7 +518,7 @@ impl ProducerTable {
                     producer.epoch = Epoch(producer.epoch.0.saturating_add(1));
                     producer.is_anonymous &= open.is_anonymous;
                     if let Some(consumer) = &mut producer.consumer {
-                        consumer.open(open.consumer.unwrap_or_default(), open.passing);
+                        consumer.open(open);
                         // A reset carries no filter, so the stored filter stays.
                         if !consumer.is_reset {
                             producer.set_filter(open.filter);
@@ -536,7 +540,7 @@ impl ProducerTable {
         let mut producer = Producer::new(open.name, Epoch(1), Sequence(1), now_ns);
         if self.log_state.remembers_names() {
             producer.is_anonymous = open.is_anonymous;
-            let consumer = open.consumer.map(|position| ConsumerState::of_new(position, open.passing));
+            let consumer = open.consumer.map(|_| ConsumerState::of_new(open));
             producer.consumer = consumer.or(open.service.map(ConsumerState::of_service));
             producer.set_filter(open.filter);
         }

@@ -141,9 +141,10 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::ReadTable { is_current, offset, read, .. } => {
                 self.read_table(to, (!is_current).then_some(offset), read, limited);
             }
-            ClientMessage::PlaceConsumer { name, position, passing, is_new, .. } => {
-                let open = OpenProducer { consumer: Some(position), passing, ..name.into() };
-                self.place_consumer(to, open, is_new);
+            ClientMessage::PlaceConsumer { name, position, passing, is_new, is_shared, filter, .. } => {
+                let filter = &join_filter(filter, "");
+                let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
+                self.place_consumer(to, OpenProducer { is_start: is_new, ..open }, is_shared);
             }
             ClientMessage::OpenWithFilter { name, filter, .. } => {
                 self.open_consumer(to, name, Offset::ZERO, filter, "");
@@ -213,7 +214,7 @@ impl<C: Clock> Batcher<C> {
         // Only the leader reports an obstacle. Any other node redirects the client in `Publishing::open_consumer`.
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
             Some(Refusal { code, text }) => self.cx.refuse(reply_to, code, &text),
-            None => self.publishing.open_consumer(reply_to, open, false, &mut self.cx),
+            None => self.publishing.open_consumer(reply_to, open, &mut self.cx),
         }
     }
 

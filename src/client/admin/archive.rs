@@ -82,6 +82,14 @@ pub(in super::super) fn none_if_too_old<T>(answer: Result<T, Error>) -> Result<O
     }
 }
 
+/// A consumer that the leader creates.
+#[derive(Clone, Copy, Default)]
+pub(in super::super) struct NewConsumer<'a> {
+    pub is_shared: bool,
+    /// As for a subscription, but `*` for all topics.
+    pub filter: &'a str,
+}
+
 impl Admin {
     /// This client's permissions for the topic, at the leader. `None`: the leader is too old to say.
     #[cfg(feature = "cli")]
@@ -203,16 +211,26 @@ impl Admin {
         Ok(none_if_too_old(found)?.unwrap_or(Some(Passing::NONE)))
     }
 
-    /// Gives a consumer a position from which it passes missing events. `is_new`: it is created, unless it has a position.
+    /// Gives a consumer a position from which it passes missing events. With `new`, it is created, unless it has a position.
     pub(in super::super) fn place_consumer(
         &mut self,
         name: &str,
         position: Offset,
         passing: Passing,
-        is_new: bool,
+        new: Option<NewConsumer<'_>>,
     ) -> Result<ConsumerOpened, Error> {
+        let is_new = new.is_some();
+        let NewConsumer { is_shared, filter } = new.unwrap_or_default();
         self.ask(
-            |request_id, _| ClientMessage::PlaceConsumer { request_id, name, position, passing, is_new },
+            |request_id, _| ClientMessage::PlaceConsumer {
+                request_id,
+                name,
+                position,
+                passing,
+                is_new,
+                is_shared,
+                filter,
+            },
             |answer| match answer {
                 ServerMessage::ConsumerOpened(opened) => Some(Verdict::Done(*opened)),
                 answer => judge_consumer_error(name, answer),

@@ -137,9 +137,15 @@ pub struct Consumer {
     standby: Option<Arc<Standby>>,
     /// If true, events can be slow, so `wait` and `arm` don't end the thread.
     keeps_thread: bool,
+    is_new: bool,
 }
 
 impl Consumer {
+    /// Whether the consumer was created with the start that this program has given.
+    pub(crate) const fn is_new(&self) -> bool {
+        self.is_new
+    }
+
     /// Without a thread, each program would lose a slow event to the next one, for ever. So the first slow event restarts the thread.
     fn watch_event_time(&mut self) {
         if self.engine.has_thread() || self.keeps_thread {

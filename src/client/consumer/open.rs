@@ -12,11 +12,10 @@ use super::leader_queue::LeaderQueue;
 use super::outputs::dead_letter_topic;
 use super::partitions::{BEHIND, FRONT};
 use super::readers::Readers;
-use super::reports::warn_of_different_starts;
-use super::worker::Worker;
+use super::worker::{Worker, stored_filter};
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
-use crate::client::admin::archive::Reader;
+use crate::client::admin::archive::{NewConsumer, Reader};
 use crate::client::cluster::Cluster;
 use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
@@ -25,7 +24,7 @@ use crate::client::read::{Read, ReadFrom, explain_skip};
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
-use crate::entry::{PARTITIONS, Passing, partition_name, target_topic, validate_topic};
+use crate::entry::{PARTITIONS, Passing, target_topic, validate_topic};
 
 impl Cluster {
     /// Opens a consumer: a reader whose position the cluster stores. A new one starts at `start`, a known one continues where it
@@ -185,22 +184,28 @@ fn open(cluster: &Cluster, wanted: &Wanted<'_>) -> Result<Consumer, Error> {
     cluster.retry("consumer", name, || open_once(cluster, wanted, &filter))
 }
 
-/// Subscribes where the partitions without a position begin. If they pass missing events there, the cluster stores that now.
+/// A subscription at the start of a new consumer.
+struct Begun {
+    subscriber: Subscriber,
+    /// The leader has stored the start. Otherwise each partition stores it when it is opened.
+    is_stored: bool,
+}
+
+/// Subscribes where the partitions without a position begin, and lets the leader store that start.
 ///
-/// `None`: another program has created the consumer meanwhile, and the cluster has stored other events to pass.
+/// `None`: another program has created the consumer meanwhile, with another start.
 fn begin_new(
     cluster: &Cluster,
     admin: &mut Admin,
     wanted: &Wanted<'_>,
     filter: &Filter,
     from: ReadFrom,
-    has_own_start: bool,
-) -> Result<Option<Subscriber>, Error> {
+) -> Result<Option<Begun>, Error> {
     // This runs before the name is opened. So if the start or the filter is refused, the name stays as it is.
     if let ReadFrom::At(StartAt::Offset(offset)) = from {
         cluster.check_offset(offset, Reader::Filter(filter.text()))?;
     }
-    let subscriber = cluster.open_start(filter, from, wanted.read.is_strict)?.into_subscriber();
+    let mut subscriber = cluster.open_start(filter, from, wanted.read.is_strict)?.into_subscriber();
     let position = Offset(subscriber.position().offset);
     let passing = subscriber.passing();
     // Before that offset, the consumer gets only the kept tables. The warning comes first, because only a new consumer gives it.
@@ -210,55 +215,37 @@ fn begin_new(
         let is_read = |other: &str| other != wanted.table && filter.matches(other) && !is_hidden(other);
         cluster.warn_of_deleted_rows(wanted.name, is_read);
     }
-    if passing.is_none() {
-        return Ok(Some(subscriber));
+
+    // A single position needs no agreement: the program that gets the name stores its start.
+    if !wanted.is_shared && passing.is_none() {
+        return Ok(Some(Begun { subscriber, is_stored: false }));
     }
-    match place_new(admin, wanted, has_own_start, position, passing) {
-        // An older cluster can't store which events a consumer passes, so the consumer starts after all missing events.
+    let new = NewConsumer { is_shared: wanted.is_shared, filter: stored_filter(filter.text()) };
+    match admin.place_consumer(wanted.name, position, passing, Some(new)) {
+        Ok(stored) => {
+            // This subscription must not pass events that were deleted after another program's start.
+            let is_own =
+                stored.position == position && admin.fetch_passing(wanted.name, u64::MAX)? == passing;
+            Ok(is_own.then_some(Begun { subscriber, is_stored: true }))
+        }
         Err(Error::NeedsUpgrade { text }) => {
-            log_warnings(&[explain_skip(position.0, passing, &text)]);
-            Subscriber::open(cluster, StartAt::Offset(passing.before.0), filter.clone(), None).map(Some)
+            if wanted.is_shared && from != ReadFrom::At(StartAt::Earliest) {
+                warn(format_args!(
+                    "warning: if another worker creates consumer '{}' at the same time with an earlier start, the partitions of this \
+                     worker still begin at offset {position}: {text}",
+                    wanted.name
+                ));
+            }
+            // The cluster can't store which events a consumer passes, so the consumer starts after all missing events.
+            if !passing.is_none() {
+                log_warnings(&[explain_skip(position.0, passing, &text)]);
+                subscriber =
+                    Subscriber::open(cluster, StartAt::Offset(passing.before.0), filter.clone(), None)?;
+            }
+            Ok(Some(Begun { subscriber, is_stored: false }))
         }
         Err(error) => Err(error),
-        Ok(false) => match choose_start(admin, wanted.name, wanted.is_shared, from)? {
-            Some(adopted) => begin_new(cluster, admin, wanted, filter, adopted, false),
-            None => Ok(None),
-        },
-        // This subscription must not pass events that were deleted after the other program's start.
-        Ok(true) => Ok((admin.fetch_passing(wanted.name, u64::MAX)? == passing).then_some(subscriber)),
     }
-}
-
-/// Stores the start of each partition that has no position yet.
-///
-/// The first partition decides between workers with different starts. Returns false if another worker has won, and nothing is stored.
-fn place_new(
-    admin: &mut Admin,
-    wanted: &Wanted<'_>,
-    has_own_start: bool,
-    position: Offset,
-    passing: Passing,
-) -> Result<bool, Error> {
-    let consumer = wanted.name;
-    if !wanted.is_shared {
-        return admin.place_consumer(consumer, position, passing, true).map(|_| true);
-    }
-    let mut later_count = 0;
-    for partition in 0..PARTITIONS {
-        let name = partition_name(consumer, partition);
-        let stored = admin.place_consumer(&name, position, passing, true)?;
-        if partition == 0 && has_own_start && stored.position != position {
-            return Ok(false);
-        }
-        // A worker with nothing to pass stores its start without this function. Other later positions are a faster worker's progress.
-        if stored.position > position && admin.fetch_passing(&name, 0)?.is_none() {
-            later_count += 1;
-        }
-    }
-    if (1..PARTITIONS).contains(&later_count) {
-        warn_of_different_starts(consumer, position);
-    }
-    Ok(true)
 }
 
 fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<Consumer, Error> {
@@ -275,12 +262,13 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     }
 
     let begun = match start {
-        Some(from) => begin_new(cluster, &mut admin, wanted, filter, from, from == wanted.read.from)?,
+        Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
         None => None,
     };
     let start = start.filter(|_| begun.is_some());
+    let must_store_start = begun.as_ref().is_some_and(|begun| !begun.is_stored);
     let mut list = vec![match begun {
-        Some(subscriber) => subscriber,
+        Some(begun) => begun.subscriber,
         None => Subscriber::open(cluster, StartAt::Latest, filter.clone(), None)?,
     }];
     // For a known consumer, this subscription only checks the filter and finds the cluster's id. No position depends on where it began.
@@ -303,8 +291,8 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
 
     let waker = leader.waker();
     let mut readers = Readers::new(list);
-    let mut engine =
-        Engine::new(leader, start.map(|_| Offset(position.offset)), state.map(|opened| opened.state));
+    let unstored_start = must_store_start.then_some(Offset(position.offset));
+    let mut engine = Engine::new(leader, unstored_start, state.map(|opened| opened.state));
     let standby =
         engine.wait_until_open(&mut readers, &mut admin, || Standby::add(position.cluster_id, name));
     // After an error, dropping the consumer stores what was opened.
@@ -315,8 +303,11 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
         readers,
         standby: None,
         keeps_thread: false,
+        is_new: start == Some(wanted.read.from),
     };
     consumer.standby = standby?;
+    // Another program can have got the name first.
+    consumer.is_new &= is_shared || consumer.position() == Some(position.offset);
     consumer.engine.start_thread();
     Ok(consumer)
 }

@@ -89,11 +89,3 @@ impl Reports {
         }
     }
 }
-
-/// Some partitions of a new consumer begin at `earliest`, and others later.
-pub(super) fn warn_of_different_starts(consumer: &str, earliest: Offset) {
-    warn(format_args!(
-        "warning: workers with different starts have created consumer '{consumer}' at the same time, so some of its partitions skip \
-         old events; to read all of them, run `tercet consumer reset {consumer} --to {earliest}`"
-    ));
-}

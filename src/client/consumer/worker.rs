@@ -83,6 +83,11 @@ pub(super) struct Worker {
     other: Option<OtherProgram>,
 }
 
+/// The filter as the cluster stores it. There, an empty text means that the filter is unknown.
+pub(super) const fn stored_filter(filter: &str) -> &str {
+    if filter.is_empty() { "*" } else { filter }
+}
+
 impl Worker {
     pub fn new(name: &str, filter: &str, is_shared: bool, is_new: bool, system: &dyn System) -> Self {
         Self {
@@ -90,7 +95,7 @@ impl Worker {
             is_shared,
             is_new,
             id: system.random(),
-            filter: if filter.is_empty() { "*" } else { filter }.to_owned(),
+            filter: stored_filter(filter).to_owned(),
             table: String::new(),
             has_warned: false,
             resets: 0,

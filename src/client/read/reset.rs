@@ -232,8 +232,7 @@ fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<
 /// Resets one name, and returns its position. If the cluster is too old for passing, this moves `start` behind the missing events.
 fn move_consumer(admin: &mut Admin, name: &str, offset: u64, start: &mut Start) -> Result<u64, Error> {
     if !start.passing.is_none() {
-        // `false`: the consumer is not new, so its stored position is replaced.
-        match admin.place_consumer(name, Offset(offset), start.passing, false) {
+        match admin.place_consumer(name, Offset(offset), start.passing, None) {
             Err(Error::NeedsUpgrade { text }) => start.skip_to_complete(&text),
             placed => return placed.map(|opened| opened.position.0),
         }

@@ -350,7 +350,7 @@ wire_messages! {
             /// A subscription for all topics passes deleted events of the tables of timers.
             passes_timers: bool,
         },
-        /// Gives a consumer a position from which it passes missing events. Leader only. The reply is
+        /// Gives a consumer a position, and the missing events that it passes. Leader only. The reply is
         /// [`ServerMessage::ConsumerOpened`]. Requires the feature `FEATURE_CLUSTER_VERSION_9`.
         PLACE_CONSUMER => PlaceConsumer {
             request_id: u64,
@@ -359,6 +359,8 @@ wire_messages! {
             passing: Passing,
             /// It creates the consumer, and changes none that has a position. Otherwise it resets one that exists.
             is_new: bool,
+            is_shared: bool,
+            filter: &'a str as name(FILTER_BYTES_MAX),
         },
         /// Like `AddMember`, and the learner is a standby node. Requires the feature `FEATURE_CLUSTER_VERSION_8`.
         ADD_STANDBY => AddStandby {

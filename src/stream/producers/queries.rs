@@ -112,6 +112,11 @@ impl Producers {
         })
     }
 
+    /// Whether an uncommitted entry creates or changes this producer.
+    pub fn is_changing(&self, id: ProducerId) -> bool {
+        self.overlay.get(id).is_some()
+    }
+
     /// Whether a consumer was reset since it was last opened, as of the end of the log.
     pub fn is_reset(&self, id: ProducerId) -> bool {
         self.tail_view(id).is_some_and(|tail| tail.is_reset)

@@ -7,6 +7,7 @@ use std::sync::{Arc, Barrier};
 use std::time::{Duration, SystemTime};
 
 use tercet::base::ids::{ClusterId, GroupId, Offset};
+use tercet::entry::Passing;
 use tercet::protocol::client::{ClientHello, ClientMessage, Purpose};
 use tercet::protocol::frame::{ProtocolOffer, cluster_version_features};
 use tercet::{Cluster, Error, Event, Read, ReadFrom, StartAt, Subscriber};
@@ -170,12 +171,17 @@ fn one_start_wins_for_all_partitions() {
     publish_orders(&cluster, &["ada"]);
     let between = SystemTime::now();
     archive_orders(&cluster, &["bob"]);
-    for name in ["a", "b", "c"] {
-        let workers = [ReadFrom::At(StartAt::Earliest), ReadFrom::Time(between)].map(|from| {
+    // The first two filters have missing events to pass.
+    let cases: [(&str, &[&str], ReadFrom); 4] = [
+        ("a", &["orders.*", "prices"], ReadFrom::Time(between)),
+        ("b", &["orders.*", "prices"], ReadFrom::At(StartAt::Latest)),
+        ("c", &["orders.*"], ReadFrom::Time(between)),
+        ("d", &["orders.*"], ReadFrom::At(StartAt::Latest)),
+    ];
+    for (name, filters, later) in cases {
+        let workers = [ReadFrom::At(StartAt::Earliest), later].map(|from| {
             let nodes = client(&cluster);
-            std::thread::spawn(move || {
-                nodes.open_consumer(name, true, &Read::new(&["orders.*", "prices"], from)).map(drop)
-            })
+            std::thread::spawn(move || nodes.open_consumer(name, true, &Read::new(filters, from)).map(drop))
         });
         assert_eq!(workers.map(|worker| worker.join().unwrap()), [Ok(()), Ok(())]);
         let nodes = client(&cluster);
@@ -183,6 +189,35 @@ fn one_start_wins_for_all_partitions() {
         let positions = Vec::from_iter((0..64).map(position_of));
         assert_eq!(positions, [positions[0]; 64]);
     }
+}
+
+#[test]
+fn interrupted_creation_keeps_its_start() {
+    let cluster = TestCluster::start_with(1, |_| {});
+    publish_orders(&cluster, &["ada", "bob", "cyd"]);
+    let nodes = client(&cluster);
+    let create = |name: &str, position: u64, is_shared: bool, last_name: &str| {
+        let position = Offset(position);
+        let passing = Passing::NONE;
+        let request = ClientMessage::PlaceConsumer {
+            request_id: 1,
+            name,
+            position,
+            passing,
+            is_new: true,
+            is_shared,
+            filter: "*",
+        };
+        let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
+        wait_for("a position", || nodes.consumer_status(last_name).ok()?.position)
+    };
+
+    // A failover has kept only the first entry.
+    assert_eq!(create("team*0", 2, false, "team*0"), 2);
+    assert_eq!(create("team", 3, true, "team*63"), 2);
+    let late = tercet(&cluster, "subscribe --json --consumer team --share --from 1 --count 2");
+    let late = late.expect_code(0).expect_line("--from is only for new consumers");
+    assert!(list_orders(&late).iter().all(|(offset, _)| *offset >= 2));
 }
 
 #[test]
@@ -309,18 +344,24 @@ fn read_of_all_topics_continues_after_erased_events() {
     assert_eq!(first, Ok(Some(orders[0].0)));
 }
 
+fn send_request(cluster: &TestCluster, offer: ProtocolOffer, request: &ClientMessage<'_>) -> TcpStream {
+    let hello = ClientHello { offer, purpose: Purpose::Control, cluster_id: ClusterId(0), name: "test" };
+    let mut frames = Vec::new();
+    ClientMessage::Hello(hello).encode(GroupId(0), &mut frames);
+    request.encode(GroupId(0), &mut frames);
+    let mut stream = TcpStream::connect(cluster.server(0)).expect("a node");
+    stream.write_all(&frames).expect("a node");
+    stream
+}
+
 /// Resets a consumer as the command of release 0.3.1 does for `earliest`.
 fn reset_as_old_client(cluster: &TestCluster, nodes: &Cluster, name: &str) {
     let reset_to = Offset(nodes.offset_at(SystemTime::UNIX_EPOCH).expect("a leader"));
     let offer = ProtocolOffer { features: cluster_version_features(7), ..ProtocolOffer::OURS };
-    let hello = ClientHello { offer, purpose: Purpose::Control, cluster_id: ClusterId(0), name: "old" };
-    let mut frames = Vec::new();
-    ClientMessage::Hello(hello).encode(GroupId(0), &mut frames);
-    ClientMessage::OpenConsumer { request_id: 1, name, reset_to }.encode(GroupId(0), &mut frames);
     let epoch = || nodes.consumer_status(name).expect("a leader").epoch;
     let before = epoch();
-    let mut stream = TcpStream::connect(cluster.server(0)).expect("a node");
-    stream.write_all(&frames).expect("a node");
+    let _stream =
+        send_request(cluster, offer, &ClientMessage::OpenConsumer { request_id: 1, name, reset_to });
     wait_for("a new epoch", || (epoch() > before).then_some(()));
 }
 

@@ -20,26 +20,29 @@ use crate::entry::{
     partition_name, split_partition,
 };
 use crate::protocol::client::{
-    AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerOpened, ConsumerRow, PublishErrorCode, RequestErrorCode,
-    ServerMessage,
+    AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerRow, PublishErrorCode, RequestErrorCode, ServerMessage,
 };
 use crate::stream::{Admit, KnownProducer, TopicFilter};
 
 impl<C: Clock> Publishing<C> {
-    /// Opens a consumer, or gives it a position. With `is_new`, a missing consumer is created, and an existing position stays.
-    pub fn open_consumer(
-        &mut self,
-        reply_to: ReplyTo,
+    /// Opens a consumer, or resets it.
+    pub fn open_consumer(&mut self, reply_to: ReplyTo, open: OpenProducer<'_>, cx: &mut Context) {
+        // On any other node, `open_producer` replies that it is not the leader.
+        match self.check_consumer(open, cx).err().filter(|_| accepts_events(cx)) {
+            Some(Refusal { code, text }) => cx.refuse(reply_to, code, &text),
+            None => self.open_producer(reply_to, open, cx),
+        }
+    }
+
+    /// Checks that the name can be a consumer's, and that the leader can append this entry now.
+    pub(super) fn check_consumer(
+        &self,
         open: OpenProducer<'_>,
-        is_new: bool,
-        cx: &mut Context,
-    ) {
+        cx: &Context,
+    ) -> Result<(), Refusal<RequestErrorCode>> {
         let name = open.name;
-        // The position zero means that the consumer continues at its stored position.
-        let is_reset = open.consumer > Some(Offset::ZERO) && !is_new;
+        let is_reset = open.is_reset();
         let refusal = match self.producers.find(name) {
-            // `open_producer` then replies that this node is not the leader.
-            _ if !accepts_events(cx) => None,
             Some(known) if known.is_service => {
                 let text = match is_reset {
                     false => "it belongs to a service; choose another name",
@@ -54,33 +57,13 @@ impl<C: Clock> Publishing<C> {
                 };
                 Some((RequestErrorCode::OtherKindOfName, text))
             }
-            Some(KnownProducer { id, epoch, next_sequence, consumer: Some(state), .. })
-                if is_new && state.position > Offset::ZERO =>
-            {
-                let opened = ConsumerOpened {
-                    request_id: reply_to.request_id,
-                    producer_id: id,
-                    epoch,
-                    next_sequence,
-                    position: state.position,
-                    attempts: state.attempts,
-                };
-                return cx.answer(reply_to.connection, &ServerMessage::ConsumerOpened(opened));
-            }
-            // A producer's id is the index of its first entry. Until that is applied, a second start would replace the first one.
-            Some(known) if is_new && known.id.0 > self.producers.applied_index().0 => {
-                Some((RequestErrorCode::NotReady, "another program is creating this consumer"))
-            }
             None if is_reset => Some((RequestErrorCode::UnknownConsumer, "no consumer has this name")),
             known => match self.describe_name_conflict(name).filter(|_| known.is_none()) {
                 Some(text) => Some((RequestErrorCode::OtherKindOfName, text)),
                 None => self.obstacle(cx).map(|text| (RequestErrorCode::NotReady, text)),
             },
         };
-        match refusal {
-            Some((code, text)) => cx.refuse(reply_to, code, text),
-            None => self.open_producer(reply_to, open, cx),
-        }
+        refusal.map_or(Ok(()), |(code, text)| Err(Refusal { code, text: text.into() }))
     }
 
     /// A name belongs to a shared consumer or to a plain one, never to both. Returns the refusal if the other kind exists.

@@ -58,15 +58,7 @@ impl<C: Clock> Publishing<C> {
         }
 
         if let Err(error) = self.make_space_for(open, cx) {
-            // An abandoned producer can be deleted once it has been idle for long enough, so the client should retry.
-            return match self.find_abandoned() {
-                Some(_) => cx.refuse(
-                    reply_to,
-                    RequestErrorCode::NotReady,
-                    "it has too many producers, and will soon delete an unused one",
-                ),
-                None => cx.refuse(reply_to, RequestErrorCode::TooManyProducers, &error.to_string()),
-            };
+            return self.refuse_for_space(reply_to, error, cx);
         }
         if open.is_anonymous {
             self.note_publisher(connection, open.name);
@@ -90,6 +82,18 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
+    pub(super) fn refuse_for_space(&self, reply_to: ReplyTo, error: OpenError, cx: &mut Context) {
+        // An abandoned producer can be deleted once it has been idle for long enough, so the client should retry.
+        match self.find_abandoned() {
+            Some(_) => cx.refuse(
+                reply_to,
+                RequestErrorCode::NotReady,
+                "it has too many producers, and will soon delete an unused one",
+            ),
+            None => cx.refuse(reply_to, RequestErrorCode::TooManyProducers, &error.to_string()),
+        }
+    }
+
     /// Makes space for a producer within the cluster's limits.
     ///
     /// Producers expire by the log's time, which stands still while nothing is appended. So a no-op moves it on before a
@@ -98,7 +102,11 @@ impl<C: Clock> Publishing<C> {
     /// 1. The *dispensable* ones: unused producers without events, and expired anonymous ones.
     /// 2. Abandoned producers.
     /// 3. Producers without events that are in use.
-    fn make_space_for(&mut self, open: OpenProducer<'_>, cx: &mut Context) -> Result<(), OpenError> {
+    pub(super) fn make_space_for(
+        &mut self,
+        open: OpenProducer<'_>,
+        cx: &mut Context,
+    ) -> Result<(), OpenError> {
         let mut outcome = self.producers.check_open(open);
         if outcome.is_err()
             && cx.now_ns >= self.next_time_entry_ns

@@ -44,12 +44,14 @@ impl Source {
         let mut warnings = Vec::new();
         let end = cluster.resolve_read_end(&until, &mut warnings)?;
         print_warnings(&warnings);
-        // This check must come first, because `open_consumer` creates an unknown consumer.
-        let ignored = options.from.as_ref().filter(|_| cluster.consumer_status(name).is_ok());
         let consumer = cluster.open_consumer(name, options.share, &read)?;
-        if let Some((from, position)) = ignored.zip(consumer.position()) {
+        if let Some(from) = options.from.as_ref().filter(|_| !consumer.is_new()) {
+            let place = match consumer.position() {
+                Some(position) => format!("offset {position}"),
+                None => "its stored position".to_owned(),
+            };
             tracing::info!(
-                "consumer '{name}' continues at offset {position}: --from is only for new consumers. To start there, first use \
+                "consumer '{name}' continues at {place}: --from is only for new consumers. To start there, first use \
                  `tercet consumer reset {name} --to {from}`"
             );
         }

@@ -25,7 +25,7 @@ use super::outputs::Outputs;
 use super::partitions::{CrashWindow, Partitions, Progress, State};
 use super::pending::{PendingPosition, describe_early_end};
 use super::readers::Readers;
-use super::reports::{Reports, warn_of_different_starts};
+use super::reports::Reports;
 use super::retry_policy::{Attempts, CrashCounting, Search};
 use super::worker::{ChangeCounts, Worker};
 use crate::base::clock::NS_PER_S;
@@ -87,10 +87,8 @@ pub(super) struct Engine {
     held: Held,
     /// The table that this consumer alone writes.
     state: Option<Arc<Rows>>,
-    /// Where partitions without a position begin. `None`: all had one.
+    /// Where partitions without a position begin. `None`: the cluster has stored a position for each one.
     start: Option<Offset>,
-    /// This program has given `start` to a partition.
-    has_used_start: bool,
     /// What the program has asked for last. `None`: it uses `next`, which counts no attempts.
     size: Option<Size>,
     /// The limit of attempts, and whether there is an outage. Each partition has its own count.
@@ -136,7 +134,6 @@ impl Engine {
             done_since_opening: 0,
             has_new_partition: false,
             passing_question: None,
-            has_used_start: false,
             is_draining: false,
             mode: Mode::Active,
             has_reported_end: false,
@@ -363,21 +360,7 @@ impl Engine {
         self.leader.end(Error::UnknownConsumer { name: self.worker().name().to_owned(), is_deleted: true })
     }
 
-    /// Another worker may create the consumer at the same time. The remaining partitions must not begin later than its partitions.
-    fn adopt_earlier_start(&mut self, stored: Offset) {
-        let Some(start) = self.start.filter(|_| self.worker().is_shared()) else { return };
-        if stored == Offset::ZERO {
-            self.has_used_start = true;
-        } else if stored < start {
-            self.start = Some(stored);
-            if self.has_used_start {
-                warn_of_different_starts(self.worker().name(), stored);
-            }
-        }
-    }
-
     fn on_opened(&mut self, partition: usize, opened: &ConsumerOpened) {
-        self.adopt_earlier_start(opened.position);
         let position = self.start.filter(|_| opened.position == Offset::ZERO).unwrap_or(opened.position);
         self.reports.on_takeover(self.leader.requests().worker().name(), position);
         // An event after the log's current end can't have killed an earlier program. A leader that refuses heartbeats reports no end, so

@@ -697,6 +697,8 @@ const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
             position: Offset(20),
             passing: PASSING,
             is_new: true,
+            is_shared: true,
+            filter: "orders.*",
         },
     ),
     ("", ClientMessage::AskArchive { request_id: 5, question: ArchiveQuestion::State {} }),

@@ -60,7 +60,6 @@ impl<C: Clock> Batcher<C> {
             return 0;
         }
         let passing = self.passing_of(consumer, 0);
-        // A new consumer gets its position first, and stores its filter only when it is opened. Until then, "" stands for all topics.
         let filter = self.archive_filter_of(consumer).unwrap_or("");
         let stop = self.archiving.rules.passable_span(filter, position, passing).next;
         Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)).count()
@@ -104,24 +103,29 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Gives a consumer a position from which it passes missing events.
+    /// Creates a consumer, or resets it to a position from which it passes missing events.
     pub(in super::super::super) fn place_consumer(
         &mut self,
         reply_to: ReplyTo,
         open: OpenProducer<'_>,
-        is_new: bool,
+        is_shared: bool,
     ) {
-        if open.consumer == Some(Offset::ZERO) || open.passing.is_none() {
-            let text = "a consumer is placed with a position, and with events to pass";
+        let is_valid_reset = !open.passing.is_none() && open.filter.is_empty() && !is_shared;
+        if open.consumer == Some(Offset::ZERO) || !(open.is_start || is_valid_reset) {
+            let text = "a consumer is placed with a position; a reset needs events to pass, and has one name and no filter";
             return self.cx.refuse(reply_to, RequestErrorCode::BadFilter, text);
         }
-        let what = "consumers that pass missing events";
+        let what = match open.passing.is_none() {
+            true => "common starts for all workers",
+            false => "consumers that pass missing events",
+        };
         let obstacle = self.members.obstacle_to(what, HISTORY_SINCE, &self.peers, &self.cx);
         match obstacle.filter(|_| self.cx.raft.is_leader()) {
-            // `NotReady` would let the client wait for a node that is down. After `NeedsUpgrade`, a new consumer warns, and starts after
-            // the missing events.
+            // `NotReady` would let the client wait for a node that is down. After `NeedsUpgrade`, a new consumer stores its start
+            // itself, after all missing events.
             Some(refusal) => self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &refusal.text),
-            None => self.publishing.open_consumer(reply_to, open, is_new, &mut self.cx),
+            None if open.is_start => self.publishing.create_consumer(reply_to, open, is_shared, &mut self.cx),
+            None => self.publishing.open_consumer(reply_to, open, &mut self.cx),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! For each input, the log has the outputs of exactly one attempt, in order and in one entry. No position moves without its
-//! outputs, and a stored one is never lost.
+//! outputs, and a stored one is never lost. The partitions of a new consumer get one start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,9 @@ use crate::sim::workload::filter_of;
 use crate::sim::workload::{Output, has_outputs, partition_of_input};
 use crate::sim::workload::{is_consumer, is_input};
 use tercet::base::ids::{Epoch, LogIndex, Offset, ProducerId};
-use tercet::entry::{ArchiveRules, Entry, EntryKind, Passing, partition_of, split_partition};
+use tercet::entry::{
+    ArchiveRules, Entry, EntryKind, OpenProducer, Passing, consumer_of, partition_of, split_partition,
+};
 
 /// The consumer that uses `next`, and its filters.
 pub const READER: &str = "reader";
@@ -79,8 +81,11 @@ struct Log<'a> {
     publishers: BTreeSet<ProducerId>,
     /// The events that need outputs, with their topics.
     inputs: Vec<(Offset, &'a str)>,
-    /// A new consumer may start after the first event.
-    is_trimmed: bool,
+    /// The first entry that has opened each consumer, or one of its partitions.
+    first_openings: BTreeMap<&'a str, OpenProducer<'a>>,
+    /// The names to which the leader has given a start.
+    started: BTreeSet<&'a str>,
+    /// Zero before the first trim. After it, a new consumer may start after the first event.
     log_start: Offset,
     rules: BTreeMap<LogIndex, Arc<ArchiveRules>>,
 }
@@ -90,6 +95,7 @@ impl<'a> Log<'a> {
         match entry.header().kind {
             EntryKind::OpenProducer => {
                 let open = entry.open_producer().map_err(|error| error.to_string())?;
+                self.check_start(open)?;
                 // The consumer with a state and the one with `next` have checks of their own.
                 if open.consumer.is_some() && is_consumer(open.name) {
                     let partition = split_partition(open.name).map(|parts| parts.partition);
@@ -100,6 +106,9 @@ impl<'a> Log<'a> {
                     let known = self.consumers.entry(open.name.to_owned()).or_insert(first);
                     known.epoch.0 += 1;
                     known.deleted.extend(deleted);
+                    if open.is_start && self.log_start > Offset::ZERO {
+                        known.position = open.consumer.unwrap_or_default();
+                    }
                 } else {
                     self.publishers.insert(ProducerId(entry.index().0));
                 }
@@ -110,14 +119,13 @@ impl<'a> Log<'a> {
                     let known = self.consumers.values_mut().find(|known| known.id == to.id);
                     let known = known.ok_or("the position of an unknown consumer")?;
                     check_epoch(known, to.epoch)?;
-                    if known.position == Offset::ZERO && self.is_trimmed {
+                    if known.position == Offset::ZERO && self.log_start > Offset::ZERO {
                         known.position = to.position;
                     }
                     move_position(known, to.position, &self.inputs)?;
                 }
             }
             EntryKind::Trim => {
-                self.is_trimmed = true;
                 self.log_start = entry.view().trim().map_err(|error| error.to_string())?.offset;
             }
             EntryKind::Configuration => {
@@ -126,6 +134,21 @@ impl<'a> Log<'a> {
             }
             EntryKind::Events => self.add_events(entry)?,
             _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_start(&mut self, open: OpenProducer<'a>) -> Result<(), String> {
+        let first = *self.first_openings.entry(consumer_of(open.name)).or_insert(open);
+        if !open.is_start {
+            return Ok(());
+        }
+        if !self.started.insert(open.name) {
+            return Err(format!("{} gets a second start", open.name));
+        }
+        // Before cluster version 9, the workers store the starts.
+        if first.is_start && (first.consumer != open.consumer || first.passing != open.passing) {
+            return Err(format!("{open:?} has another start than {first:?}"));
         }
         Ok(())
     }
@@ -186,7 +209,10 @@ pub fn check_reader(log: &[Entry], done: &BTreeSet<Offset>) -> Result<(), String
     for entry in log {
         if let Some(open) = entry.open_producer().ok().filter(|open| open.name.starts_with(READER)) {
             let partition = split_partition(open.name).map(|parts| parts.partition);
-            partitions.entry(partition).or_insert(ProducerId(entry.index().0));
+            let id = *partitions.entry(partition).or_insert(ProducerId(entry.index().0));
+            if let Some(start) = open.consumer.filter(|_| open.is_start) {
+                positions.insert(id, (start, start));
+            }
         }
         for to in entry.view().positions().iter().flat_map(|all| all.iter()) {
             let (_, last) = positions.entry(to.id).or_insert((to.position, to.position));

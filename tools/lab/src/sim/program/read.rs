@@ -17,7 +17,9 @@ const REPEATED_MAX: usize = 1000;
 
 pub fn run(machine: &Machine, cluster: &Cluster, is_shared: bool) -> Result<(), Error> {
     let open = if is_shared { Cluster::shared_consumer_of } else { Cluster::consumer_of };
-    let mut consumer = open(cluster, READER, StartAt::Earliest, &READER_TOPICS)?.keep_thread();
+    // Workers with different starts create the consumer together.
+    let start = if is_shared && machine.chance(500_000) { StartAt::Latest } else { StartAt::Earliest };
+    let mut consumer = open(cluster, READER, start, &READER_TOPICS)?.keep_thread();
     let finish_event = || {
         let mut record = machine.record.borrow_mut();
         if let Some((_, offset)) = record.held.take() {
