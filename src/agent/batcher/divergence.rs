@@ -105,13 +105,13 @@ impl<C: Clock> Batcher<C> {
         let remedy = match self.members.configurations().newest().durability {
             Durability::Memory => {
                 "a loss was accepted (--accept-loss), so the cluster has less than this node: save what is worth keeping \
-                 (tercet log dump), then start this node once with --accept-loss; if it stops like this again, keep this data \
+                 (tercet log dump --json), then start this node once with --accept-loss; if it stops like this again, keep this data \
                  directory, format another one, and run `tercet member replace`"
             }
             Durability::Disk => {
                 "most likely another node's data directory was rolled back to an older copy (a restored snapshot or backup), \
                  or a loss was accepted (--accept-loss): this node may have the only copy of acknowledged events, so keep its \
-                 data directory (tercet log dump reads it); to go on without them, format a new one and run `tercet member \
+                 data directory (tercet log dump --json reads it); to go on without them, format a new one and run `tercet member \
                  replace`; if neither was done, keep all data directories and report it"
             }
         };

@@ -118,7 +118,7 @@ pub enum Command {
         #[command(subcommand)]
         command: MemberCommand,
     },
-    /// Show the topics
+    /// Show the topics, keep them for longer, or erase events
     Topic {
         #[command(subcommand)]
         command: TopicCommand,

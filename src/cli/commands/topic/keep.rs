@@ -35,7 +35,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Args)]
 #[command(
     after_help = "Without a pattern, this shows the rules. EVENTS and SIZE count the events before the log's start, without \
-compression.\nOf the rules that match a topic, the longest applies. A new rule includes the events that the log still has, and takes \
+compression.\nOf the rules that match a topic, the one with the longest age applies. A new rule includes the events that the log still has, and takes \
 over those of the rules that it covers."
 )]
 pub struct KeepOptions {
