@@ -95,6 +95,7 @@ mod reads;
 mod rust;
 mod services;
 mod time;
+mod tutorial;
 
 use std::process::Command;
 
