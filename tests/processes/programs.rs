@@ -335,6 +335,16 @@ fn readme_shows_the_tested_program() {
     assert!(read("README.md").contains(&format!("```rust\n{program}```\n")));
 }
 
+#[test]
+fn tokio_guide_shows_the_tested_program() {
+    let read = |path: &str| std::fs::read_to_string(root().join(path)).expect("a file");
+    let program = read("tools/examples/programs/src/bin/with_tokio.rs");
+    let (_comment, code) = program.split_once("\n\n").expect("a comment at the top");
+    let page = read("docs/TOKIO.md");
+    let blocks: Vec<&str> = page.split("```").filter_map(|block| block.strip_prefix("rust\n")).collect();
+    assert_eq!(blocks.join("\n"), code);
+}
+
 /// `.ci/deep` runs this module, because it compiles the client again.
 mod deep {
     use super::{Command, TestCluster, root};

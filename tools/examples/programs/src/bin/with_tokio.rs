@@ -24,6 +24,8 @@ impl<C: Client + AsRawFd> Async<C> {
 
     /// Waits until the client has something to do. Then call its `poll` or `next` with a timeout of zero.
     async fn ready(&mut self) -> Result<&mut C, Box<dyn Error>> {
+        // A client that always has work would otherwise keep all other tasks from running.
+        tokio::task::coop::consume_budget().await;
         if !tercet::arm(self.0.get_mut())? {
             self.0.readable().await?.clear_ready();
         }
@@ -35,7 +37,7 @@ async fn publish(cluster: &Cluster) -> Result<(), Box<dyn Error>> {
     // Opening waits for a leader, so a busy program does it in `spawn_blocking`.
     let mut publisher = Async::new(cluster.publisher("tokio")?)?;
     let mut sent = 0;
-let mut acknowledged = 0;
+    let mut acknowledged = 0;
     while acknowledged < EVENTS {
         // Returns `None` instead of waiting.
         while sent < EVENTS
@@ -53,12 +55,9 @@ async fn subscribe(cluster: &Cluster) -> Result<(), Box<dyn Error>> {
     let mut subscriber = Async::new(cluster.subscribe(StartAt::Earliest, "tokio")?)?;
     let mut received = 0;
     while received < EVENTS {
-        while let Some(event) = subscriber.ready().await?.next(Duration::ZERO)? {
+        if let Some(event) = subscriber.ready().await?.next(Duration::ZERO)? {
             assert_eq!(event.body, received.to_string().as_bytes());
             received += 1;
-            if received == EVENTS {
-                break;
-            }
         }
     }
     println!("{received} events received");
