@@ -14,6 +14,7 @@ use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
 use crate::client::consumer::check_name;
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::subscriber::StartAt;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
@@ -288,8 +289,11 @@ impl Cluster {
         // If both requests fail, the deletion has the more useful error. So this result is returned last.
         let status = self.consumer_status(name);
         let mut admin = Admin::new(self)?;
-        for name in &admin.stored_names(name)? {
-            admin.delete_consumer(name)?;
+        match admin.delete_consumer(name) {
+            Ok(true) => {}
+            // An older leader knows only the names of the partitions. A publisher can have the consumer's own name.
+            Ok(false) | Err(Error::BadName(_)) => admin.delete_each_name(name)?,
+            Err(error) => return Err(error),
         }
         status
     }
@@ -426,8 +430,21 @@ impl Admin {
         }
     }
 
-    /// Deletes exactly this name.
-    pub(in super::super) fn delete_consumer(&mut self, name: &str) -> Result<(), Error> {
+    fn delete_each_name(&mut self, consumer: &str) -> Result<(), Error> {
+        for name in &self.stored_names(consumer)? {
+            self.delete_consumer(name)?;
+        }
+        if !self.positions_of(consumer)?.is_empty() {
+            warn(format_args!(
+                "warning: a worker has opened consumer '{consumer}' during its deletion, and may have kept its old position; stop \
+                 the workers, and delete it again"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Deletes this name. From release 0.5 on, a leader also takes the name of a shared consumer. False: nothing has this name.
+    pub(in super::super) fn delete_consumer(&mut self, name: &str) -> Result<bool, Error> {
         let request = |request_id, _| ClientMessage::DeleteConsumer { request_id, name };
         let judge = |answer: &ServerMessage<'_>| match answer {
             ServerMessage::RequestError { code: RequestErrorCode::OtherKindOfName, text, .. } => {
@@ -435,7 +452,7 @@ impl Admin {
             }
             answer => judge_rows(name, answer),
         };
-        self.ask(request, judge).map(drop)
+        self.ask(request, judge).map(|deleted| !deleted.is_empty())
     }
 
     /// Lets an existing consumer continue at this position. Its program must open it again.

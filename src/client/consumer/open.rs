@@ -229,10 +229,10 @@ fn begin_new(
             Ok(is_own.then_some(Begun { subscriber, is_stored: true }))
         }
         Err(Error::NeedsUpgrade { text }) => {
-            if wanted.is_shared && from != ReadFrom::At(StartAt::Earliest) {
+            if wanted.is_shared {
                 warn(format_args!(
-                    "warning: if another worker creates consumer '{}' at the same time with an earlier start, the partitions of this \
-                     worker still begin at offset {position}: {text}",
+                    "warning: if another worker creates consumer '{}' at the same time, some partitions get its start, and not \
+                     offset {position}: {text}",
                     wanted.name
                 ));
             }

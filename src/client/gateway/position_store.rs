@@ -94,7 +94,7 @@ impl PositionStore {
     }
 
     pub fn delete(&mut self, name: &str) -> Result<(), Error> {
-        self.control.delete_consumer(name)
+        self.control.delete_consumer(name).map(drop)
     }
 
     /// Waits until all are committed, and returns each consumer as it is then. `None`: another program has opened, reset or deleted

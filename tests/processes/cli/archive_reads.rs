@@ -221,6 +221,31 @@ fn interrupted_creation_keeps_its_start() {
 }
 
 #[test]
+fn refused_creation_leaves_no_partition() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        settings.producers.max = 40;
+        settings.producers.names_max = 40;
+    });
+    let nodes = client(&cluster);
+    let open = |name| nodes.shared_consumer(name, StartAt::Latest, "").map(drop).unwrap_err();
+    assert!(matches!(open("large"), Error::TooManyProducers { .. }));
+    nodes.publisher("taken*30").unwrap().publish(Event::new("orders", "tea")).unwrap();
+    assert!(open("taken").to_string().contains("'taken*30'"));
+    assert_eq!(nodes.consumers().unwrap().len(), 0);
+}
+
+#[test]
+fn one_request_deletes_all_partitions() {
+    let cluster = TestCluster::start_with(1, |_| {});
+    let nodes = client(&cluster);
+    drop(nodes.shared_consumer("team", StartAt::Latest, "").unwrap());
+    let request = ClientMessage::DeleteConsumer { request_id: 1, name: "team" };
+    let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
+    wait_for("a deleted partition", || nodes.consumer_status("team*0").err());
+    assert_eq!(nodes.consumers().unwrap().len(), 0);
+}
+
+#[test]
 fn reset_moves_only_the_stopped_partitions() {
     let cluster = start_keeping();
     archive_orders(&cluster, &["ada"]);

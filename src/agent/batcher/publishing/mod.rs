@@ -12,7 +12,7 @@ mod commit;
 mod consumers;
 mod expiries;
 mod ids;
-mod new_consumers;
+mod partitions;
 mod pipeline;
 mod positions;
 mod producers;

@@ -188,7 +188,8 @@ impl<C: Clock> Publishing<C> {
         self.delete(reply_to, name, is_publisher, refusal, reply, cx);
     }
 
-    pub fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
+    /// Deletes a consumer that is not shared, or one partition.
+    pub(super) fn delete_position(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
         let refusal = WrongKind {
             code: RequestErrorCode::OtherKindOfName,
             text: "it is a publisher; use `tercet producer delete`",

@@ -70,6 +70,11 @@ impl Programs {
         }
     }
 
+    /// Whether a program has sent a position of this consumer to this leader.
+    pub fn has_request(&self, consumer: ProducerId) -> bool {
+        self.all.contains_key(&consumer)
+    }
+
     /// The leader has refused outputs for now, so all partitions of this connection can be held up.
     pub fn note_refusal(&mut self, connection: ConnectionId, now_ns: u64) {
         if self.refused_ns.insert(connection, now_ns).is_none() {

@@ -193,9 +193,12 @@ impl Workers {
     /// Counts a reset or deletion of this consumer, for the next replies. Idle workers store no position, so they would not notice it
     /// otherwise.
     pub fn note_reset(&mut self, name: &str) {
-        let key = Key { name: consumer_of(name).to_owned(), is_shared: split_partition(name).is_some() };
-        if let Some(group) = self.groups.get_mut(&key) {
-            group.resets = group.resets.wrapping_add(1);
+        // A shared consumer is deleted under its own name, so the name doesn't show the kind.
+        for is_shared in [false, true] {
+            let key = Key { name: consumer_of(name).to_owned(), is_shared };
+            if let Some(group) = self.groups.get_mut(&key) {
+                group.resets = group.resets.wrapping_add(1);
+            }
         }
     }
 

@@ -355,8 +355,13 @@ impl Engine {
         let mut names = created.map(|(partition, _)| self.leader.requests().name_of(*partition));
         let cluster = self.leader.cluster().clone().with_timeout(DELETE_LIMIT);
         // If this fails, names without a position remain. They hold up nothing.
-        let _ = Admin::new(&cluster)
-            .and_then(|mut admin| names.try_for_each(|name| admin.delete_consumer(&name)));
+        let _ = Admin::new(&cluster).and_then(|mut admin| {
+            names.try_for_each(|name| match admin.position_of(&name)? {
+                // Another program has created the consumer again.
+                Some(_) => Ok(()),
+                None => admin.delete_consumer(&name).map(drop),
+            })
+        });
         self.leader.end(Error::UnknownConsumer { name: self.worker().name().to_owned(), is_deleted: true })
     }
 

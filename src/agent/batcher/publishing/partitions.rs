@@ -1,0 +1,170 @@
+//! Creates and deletes all partitions of a consumer in one step.
+//!
+//! Several workers can create a shared consumer at the same time, each with another start. If each one stored the start of its own
+//! partitions, some partitions would skip events that others handle. So a worker opens nothing before the leader has stored a start
+//! for all 64, and the first request decides.
+//!
+//! Each partition gets an entry of its own, so a failover can keep only the first ones. The next request then copies their start.
+//! For that reason, a deletion must leave no partitions either: a worker would copy their old positions.
+
+use super::producers::consumer_row;
+use super::{Publishing, WaitingRequest, accepts_events};
+use crate::agent::batcher::context::{Context, Refusal};
+use crate::agent::rings::commands::{BatcherReply, ReplyTo};
+use crate::base::clock::Clock;
+use crate::base::ids::{LogIndex, Offset};
+use crate::entry::{
+    OpenProducer, PARTITIONS, Passing, encode_delete_producer, encode_open_producer, partition_name,
+    validate_name,
+};
+use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
+use crate::stream::{ConsumerState, KnownProducer};
+
+/// The committed state of a consumer that has a position.
+fn placed_state(known: &KnownProducer<'_>) -> Option<ConsumerState> {
+    known.consumer.filter(|state| state.position > Offset::ZERO && !known.is_service)
+}
+
+fn partition_names(consumer: &str) -> impl Iterator<Item = String> {
+    (0..PARTITIONS).map(move |partition| partition_name(consumer, partition))
+}
+
+impl<C: Clock> Publishing<C> {
+    /// Gives a start to the consumer, or to each of its partitions. Stored positions stay. The reply has the lowest position.
+    pub fn create_consumer(
+        &mut self,
+        reply_to: ReplyTo,
+        mut start: OpenProducer<'_>,
+        is_shared: bool,
+        cx: &mut Context,
+    ) {
+        assert!(start.is_start, "a creation resets nothing");
+        if !accepts_events(cx) {
+            return cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
+        }
+        // A checkpoint stores no `rules_index` for a consumer that passes nothing.
+        if start.passing.is_none() {
+            start.passing = Passing::NONE;
+        }
+        let names = match is_shared {
+            true => partition_names(start.name).collect(),
+            false => vec![start.name.to_owned()],
+        };
+        if names.iter().any(|name| validate_name(name).is_err()) {
+            let text = "it is empty, too long or contains a control character";
+            return cx.refuse(reply_to, RequestErrorCode::BadProducerName, text);
+        }
+
+        let mut placed = Vec::new();
+        let mut unplaced = Vec::new();
+        for name in &names {
+            let known = self.producers.find(name);
+            if let Some(state) = known.as_ref().and_then(placed_state) {
+                placed.extend(known.map(|known| (known, state)));
+            } else if known.is_some_and(|known| self.may_get_position(&known, cx)) {
+                return cx.refuse(
+                    reply_to,
+                    RequestErrorCode::NotReady,
+                    "another program is creating this consumer",
+                );
+            } else {
+                unplaced.push(name.as_str());
+            }
+        }
+
+        if let Some((known, state)) = placed.into_iter().min_by_key(|(_, state)| state.position) {
+            if unplaced.is_empty() {
+                let opened = ConsumerOpened {
+                    request_id: reply_to.request_id,
+                    producer_id: known.id,
+                    epoch: known.epoch,
+                    next_sequence: known.next_sequence,
+                    position: state.position,
+                    attempts: state.attempts,
+                };
+                return cx.answer(reply_to.connection, &ServerMessage::ConsumerOpened(opened));
+            }
+            start.consumer = Some(state.position);
+            start.passing = state.passing;
+        }
+        self.append_starts(reply_to, start, &unplaced, cx);
+    }
+
+    /// Whether an uncommitted entry can have a position for this consumer, which a second start would replace.
+    fn may_get_position(&self, known: &KnownProducer<'_>, cx: &Context) -> bool {
+        // A worker of release 0.4 opens a partition first, and then sends its start to this leader or to the previous one.
+        let may_have_sent = self.programs.has_request(known.id) || !cx.raft.has_committed_in_term();
+        known.consumer.is_some()
+            && !known.is_service
+            && (may_have_sent || self.producers.is_changing(known.id))
+    }
+
+    /// Appends an entry for each name, and replies after the commit of the last one. A refusal leaves none of these names.
+    fn append_starts(
+        &mut self,
+        reply_to: ReplyTo,
+        start: OpenProducer<'_>,
+        names: &[&str],
+        cx: &mut Context,
+    ) {
+        for name in names {
+            if let Err(Refusal { code, text }) = self.check_consumer(OpenProducer { name, ..start }, cx) {
+                let is_taken =
+                    code == RequestErrorCode::OtherKindOfName && self.producers.find(name).is_some();
+                let place = if is_taken && *name != start.name {
+                    format!("it needs the name '{name}', and ")
+                } else {
+                    String::new()
+                };
+                return cx.refuse(reply_to, code, &format!("{place}{text}"));
+            }
+        }
+
+        let mut last_index = None;
+        for (done, name) in names.iter().enumerate() {
+            let open = OpenProducer { name, ..start };
+            if let Err(error) = self.make_space_for(open, cx) {
+                self.append_deletions(&names[..done], cx);
+                return self.refuse_for_space(reply_to, error, cx);
+            }
+            last_index = self.append_request(cx, |context| {
+                encode_open_producer(context, open).expect("the name is valid")
+            });
+        }
+        let request = WaitingRequest::OpenProducer { request_id: reply_to.request_id, uncounted_attempts: 0 };
+        match last_index {
+            Some(index) => self.waiters.add(index, reply_to.connection, request),
+            None => cx.reply(BatcherReply::NotLeader { connection: reply_to.connection }),
+        }
+    }
+
+    /// Deletes a consumer, or all partitions of a shared consumer. The reply has the last of them.
+    pub fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
+        let find_consumer = |name: &str| self.producers.find(name).filter(|known| known.consumer.is_some());
+        let names = Vec::from_iter(partition_names(name).filter(|name| find_consumer(name).is_some()));
+        // `delete_position` also sends the refusals.
+        let can_append = accepts_events(cx) && self.obstacle(cx).is_none();
+        let Some(last) = names.last().and_then(|last| find_consumer(last)).filter(|_| can_append) else {
+            return self.delete_position(reply_to, name, cx);
+        };
+        let reply =
+            ServerMessage::Consumers { request_id: reply_to.request_id, consumers: vec![consumer_row(last)] };
+        match self.append_deletions(&names, cx) {
+            Some(index) => {
+                self.waiters.add(index, reply_to.connection, WaitingRequest::Delete(Box::new(reply)))
+            }
+            None => cx.reply(BatcherReply::NotLeader { connection: reply_to.connection }),
+        }
+    }
+
+    /// Returns the index of the last entry. `None`: nothing was appended.
+    fn append_deletions(&mut self, names: &[impl AsRef<str>], cx: &mut Context) -> Option<LogIndex> {
+        let mut last_index = None;
+        for name in names {
+            let Some(KnownProducer { id, .. }) = self.producers.find(name.as_ref()) else { continue };
+            self.programs.remove(id);
+            last_index = self.append_request(cx, |context| encode_delete_producer(context, id));
+        }
+        last_index
+    }
+}
