@@ -30,6 +30,8 @@ const ERROR_BYTES_MAX: usize = 1024;
 /// [`begin`](crate::Consumer::begin), and `Service::apply`.
 ///
 /// The cluster writes them together with the consumer's position, or not at all. Those of a service stay together too.
+///
+/// One event has at most 64 outputs, with 1 MiB together. Each put, delete, timer and cancel is an output too.
 #[derive(Debug)]
 pub struct Outputs {
     /// The name of the consumer or the service.
@@ -259,7 +261,7 @@ impl Outputs {
     }
 
     fn add(&mut self, event: Event<'_>, has_time: bool) -> Result<(), Error> {
-        let exceeded = Error::TooManyOutputs { offset: self.event.0 };
+        let exceeded = Error::TooManyOutputs { offset: self.event.0, is_of_service: self.position.is_none() };
         if usize::from(self.count) == BATCH_EVENTS_MAX {
             return Err(exceeded);
         }

@@ -341,14 +341,18 @@ pub enum Error {
         /// At most this many of the events matched it. `None`: not known.
         matching: Option<u64>,
     },
-    /// A handler has published too much for one event.
+    /// A handler has published too much for one event. Rows and timers count too.
     #[error(
-        "the outputs for the event at offset {offset} exceed 64 events or 1 MiB; publish fewer or smaller events"
+        "the outputs for the event at offset {offset} exceed 64 events or 1 MiB{}; publish fewer or smaller events",
+        if *is_of_service { "" } else { " (each put, delete, timer and cancel counts as an event)" }
     )]
     #[non_exhaustive]
     TooManyOutputs {
         /// The offset of the event.
         offset: u64,
+        /// A service's text must never change: it is in dead letters, which nodes of later releases compare with their own.
+        #[doc(hidden)]
+        is_of_service: bool,
     },
     /// [`Consumer::commit`](crate::Consumer::commit) and [`fail`](crate::Consumer::fail) end an attempt that
     /// [`begin`](crate::Consumer::begin) has started. There is none, or it has other outputs.
