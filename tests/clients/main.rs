@@ -86,12 +86,14 @@ mod fields;
 mod files;
 mod install;
 mod ledger;
+mod matcher;
 #[path = "../needs/mod.rs"]
 mod needs;
 mod polling;
 mod python;
 mod python_programs;
 mod reads;
+mod requests;
 mod rust;
 mod services;
 mod time;
