@@ -10,7 +10,7 @@
 #![cfg_attr(
     feature = "node",
     doc = "* A [`Node`] runs in your own process. Usually you start nodes with the command `tercet node`.\n\
-           * A [`Service`] is your state machine in every node. A [`ServiceClient`] asks it."
+           * A [`Service`] is your state machine in every node. A [`ServiceClient`] asks it, and a [`ServiceTest`] tests it."
 )]
 //!
 //! ```no_run
@@ -109,7 +109,7 @@ pub use entry::Durability;
 pub use node::{Node, NodeBuilder, NodeError};
 pub use protocol::client::NodeRole;
 #[cfg(feature = "node")]
-pub use service::{Service, WriteState};
+pub use service::{Service, ServiceOutput, ServiceTest, WriteState};
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]

@@ -40,7 +40,7 @@ const RULES: &[(&str, &[&str])] = &[
             "archive", "runtime", "config",
         ],
     ),
-    ("service", &["base", "agent", "client", "node"]),
+    ("service", &["base", "entry", "tables", "agent", "client", "node"]),
     ("cli", &["base", "entry", "metrics", "http", "kafka", "log", "archive", "client", "config", "node"]),
 ];
 

@@ -11,9 +11,14 @@ mod consumers;
 #[path = "../files/mod.rs"]
 mod files;
 mod layers;
+// Its test runs here, which saves linking another program.
+#[allow(dead_code)]
+#[path = "../../tools/examples/ledger.rs"]
+mod ledger;
 mod losses;
 mod released_api;
 mod selections;
+mod service_tests;
 mod states;
 mod takeovers;
 mod tidy;

@@ -85,3 +85,18 @@ fn run() -> Result<(), Box<dyn Error>> {
         _ => Err("usage: ledger node FILE, or ledger balance SERVERS ACCOUNT".into()),
     }
 }
+
+#[test]
+fn transfers_change_both_balances() {
+    tercet::ServiceTest::run("ledger", Ledger::default, |ledger| {
+        let outputs = ledger.publish(Event::new("transfers", "alice bob 20"));
+        assert_eq!(outputs[0].body, b"alice -20");
+        assert_eq!(outputs[1].body, b"bob 20");
+
+        let outputs = ledger.publish(Event::new("transfers", "bob alice much"));
+        assert_eq!(outputs[0].topic, "ledger.dead-letter");
+
+        assert_eq!(ledger.query("alice"), b"-20");
+        assert_eq!(ledger.query("bob"), b"20");
+    });
+}

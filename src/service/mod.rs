@@ -1,10 +1,14 @@
 //! Layer 6: a program's state machine in a node. It connects the node with the types of the client library.
 //!
 //! This file has the public trait [`Service`], and an adapter that turns its errors into dead letters. `agent/service` runs the
-//! adapter.
+//! adapter in a node, and `test` in the tests of a user.
 //!
 //! The agents may not import the client library, so they run a state machine over bytes. The adapter converts events and outputs, skips
 //! the rows of timers, and changes only the program's service. A *dead letter* is an output that reports a failed event and its error.
+
+mod test;
+
+pub use self::test::{ServiceOutput, ServiceTest};
 
 use std::error::Error;
 use std::io::{self, Read, Write};
@@ -14,13 +18,14 @@ use crate::agent::service::{AppliedOutputs, Input, Machine, ServicePlan, StateMa
 use crate::base::ids::Sequence;
 use crate::base::service::ServiceKind;
 use crate::client::{Outputs, StoredEvent, check_service_name};
+use crate::entry::EventView;
 use crate::node::NodeBuilder;
 
 /// Writes a copy of a [`Service`]'s state.
 pub type WriteState = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
 /// A state machine that runs in every node, over the same events. So every node has the same state, and answers
-/// [queries](crate::Cluster::service). Its outputs are written exactly once.
+/// [queries](crate::Cluster::service). Its outputs are written exactly once. [`ServiceTest`] tests it without a cluster.
 ///
 /// One thread creates the service and makes all calls, except that of the closure from [`save`](Self::save).
 ///
@@ -115,24 +120,32 @@ struct Adapter<S> {
     service: S,
 }
 
-impl<S: Service> StateMachine for Adapter<S> {
-    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs {
-        let Input { entry, offset, producer, ref event } = *input;
-        if event.is_timer_row() {
-            return AppliedOutputs::default();
-        }
-        let event = StoredEvent {
-            offset: offset.0,
-            index: entry.index.0,
-            topic: event.topic,
-            producer,
-            sequence: event.sequence.0,
-            timestamp_unix_ns: event.timestamp_unix_ns,
-            written_unix_ns: entry.timestamp_unix_ns,
-            priority: event.priority,
-            body: event.body,
-            attributes: event.attributes,
-        };
+/// The event as a service sees it.
+fn to_stored<'a>(event: &EventView<'a>, producer: &'a str, place: Place) -> StoredEvent<'a> {
+    StoredEvent {
+        offset: place.offset,
+        index: place.index,
+        topic: event.topic,
+        producer,
+        sequence: event.sequence.0,
+        timestamp_unix_ns: event.timestamp_unix_ns,
+        written_unix_ns: place.written_unix_ns,
+        priority: event.priority,
+        body: event.body,
+        attributes: event.attributes,
+    }
+}
+
+/// Where and when an event was written.
+#[derive(Clone, Copy)]
+struct Place {
+    offset: u64,
+    index: u64,
+    written_unix_ns: u64,
+}
+
+impl<S: Service> Adapter<S> {
+    fn apply_event(&mut self, event: StoredEvent<'_>, next_output: Sequence) -> AppliedOutputs {
         let mut outputs = Outputs::of_service(&self.name, &event, next_output);
         // `check` returns the first error of `Outputs::send`, which the program may have ignored.
         let applied = self.service.apply(event, &mut outputs).and_then(|()| Ok(outputs.check()?));
@@ -143,6 +156,18 @@ impl<S: Service> StateMachine for Adapter<S> {
         }
         let (count, bytes) = outputs.into_encoded();
         AppliedOutputs { count, bytes }
+    }
+}
+
+impl<S: Service> StateMachine for Adapter<S> {
+    fn apply(&mut self, input: &Input<'_>, next_output: Sequence) -> AppliedOutputs {
+        let Input { entry, offset, producer, ref event } = *input;
+        if event.is_timer_row() {
+            return AppliedOutputs::default();
+        }
+        let place =
+            Place { offset: offset.0, index: entry.index.0, written_unix_ns: entry.timestamp_unix_ns };
+        self.apply_event(to_stored(event, producer, place), next_output)
     }
 
     fn query(&self, request: &[u8]) -> Vec<u8> {

@@ -1,0 +1,136 @@
+//! Takes the place of the leader in a test: it gives events their offsets and times, drops known ids, and fires timers.
+//!
+//! Timers of its own could differ from those of a node. So each event goes to the same [`Tables`] as there, and only the clock is
+//! replaced. That clock is the same in each run, and serves as both the log time and the Unix time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::clock::NS_PER_S;
+use crate::base::ids::Sequence;
+use crate::base::limits::ID_BYTES_MAX;
+use crate::client::{Error, Event, StoredEvent};
+use crate::entry::{
+    ClockTimes, EventParts, ID_ATTRIBUTE, RowChange, TIMERS_PRODUCER, check_key, checked_events,
+    encode_event, set_sequences,
+};
+use crate::service::{Place, to_stored};
+use crate::tables::Tables;
+
+/// 2020-01-01T00:00:00Z.
+const START_UNIX_NS: u64 = 1_577_836_800 * NS_PER_S;
+const PRODUCER: &str = "service-test";
+
+pub(super) struct LoggedEvent {
+    place: Place,
+    producer: Arc<str>,
+    encoded: Vec<u8>,
+}
+
+impl LoggedEvent {
+    pub fn stored(&self) -> StoredEvent<'_> {
+        let event = checked_events(&self.encoded).next().expect("the bytes are one event");
+        to_stored(&event, &self.producer, self.place)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Log {
+    tables: Tables,
+    elapsed_ns: u64,
+    last_offset: u64,
+    last_index: u64,
+    last_sequence: Sequence,
+    fired_timers: u64,
+    /// Each id, after its topic.
+    ids: BTreeSet<(String, Vec<u8>)>,
+}
+
+impl Log {
+    pub const fn last_offset(&self) -> u64 {
+        self.last_offset
+    }
+
+    pub const fn fired_timers(&self) -> u64 {
+        self.fired_timers
+    }
+
+    pub const fn waiting_timers(&self) -> u64 {
+        self.tables.due_rows()
+    }
+
+    const fn now_ns(&self) -> u64 {
+        START_UNIX_NS + self.elapsed_ns
+    }
+
+    /// `None`: the clock can't show that time.
+    pub fn time_after(&self, time: Duration) -> Option<u64> {
+        self.now_ns().checked_add(time.as_nanos().try_into().ok()?)
+    }
+
+    /// Appends an event of the test, unless its id is known.
+    pub fn publish(&mut self, event: Event<'_>) -> Result<Vec<LoggedEvent>, Error> {
+        let Event { topic, body, attributes, priority, .. } = event;
+        if let Some(row) = RowChange::find(topic, attributes.iter().copied(), body) {
+            check_key(row.key).map_err(Error::BadName)?;
+        }
+        let id = attributes.iter().find_map(|(name, value)| (*name == ID_ATTRIBUTE).then_some(*value));
+        if let Some(bytes) = id.map(<[u8]>::len).filter(|bytes| !(1..=ID_BYTES_MAX).contains(bytes)) {
+            return Err(Error::BadName(format!("bad id: it has {bytes} bytes; use 1 to {ID_BYTES_MAX}")));
+        }
+        let sequence = self.last_sequence.next();
+        let timestamp_unix_ns = event.timestamp_unix_ns.unwrap_or(self.now_ns());
+        let mut encoded = Vec::new();
+        encode_event(
+            &mut encoded,
+            &EventParts { sequence, timestamp_unix_ns, priority, topic, attributes, body },
+        )?;
+
+        // A duplicate uses up its sequence too.
+        self.last_sequence = sequence;
+        let is_new = id.is_none_or(|id| self.ids.insert((topic.to_owned(), id.to_vec())));
+        Ok(if is_new { self.append(&PRODUCER.into(), &encoded) } else { Vec::new() })
+    }
+
+    /// Appends encoded events as one entry.
+    pub fn append(&mut self, producer: &Arc<str>, encoded: &[u8]) -> Vec<LoggedEvent> {
+        let now_ns = self.now_ns();
+        let mut events = Vec::new();
+        self.last_index += 1;
+        for event in checked_events(encoded) {
+            self.last_offset += 1;
+            self.tables.apply_event(&event, producer, self.last_offset, now_ns);
+            let place = Place { offset: self.last_offset, index: self.last_index, written_unix_ns: now_ns };
+            events.push(LoggedEvent {
+                place,
+                producer: Arc::clone(producer),
+                encoded: event.encoded.to_vec(),
+            });
+        }
+        events
+    }
+
+    /// Moves the clock to the next due time, but at most to `end_ns`. Returns whether a timer is due.
+    pub fn move_to_next_timer(&mut self, end_ns: u64) -> bool {
+        let due_ns = self.tables.first_due().iter().map(|due| due.ns).filter(|ns| *ns <= end_ns).min();
+        // A time of day can be in the past.
+        self.elapsed_ns += due_ns.unwrap_or(end_ns).saturating_sub(self.now_ns());
+        due_ns.is_some()
+    }
+
+    /// Appends the deletes of due rows, and their delayed events. `None`: no row is due.
+    ///
+    /// Like a leader, it appends them together. So the handler of the first timer is too late to cancel the second.
+    pub fn fire_due_timers(&mut self) -> Option<Vec<LoggedEvent>> {
+        let now_ns = self.now_ns();
+        let expiries = self.tables.list_due_rows(ClockTimes::from_fn(|_| Some(now_ns)), now_ns);
+        if expiries.is_empty() {
+            return None;
+        }
+        self.fired_timers += expiries.len() as u64;
+        let mut encoded: Vec<u8> = expiries.into_iter().flat_map(|expiry| expiry.events).collect();
+        set_sequences(&mut encoded, Sequence(self.last_offset + 1));
+        Some(self.append(&TIMERS_PRODUCER.into(), &encoded))
+    }
+}
