@@ -218,7 +218,7 @@ impl Ends {
             }
             let earlier =
                 counter.count_archived(topic, Span::new(first, last))?.pop().map(|(_, offset)| offset);
-            self.watermarks.write().note_last_stored(topic, last_counted, earlier.unwrap_or(0));
+            self.watermarks.write().note_last_stored(topic, last_counted, earlier.unwrap_or(0))?;
             Ok(self.watermarks().has_counted_events(topic))
         })
     }
@@ -252,7 +252,7 @@ impl Ends {
                 let rules =
                     Arc::new(if log_start > 1 { counter.read_rules()? } else { ArchiveRules::default() });
                 let mut watermarks = self.watermarks.write();
-                watermarks.set_log_start(log_start);
+                watermarks.set_log_start(log_start)?;
                 watermarks.rules = rules;
             }
 
@@ -341,7 +341,7 @@ impl Ends {
             }
             let part = counter.count(counted)?;
             if !counter.has_reconnected {
-                self.watermarks.write().add(part);
+                self.watermarks.write().add(part)?;
             }
         }
 
@@ -351,7 +351,7 @@ impl Ends {
             let mut watermarks = self.watermarks().for_recount(topics);
             let end = end.max(self.watermarks().log_end);
             while watermarks.log_end < end {
-                watermarks.add(counter.count(watermarks.log_end)?);
+                watermarks.add(counter.count(watermarks.log_end)?)?;
             }
             watermarks.add_archived(count_archived(&self.cluster, counter, watermarks.uncounted.clone()));
             // The permissions may have changed, so each topic must pass `check_readable` again.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use super::account::{Account, read_error};
 use super::ends::UPDATE_INTERVAL;
+use super::warnings::bad_answer;
 use super::{Gateway, SubscriberKey, count};
 use crate::base::budget::Share;
 use crate::base::ids::LogIndex;
@@ -382,8 +383,12 @@ impl Reading<'_, '_> {
         let Some(ActiveSubscriber { subscriber, .. }) = &mut self.subscriber else {
             return Ok(false);
         };
+        let mut is_out_of_order = false;
         let mut take = |event: StoredEvent<'_>| {
-            assert!(event.offset >= cursor.position, "the topic has no event before the position");
+            if event.offset < cursor.position {
+                is_out_of_order = true;
+                return false;
+            }
             let mut record = Record::of_event(event.timestamp_unix_ns, event.body, event.attributes());
             // The deletion of a table's row becomes a Kafka tombstone.
             if event.body.is_empty() && matches!(event.change(), Some(Change::Delete { .. })) {
@@ -410,6 +415,9 @@ impl Reading<'_, '_> {
                 offered => break offered.is_some(),
             }
         };
+        if is_out_of_order {
+            return Err(bad_answer("an event that the reader has already passed"));
+        }
         // The subscriber also passes the events of other topics.
         cursor.position = cursor.position.max(subscriber.position().offset);
         Ok(is_full)

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use super::account::Account;
 use super::deletions::Deletions;
 use super::ends::Ends;
+use super::warnings::bad_answer;
 use crate::client::{ConsumerStatus, Error, OpenedConsumer, PositionChange, PositionStore};
 use crate::kafka::wire::{Code, PartitionId};
 
@@ -276,7 +277,9 @@ impl Positions {
         for (Change { partition, committed, .. }, result) in all.into_iter().zip(results) {
             let Some(consumer) = result else { return Ok(false) };
             let committed = committed.unwrap_or(consumer.position());
-            assert!(committed <= consumer.position(), "a position is at least what was committed");
+            if consumer.position() < committed {
+                return Err(bad_answer("a position before the committed offset"));
+            }
             self.opened.insert(partition.clone(), Stored { consumer, committed });
         }
         Ok(true)

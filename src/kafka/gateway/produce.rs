@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::account::{Account, TIMEOUT};
 use super::producers::{Producer, ProducerKey, with_event};
 use super::repeats::KnownSequences;
-use super::warnings::{shown, warn};
+use super::warnings::{bad_answer, shown, warn};
 use super::{Gateway, count, topics};
 use crate::base::budget::Share;
 use crate::client::{Client, Error, Permit};
@@ -262,7 +262,9 @@ impl<'a> Publishing<'a> {
             with_event(&partition.topic, &record, |event| producer.publisher.add(event))?;
         }
         let end = first_sequence + batch.count;
-        assert_eq!(producer.publisher.next_sequence(), end, "each record has a sequence");
+        if producer.publisher.next_sequence() != end {
+            return Err(bad_answer("another sequence within a batch").into());
+        }
         // A repeated batch adds no records.
         if end > producer.next_sequence {
             count(&self.gateway.counts.published_records, end - producer.next_sequence);
@@ -399,7 +401,9 @@ impl<'a> Publishing<'a> {
                 else {
                     break;
                 };
-                assert!(ack.sequence <= last_sequence, "acknowledgements come in order");
+                if ack.sequence > last_sequence {
+                    return Err(bad_answer("acknowledgements out of order").into());
+                }
                 let request = &mut self.pending[request_number - self.first_number];
                 if ack.sequence == first_sequence {
                     request.batches[batch_index].value = Ok(ack.offset);

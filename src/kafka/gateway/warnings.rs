@@ -1,10 +1,14 @@
 //! Warnings. Clients repeat their mistakes several times a second, so each text is logged once a minute.
+//!
+//! [`shown`] and [`bad_answer`] prepare the texts for bad input of clients and of nodes.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+
+use crate::client::Error;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of different warnings in one interval.
@@ -29,4 +33,10 @@ pub fn warn(text: impl Display) {
 /// The beginning of a text that a client has chosen, without control characters.
 pub fn shown(text: &str) -> impl Display {
     text[..text.floor_char_boundary(100)].escape_debug()
+}
+
+/// The error for an answer of a node that contradicts the request, or an earlier answer. Kafka clients retry after this error.
+#[cold]
+pub fn bad_answer(what: &str) -> Error {
+    Error::NotReady { text: format!("a node has answered with {what}; try again, and check `tercet status`") }
 }

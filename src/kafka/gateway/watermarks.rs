@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::deletions::{self, Deletions};
-use super::warnings::{shown, warn};
+use super::warnings::{bad_answer, shown, warn};
 use crate::base::ids::{LogIndex, Offset};
 use crate::client::{CountedPart, Error};
 use crate::entry::{ArchiveRules, NEVER, Span};
@@ -179,14 +179,26 @@ impl HighWatermarks {
         (is_known && self.last_offset(topic) < offset).then(|| offset.max(self.log_end))
     }
 
-    pub fn note_last_stored(&mut self, topic: &str, last_counted: u64, last_stored: u64) {
-        assert!(last_stored < last_counted, "only a count raises an end");
+    pub fn note_last_stored(
+        &mut self,
+        topic: &str,
+        last_counted: u64,
+        last_stored: u64,
+    ) -> Result<(), Error> {
+        if last_stored >= last_counted {
+            return Err(bad_answer("an archived event after the requested offsets"));
+        }
         self.shortened.insert(topic.into(), Shortened { last_counted, last_stored });
+        Ok(())
     }
 
     pub fn add_archived(&mut self, count: ArchiveCount) {
-        self.uncounted = count.uncounted;
         self.archive_due = count.retry_at;
+        if let Err(error) = check_last_offsets(&count.last_offsets, self.log_end) {
+            self.archive_failure = Some(error);
+            return;
+        }
+        self.uncounted = count.uncounted;
         self.archive_failure = count.failure;
         self.add_topics(count.last_offsets);
     }
@@ -209,14 +221,21 @@ impl HighWatermarks {
         }
     }
 
-    pub fn set_log_start(&mut self, log_start: u64) {
-        assert!((self.log_start..=self.log_end).contains(&log_start), "the start moves on within the log");
+    pub fn set_log_start(&mut self, log_start: u64) -> Result<(), Error> {
+        assert!(log_start >= self.log_start, "the caller never moves the start back");
+        if log_start > self.log_end {
+            return Err(bad_answer("a start of the log after its end"));
+        }
         self.log_start = log_start;
+        Ok(())
     }
 
-    /// Adds the count of the next part of the log.
-    pub fn add(&mut self, part: CountedPart) {
-        assert!(part.next_offset > self.log_end, "the count moves on");
+    /// Adds the count of the next part of the log. After an error, the table is unchanged.
+    pub fn add(&mut self, part: CountedPart) -> Result<(), Error> {
+        if part.next_offset <= self.log_end {
+            return Err(bad_answer("a count of topics that ends too early"));
+        }
+        check_last_offsets(&part.last_offsets, part.next_offset)?;
         // This is the first count, or retention has overtaken the count. Only the archive can still have the skipped events.
         if part.first_offset != self.log_end {
             let skipped = Span::new(Offset(self.log_end.max(1)), Offset(part.first_offset));
@@ -227,11 +246,11 @@ impl HighWatermarks {
         self.has_stale_deletions |= part.last_offsets.iter().any(|(topic, _)| topic == deletions::TABLE);
         self.log_end = part.next_offset;
         self.add_topics(part.last_offsets);
+        Ok(())
     }
 
     fn add_topics(&mut self, last_offsets: Vec<(String, u64)>) {
         for (topic, offset) in last_offsets.into_iter().filter(|(topic, _)| is_valid_topic(topic)) {
-            assert!(offset < self.log_end, "a topic ends within the counted log");
             if let Some(last) = self.last_offsets.get_mut(&*topic) {
                 *last = offset.max(*last);
             } else if self.is_partial || self.last_offsets.len() >= TOPICS_MAX {
@@ -241,6 +260,13 @@ impl HighWatermarks {
             }
         }
     }
+}
+
+fn check_last_offsets(last_offsets: &[(String, u64)], log_end: u64) -> Result<(), Error> {
+    if last_offsets.iter().any(|(_, offset)| *offset >= log_end) {
+        return Err(bad_answer("a topic that ends after the counted log"));
+    }
+    Ok(())
 }
 
 fn explain_uncounted(span: Span) -> String {
@@ -253,7 +279,7 @@ fn explain_uncounted(span: Span) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{CountedPart, HighWatermarks};
+    use super::{ArchiveCount, CountedPart, HighWatermarks};
 
     fn part(first_offset: u64, next_offset: u64, rows: &[(&str, u64)]) -> CountedPart {
         let last_offsets = rows.iter().map(|(topic, last)| ((*topic).to_owned(), *last)).collect();
@@ -263,8 +289,8 @@ mod tests {
     #[test]
     fn topic_ends_after_its_last_event() {
         let mut watermarks = HighWatermarks { log_start: 5, ..HighWatermarks::default() };
-        watermarks.add(part(1, 10, &[("old", 2), ("a", 7), ("no/name", 9)]));
-        watermarks.add(part(10, 20, &[("b", 19)]));
+        watermarks.add(part(1, 10, &[("old", 2), ("a", 7), ("no/name", 9)])).unwrap();
+        watermarks.add(part(10, 20, &[("b", 19)])).unwrap();
         assert_eq!(["old", "a", "b", "new"].map(|topic| watermarks.end(topic)), [5, 8, 20, 5]);
         assert_eq!(Vec::from_iter(watermarks.list_topics().unwrap()), ["a", "b"]);
     }
@@ -273,36 +299,53 @@ mod tests {
     fn readers_skip_only_what_was_counted() {
         let mut watermarks = HighWatermarks::default();
         assert_eq!(watermarks.skip_quiet("a", 1), None);
-        watermarks.add(part(5, 10, &[("a", 7)]));
+        watermarks.add(part(5, 10, &[("a", 7)])).unwrap();
         assert_eq!(
             [4, 7, 8, 12].map(|offset| watermarks.skip_quiet("a", offset)),
             [None, None, Some(10), Some(12)]
         );
         assert_eq!([4, 5].map(|offset| watermarks.skip_quiet("b", offset)), [None, Some(10)]);
         // Retention has deleted events that were never counted.
-        watermarks.add(part(30, 40, &[]));
+        watermarks.add(part(30, 40, &[])).unwrap();
         assert_eq!([10, 30].map(|offset| watermarks.skip_quiet("a", offset)), [None, Some(40)]);
     }
 
     #[test]
     fn lost_events_make_no_topic_quiet() {
         let mut watermarks = HighWatermarks::default();
-        watermarks.add(part(1, 10, &[("a", 7)]));
-        watermarks.note_last_stored("a", 7, 0);
+        watermarks.add(part(1, 10, &[("a", 7)])).unwrap();
+        watermarks.note_last_stored("a", 7, 0).unwrap();
         assert_eq!(watermarks.has_events("a"), Ok(false));
         assert_eq!(watermarks.skip_quiet("a", 2), None);
-        watermarks.add(part(10, 20, &[("a", 12)]));
+        watermarks.add(part(10, 20, &[("a", 12)])).unwrap();
         assert_eq!(watermarks.has_events("a"), Ok(true));
+    }
+
+    #[test]
+    fn impossible_answers_change_nothing() {
+        let mut watermarks = HighWatermarks::default();
+        watermarks.add(part(5, 10, &[("a", 7)])).unwrap();
+        let before = format!("{watermarks:?}");
+        assert!(watermarks.add(part(10, 10, &[])).unwrap_err().is_temporary());
+        assert!(watermarks.add(part(10, 20, &[("a", 12), ("b", 20)])).unwrap_err().is_temporary());
+        assert!(watermarks.set_log_start(11).unwrap_err().is_temporary());
+        assert!(watermarks.note_last_stored("a", 7, 7).unwrap_err().is_temporary());
+        assert_eq!(format!("{watermarks:?}"), before);
+
+        let last_offsets = vec![("b".to_owned(), 10)];
+        watermarks.add_archived(ArchiveCount { last_offsets, ..ArchiveCount::default() });
+        assert!(watermarks.list_topics().unwrap_err().is_temporary());
+        assert!(watermarks.has_events("b").unwrap_err().is_temporary());
     }
 
     #[test]
     fn full_table_counts_wanted_topics_again() {
         let all = part(1, 6, &[("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)]);
         let mut watermarks = HighWatermarks::default();
-        watermarks.add(all.clone());
+        watermarks.add(all.clone()).unwrap();
         assert_eq!(watermarks.skip_quiet("e", 1), None, "a topic that was left out is not quiet");
         let mut watermarks = watermarks.for_recount(&["e", "f"]);
-        watermarks.add(all);
+        watermarks.add(all).unwrap();
         assert_eq!(["a", "d", "e", "f"].map(|topic| watermarks.knows(topic)), [true, false, true, true]);
         assert_eq!((watermarks.end("e"), watermarks.skip_quiet("f", 1)), (6, Some(6)));
     }
