@@ -107,8 +107,11 @@ impl Coordinator {
             join.caller.member_id = "";
         }
         let mut groups = self.groups.lock();
-        let bytes = join.protocols.iter().map(|(name, metadata)| name.len() + metadata.len()).sum();
-        check_space(&groups, name, GroupSize { members: join.caller.member_id.is_empty().into(), bytes })?;
+        let added = match groups.get(name) {
+            Some(entry) => entry.group.growth_by_join(&join)?,
+            None => Group::default().growth_by_join(&join)?,
+        };
+        check_space(&groups, name, added)?;
         let entry = groups.entry(name.clone()).or_insert_with(|| Entry {
             group: Group::default(),
             account: Arc::clone(account),
@@ -146,8 +149,10 @@ impl Coordinator {
         caller: &Caller<'_>,
         assignments: &[(&str, &[u8])],
     ) -> Result<Vec<u8>, Code> {
-        let bytes = assignments.iter().map(|(_, assignment)| assignment.len()).sum();
-        check_space(&self.groups.lock(), name, GroupSize { members: 0, bytes })?;
+        let groups = self.groups.lock();
+        let entry = groups.get(name).ok_or(Code::UnknownMemberId)?;
+        check_space(&groups, name, entry.group.growth_by_sync(assignments))?;
+        drop(groups);
         self.wait_for(name, |group, now| group.sync(caller, assignments, now))
     }
 
@@ -264,4 +269,40 @@ fn check_space(groups: &BTreeMap<GroupName, Entry>, name: &GroupName, added: Gro
         shown(name.id())
     ));
     Err(Code::GroupMaxSizeReached)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Account, Arc, BYTES_MAX, Caller, Cluster, Code, Coordinator, GroupName, Join};
+    use crate::kafka::gateway::reset_guard::ResetGuard;
+
+    #[test]
+    fn member_that_joins_again_counts_once() {
+        // The coordinator opens no connection.
+        let cluster = Cluster::new("127.0.0.1:1").unwrap();
+        let account = Arc::new(Account::new(cluster.clone(), Arc::new(ResetGuard::new(|| ())), None));
+        let coordinator = Coordinator::new(cluster);
+        // One subscription and one assignment of this size fit, but nothing more.
+        let large = vec![0; BYTES_MAX / 3 + 1];
+        let join_and_sync = |group: &str, member_id: &str| {
+            let name = GroupName::new("kafka/", group)?;
+            let caller = Caller { group, generation: -1, member_id, instance_id: Some("static") };
+            let join = Join {
+                caller,
+                session_timeout_ms: 600_000,
+                rebalance_timeout_ms: 600_000,
+                protocol_type: "other",
+                protocols: vec![("range", &large[..])],
+                asks_for_id: false,
+            };
+            let joined = coordinator.join(&account, &name, &join, "client", [127, 0, 0, 1].into())?;
+            let caller = Caller { generation: joined.generation, member_id: &joined.member_id, ..caller };
+            coordinator.sync(&name, &caller, &[(caller.member_id, &large[..])])?;
+            Ok::<_, Code>(joined.member_id)
+        };
+        let id = join_and_sync("g", "").unwrap();
+        assert_eq!(join_and_sync("g", &id).as_ref(), Ok(&id));
+        assert_ne!(join_and_sync("g", "").unwrap(), id, "the member has restarted");
+        assert_eq!(join_and_sync("other", ""), Err(Code::GroupMaxSizeReached));
+    }
 }

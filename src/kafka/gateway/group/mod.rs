@@ -56,6 +56,10 @@ impl Member {
         Some(topics)
     }
 
+    fn protocols_bytes(&self) -> usize {
+        self.protocols.iter().map(|(name, metadata)| name.len() + metadata.len()).sum()
+    }
+
     fn metadata(&self, protocol: &str) -> Option<&Vec<u8>> {
         self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, metadata)| metadata)
     }
@@ -94,11 +98,33 @@ impl Group {
     }
 
     pub fn size(&self) -> GroupSize {
-        let bytes = |member: &Member| {
-            let protocols = member.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
-            protocols.sum::<usize>() + member.shown.assignment.len()
-        };
+        let bytes = |member: &Member| member.protocols_bytes() + member.shown.assignment.len();
         GroupSize { members: self.members.len(), bytes: self.members.iter().map(bytes).sum() }
+    }
+
+    /// How much the group grows at most with this join. A member that joins again replaces its earlier subscription.
+    pub fn growth_by_join(&self, join: &Join<'_>) -> Result<GroupSize, Code> {
+        let bytes = join.protocols.iter().map(|(name, metadata)| name.len() + metadata.len()).sum();
+        let Some(place) = self.find_joining(&join.caller)? else {
+            return Ok(GroupSize { members: 1, bytes });
+        };
+        Ok(GroupSize { members: 0, bytes: bytes.saturating_sub(self.members[place].protocols_bytes()) })
+    }
+
+    /// How much the group grows at most with these assignments, which replace the earlier assignments.
+    pub fn growth_by_sync(&self, assignments: &[(&str, &[u8])]) -> GroupSize {
+        let new: usize = assignments.iter().map(|(_, assignment)| assignment.len()).sum();
+        let old = self.members.iter().map(|member| member.shown.assignment.len()).sum();
+        GroupSize { members: 0, bytes: new.saturating_sub(old) }
+    }
+
+    /// The place of a member that joins again. `None`: the caller is new.
+    fn find_joining(&self, caller: &Caller<'_>) -> Result<Option<usize>, Code> {
+        match caller.member_id {
+            // A static member keeps its instance id across a restart. It gets its old place, but a new member id.
+            "" => Ok(caller.instance_id.and_then(|id| self.find_instance(id))),
+            _ => self.find(caller).map(Some),
+        }
     }
 
     /// Adds or replaces a member, and starts a rebalance if necessary. Returns the member's id, which for a new member is `newcomer.id`.
@@ -112,11 +138,8 @@ impl Group {
             return Err(Code::InvalidSessionTimeout);
         }
         let caller = &join.caller;
-        let (place, id) = match caller.member_id {
-            // A static member keeps its instance id across a restart. It gets its old place, but a new member id.
-            "" => (caller.instance_id.and_then(|id| self.find_instance(id)), newcomer.id.clone()),
-            id => (Some(self.find(caller)?), id.to_owned()),
-        };
+        let place = self.find_joining(caller)?;
+        let id = if caller.member_id.is_empty() { newcomer.id.clone() } else { caller.member_id.to_owned() };
 
         let others =
             || self.members.iter().enumerate().filter(|(at, _)| Some(*at) != place).map(|(_, other)| other);
