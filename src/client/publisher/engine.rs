@@ -100,11 +100,11 @@ impl Engine {
     ) -> Result<Option<Sequence>, Error> {
         self.receive_if_overdue()?;
         self.queue.check()?;
-        let core = self.queue.for_adding();
-        if core.outbox.len() >= self.window || core.outbox.len_bytes() >= WINDOW_BYTES {
+        if self.is_window_full() {
             return Ok(None);
         }
 
+        let core = self.queue.for_adding();
         let held = held + core.acks.len();
         if held >= ACKS_HELD_MAX {
             if self.is_polled {
@@ -157,6 +157,11 @@ impl Engine {
             self.queue.step();
         }
         is_full && self.outbox().unsent_events() < events
+    }
+
+    #[inline]
+    pub(super) fn is_window_full(&self) -> bool {
+        self.outbox().len() >= self.window || self.outbox().len_bytes() >= WINDOW_BYTES
     }
 
     pub(super) const fn outbox(&self) -> &Outbox {

@@ -30,7 +30,10 @@ impl Publisher {
     /// gets no thread: call [`poll`](Self::poll) afterwards.
     pub(crate) fn add(&mut self, event: Event<'_>) -> Result<u64, Error> {
         let mut engine = self.handle.lock()?;
-        if engine.outbox().len() + 1 >= FRAME_EVENTS || engine.outbox().len_bytes() >= FRAME_BYTES {
+        let outbox = engine.outbox();
+        let fills_frame = outbox.unsent_events() + 1 >= FRAME_EVENTS || outbox.unsent_bytes() >= FRAME_BYTES;
+        // `send` reads the clock, which is worthwhile only once for each frame.
+        if fills_frame || engine.is_window_full() {
             return Ok(engine.send(&event, Timing::Now, self.acks.len())?.0);
         }
         engine.queue.check()?;

@@ -260,10 +260,14 @@ impl Names<'_> {
 
 /// Converts a Kafka record to an event. The event borrows temporary attributes, so it is passed to `send` and not returned.
 pub fn with_event<T>(topic: &str, record: &Record<'_>, send: impl FnOnce(Event<'_>) -> T) -> T {
+    let mut event = Event::new(topic, record.value.unwrap_or_default());
+    event.timestamp_unix_ns = record.timestamp_unix_ns;
+    if !record.has_attributes() {
+        return send(event);
+    }
     let owned: Vec<_> = record.attributes().collect();
     let attributes: Vec<_> = owned.iter().map(|(name, value)| (&**name, *value)).collect();
-    let event = Event::new(topic, record.value.unwrap_or_default()).with_attributes(&attributes);
-    send(Event { timestamp_unix_ns: record.timestamp_unix_ns, ..event })
+    send(event.with_attributes(&attributes))
 }
 
 /// Chooses the epoch and base of the name under which a batch is stored. These are Kafka's rules for a partition's state of a producer.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::kafka::wire::Records;
+use crate::kafka::wire::{Checksum, Records};
 
 /// Kafka also remembers five batches of a producer, so no idempotent client has more in flight.
 const RECENT_MAX: usize = 5;
@@ -19,7 +19,7 @@ const CLOSED_MAX: usize = 10_000;
 
 struct SentBatch {
     sequences: Range<u64>,
-    checksum: u32,
+    checksum: Checksum,
     base_timestamp_ms: i64,
 }
 
@@ -69,7 +69,7 @@ impl Recent {
     /// `None`: the history has no batch with these sequences.
     pub fn compare(&self, sequences: &Range<u64>, records: &Records<'_>) -> Option<Difference> {
         let sent = self.history.iter().find(|sent| sent.sequences == *sequences)?;
-        Some(if sent.checksum != records.checksum() {
+        Some(if !sent.checksum.matches(records) {
             Difference::Records
         } else if sent.base_timestamp_ms != records.base_timestamp_ms {
             Difference::Timestamps
@@ -112,9 +112,58 @@ impl Drop for Recent {
 }
 
 /// How a batch differs from the stored one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Difference {
     None,
     Timestamps,
     Records,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Arc, Difference, Recent, Records};
+    use crate::base::clock::NS_PER_MS;
+    use crate::kafka::wire::{Batch, BatchWriter, REQUEST_BYTES_MAX, Record};
+
+    fn encode(value: &[u8], time_ms: u64) -> Vec<u8> {
+        let mut writer = BatchWriter::default();
+        writer.push(1, &Record::of_event(time_ms * NS_PER_MS, value, std::iter::empty()));
+        writer.finish()
+    }
+
+    /// The same batch with Snappy. `wire/batch.rs` shows the places of the fields.
+    fn compress(plain: &[u8]) -> Vec<u8> {
+        let mut batch = plain[..61].to_vec();
+        batch.extend(snap::raw::Encoder::new().compress_vec(&plain[61..]).unwrap());
+        batch[22] = 2;
+        let length = batch.len() as u32 - 12;
+        batch[8..12].copy_from_slice(&length.to_be_bytes());
+        let checksum = crc32c::crc32c(&batch[21..]);
+        batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+        batch
+    }
+
+    fn decode(batch: &[u8]) -> Records<'_> {
+        Batch::decode(batch).unwrap().records(REQUEST_BYTES_MAX).unwrap()
+    }
+
+    #[test]
+    fn batches_of_a_closed_producer_are_recognized() {
+        for stored in [encode(b"a", 1), compress(&encode(b"a", 1))] {
+            let closed = Arc::default();
+            let mut recent = Recent::reopen(&closed, 7, 1);
+            recent.add(1..2, &decode(&stored));
+            recent.note_acknowledged(1);
+            drop(recent);
+            let recent = Recent::reopen(&closed, 7, 2);
+            for (batch, expected) in [
+                (encode(b"a", 1), Difference::None),
+                (encode(b"a", 2), Difference::Timestamps),
+                (encode(b"b", 1), Difference::Records),
+            ] {
+                assert_eq!(recent.compare(&(1..2), &decode(&batch)), Some(expected));
+                assert_eq!(recent.compare(&(1..2), &decode(&compress(&batch))), Some(expected));
+            }
+        }
+    }
 }

@@ -12,7 +12,7 @@
 use super::api::{Code, Refusal};
 use super::compression::decompress;
 use super::fields::{Malformed, Reader};
-use super::record::{Record, Records};
+use super::record::{Checksum, Record, Records};
 
 const FORMAT: i8 = 2;
 const LENGTH_END: usize = 12;
@@ -20,6 +20,7 @@ const CHECKSUM_END: usize = 21;
 const HEADER_BYTES: usize = 61;
 /// Bits 0 to 2 of `attributes`: the compression.
 const CODEC_BITS: i16 = 0x07;
+const NO_CODEC: i16 = 0;
 /// Bit 5 of `attributes`: the batch has a marker instead of a program's records.
 const CONTROL_BIT: i16 = 0x20;
 /// Bit 4 of `attributes` (the batch belongs to a transaction), and `CONTROL_BIT`.
@@ -42,6 +43,7 @@ pub struct Batch<'a> {
     codec: i16,
     base_timestamp_ms: i64,
     records: &'a [u8],
+    checksum: Checksum,
 }
 
 fn invalid(text: &'static str) -> Refusal {
@@ -62,7 +64,10 @@ impl<'a> Batch<'a> {
         if usize::try_from(length) != Ok(bytes.len() - LENGTH_END) {
             return Err(invalid("a partition needs exactly one complete batch; check the producer"));
         }
-        if r.i32()?.cast_unsigned() != crc32c::crc32c(r.rest()) {
+        let sent_checksum = r.i32()?.cast_unsigned();
+        let (header, records) = bytes.split_at(HEADER_BYTES.min(bytes.len()));
+        let checksum = Checksum::new(crc32c::crc32c(&header[CHECKSUM_END..]), records);
+        if checksum.value != sent_checksum {
             return Err(Code::CorruptMessage.because("the checksum of the batch is wrong; send it again"));
         }
 
@@ -89,13 +94,14 @@ impl<'a> Batch<'a> {
         };
         let count = count.unsigned_abs().into();
         let codec = attributes & CODEC_BITS;
-        Ok(Self { producer, count, codec, base_timestamp_ms, records: r.rest() })
+        Ok(Self { producer, count, codec, base_timestamp_ms, records, checksum })
     }
 
     /// Decompresses up to `bytes_max`, and checks that each record fits into an event.
     pub fn records(&self, bytes_max: usize) -> Result<Records<'a>, Refusal> {
         let bytes = decompress(self.codec, self.records, bytes_max)?;
-        let records = Records { bytes, base_timestamp_ms: self.base_timestamp_ms };
+        let known_checksum = (self.codec == NO_CODEC).then_some(self.checksum);
+        let records = Records { bytes, base_timestamp_ms: self.base_timestamp_ms, known_checksum };
         let count = records.iter().try_fold(0, |count, record| record?.check().map(|()| count + 1))?;
         if count == self.count { Ok(records) } else { Err(wrong_count()) }
     }

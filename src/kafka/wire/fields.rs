@@ -71,6 +71,7 @@ impl<'a> Reader<'a> {
 
     /// A zigzag varint. Each byte has seven bits of the value, and `0x80` says that more bytes follow. The value's lowest bit is the
     /// sign.
+    #[inline]
     pub fn varint(&mut self) -> Result<i64, Malformed> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
@@ -83,6 +84,7 @@ impl<'a> Reader<'a> {
         Err(Malformed::LongNumber)
     }
 
+    #[inline]
     fn take_nullable(&mut self, length: i64) -> Result<Option<&'a [u8]>, Malformed> {
         match length {
             -1 => Ok(None),
@@ -91,6 +93,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Bytes after a length as [`varint`](Self::varint).
+    #[inline]
     pub fn varint_bytes(&mut self) -> Result<Option<&'a [u8]>, Malformed> {
         self.varint().and_then(|length| self.take_nullable(length))
     }

@@ -16,7 +16,7 @@ mod tests;
 pub use self::api::{Api, Code, Refusal};
 pub use self::batch::{Batch, BatchWriter, ProducerStamp};
 pub use self::fields::{Malformed, Reader, Writer};
-pub use self::record::{Record, Records};
+pub use self::record::{Checksum, Record, Records};
 pub use self::request::{
     Caller, ConfigChange, ConfigChanges, ConfigQuery, Fetch, FetchFrom, Header, Join, NewTopic, Operation,
     Partition, PartitionId, Produce, Request, RequestError,

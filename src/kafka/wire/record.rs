@@ -33,6 +33,27 @@ pub struct Record<'a> {
 pub struct Records<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
     pub base_timestamp_ms: i64,
+    /// The verified checksum of the batch. `None`: that checksum covers compressed bytes, which can differ for the same records.
+    pub(super) known_checksum: Option<Checksum>,
+}
+
+/// A CRC-32C of records that continues from `seed`. With the header's CRC as the seed, the checksum that a producer has sent can be
+/// used, which saves a second pass over the records. Other records are compared with the same seed, so their header doesn't matter.
+#[derive(Clone, Copy, Debug)]
+pub struct Checksum {
+    seed: u32,
+    pub(super) value: u32,
+}
+
+impl Checksum {
+    pub(super) fn new(seed: u32, records: &[u8]) -> Self {
+        Self { seed, value: crc32c::crc32c_append(seed, records) }
+    }
+
+    /// The comparison covers the differences of the timestamps, but not the batch's base timestamp.
+    pub fn matches(self, records: &Records<'_>) -> bool {
+        Self::new(self.seed, &records.bytes).value == self.value
+    }
 }
 
 impl From<Malformed> for Refusal {
@@ -50,9 +71,8 @@ fn too_many_attributes() -> Refusal {
 }
 
 impl Records<'_> {
-    /// The checksum covers the differences of the timestamps, but not the batch's base timestamp.
-    pub fn checksum(&self) -> u32 {
-        crc32fast::hash(&self.bytes)
+    pub fn checksum(&self) -> Checksum {
+        self.known_checksum.unwrap_or_else(|| Checksum::new(0, &self.bytes))
     }
 
     /// The caller must stop at the first error.
@@ -105,9 +125,10 @@ impl<'a> Record<'a> {
             out.extend_from_slice(bytes.unwrap_or_default());
         };
         let count = self.headers.len() as i64;
-        let headers = || self.headers.iter().flat_map(|(name, value)| [Some(name.as_bytes()), *value]);
+        let headers: usize =
+            self.headers.iter().map(|(name, value)| size(Some(name.as_bytes())) + size(*value)).sum();
         let numbers = varint_bytes(timestamp_delta) + varint_bytes(offset_delta) + varint_bytes(count);
-        let bytes = 1 + numbers + size(self.key) + size(self.value) + headers().map(size).sum::<usize>();
+        let bytes = 1 + numbers + size(self.key) + size(self.value) + headers;
         put_varint(out, bytes as i64);
         // The record's attribute byte, which Kafka doesn't use.
         out.push(0);
@@ -116,7 +137,15 @@ impl<'a> Record<'a> {
         put(out, self.key);
         put(out, self.value);
         put_varint(out, count);
-        headers().for_each(|bytes| put(out, bytes));
+        for (name, value) in &self.headers {
+            put(out, Some(name.as_bytes()));
+            put(out, *value);
+        }
+    }
+
+    /// Whether [`attributes`](Self::attributes) has any item.
+    pub const fn has_attributes(&self) -> bool {
+        self.key.is_some() || self.value.is_none() || !self.headers.is_empty()
     }
 
     /// The attributes of its event.
@@ -160,6 +189,7 @@ impl<'a> Record<'a> {
     }
 
     /// The record of any event.
+    #[inline]
     pub fn of_event(
         timestamp_unix_ns: u64,
         body: &'a [u8],

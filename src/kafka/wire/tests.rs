@@ -55,6 +55,7 @@ proptest::proptest! {
         let records = Batch::decode(&encoded).unwrap().records(REQUEST_BYTES_MAX).unwrap();
         assert_eq!(records.iter().collect::<Vec<_>>(), [Ok(record.clone())]);
         let attributes: Vec<_> = record.attributes().collect();
+        assert_eq!(record.has_attributes(), !attributes.is_empty());
         assert!(attributes.iter().all(|(name, _)| name != ID_ATTRIBUTE));
         let attributes = attributes.iter().map(|(name, value)| (&**name, *value));
         assert_eq!(Record::of_event(ms * 1_000_000, record.value.unwrap_or_default(), attributes), record);
