@@ -11,6 +11,10 @@ use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceReque
 use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage};
 use crate::protocol::frame::FEATURE_STORED;
 
+/// The first attempt to copy a large checkpoint may only make the follower encode it.
+const FOLLOWER_ATTEMPTS: usize = 2;
+const CHECKPOINT_ATTEMPTS_MAX: usize = 32;
+
 /// A connection that reads a cluster's log. It prefers a follower, to leave the leader alone.
 pub struct LogSource {
     admin: Admin,
@@ -79,6 +83,21 @@ impl LogSource {
 
     /// An encoded checkpoint of the whole state.
     pub fn read_checkpoint(&mut self) -> Result<Vec<u8>, Error> {
+        for attempt in 0..CHECKPOINT_ATTEMPTS_MAX {
+            // If the follower has no checkpoint, the leader sends the first part. Only the leader has the other parts then.
+            self.admin.starts_as_retry = attempt >= FOLLOWER_ATTEMPTS;
+            let copied = self.copy_checkpoint();
+            self.admin.starts_as_retry = false;
+            if let Some(image) = copied? {
+                return Ok(image);
+            }
+        }
+        let text = "no node has sent its whole state; try again when no other backup runs".to_owned();
+        Err(Error::NotReady { text })
+    }
+
+    /// `None`: a node can't continue this checkpoint, so the copy must restart from its first byte.
+    fn copy_checkpoint(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let mut image: Vec<u8> = Vec::new();
         loop {
             let from = image.len() as u64;
@@ -91,14 +110,12 @@ impl LogSource {
                     _ => None,
                 },
             )?;
-            // The node can't continue this checkpoint, so the copy restarts from its first byte.
             if part.is_empty() {
-                image.clear();
-                continue;
+                return Ok(None);
             }
             image.extend(part);
             if image.len() as u64 >= end {
-                return Ok(image);
+                return Ok(Some(image));
             }
         }
     }

@@ -71,6 +71,8 @@ pub(super) struct Admin {
     links: Links,
     cluster: Cluster,
     pub(super) timeout: Duration,
+    /// Each request goes to the node that its retry would go to. For the copy of a backup, that is the leader.
+    starts_as_retry: bool,
 }
 
 impl Admin {
@@ -82,7 +84,7 @@ impl Admin {
     pub(super) fn with_purpose(cluster: &Cluster, purpose: Purpose) -> Result<Self, Error> {
         // `true`: connect to all members, because the leader may not be in the user's list.
         let links = Links::new(&cluster.for_control(), purpose, INBOX_BYTES, true)?;
-        Ok(Self { links, cluster: cluster.clone(), timeout: cluster.timeout })
+        Ok(Self { links, cluster: cluster.clone(), timeout: cluster.timeout, starts_as_retry: false })
     }
 
     pub(super) const fn links(&mut self) -> &mut Links {
@@ -125,6 +127,7 @@ impl Admin {
         let timeout = self.timeout;
         let started = self.cluster.start_stopwatch();
         let mut round = Round::new(&self.cluster, timeout, request, judge);
+        round.is_repeated = self.starts_as_retry;
         if let Some(result) = round.ask(links, || timeout.saturating_sub(started.elapsed()))? {
             return result;
         }

@@ -27,6 +27,8 @@ use crate::protocol::frame::{ProtocolOffer, split_frame};
 const GROUP: GroupId = GroupId(0);
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
 pub(super) const PRODUCER: ProducerId = ProducerId(9);
+/// The size that the nodes announce for a checkpoint.
+const CHECKPOINT_BYTES: u64 = 3;
 
 /// What the nodes share, and settings.
 pub(super) struct State {
@@ -97,6 +99,8 @@ pub(super) struct State {
     /// These nodes have committed only this many entries.
     pub behind: Vec<(u16, usize)>,
     pub consumer: StoredConsumer,
+    /// The leader sends these bytes of a checkpoint, one in each answer. Followers have no checkpoint.
+    pub checkpoint: &'static [u8],
 }
 
 fn member_row(node: u16) -> MemberRow<'static> {
@@ -169,6 +173,7 @@ impl FakeCluster {
             left: Vec::new(),
             behind: Vec::new(),
             consumer: StoredConsumer::default(),
+            checkpoint: &[],
         };
         let state = Arc::new(Mutex::new(state));
         let stop = Arc::new(AtomicBool::new(false));
@@ -412,9 +417,16 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
             let outcome = transfer(node, state, *to);
             send(stream, &ServerMessage::TransferReply { request_id: *request_id, outcome });
         }
+        ClientMessage::Copy { request_id, from, .. } => send_copy(node, state, stream, *request_id, *from),
         // An older node, as the features in its hello say.
         _ => close(stream),
     }
+}
+
+fn send_copy(node: u16, state: &State, stream: &mut TcpStream, request_id: u64, from: u64) {
+    let part = state.checkpoint.chunks(1).nth(from as usize);
+    let bytes = part.filter(|_| state.leader == Some(node)).unwrap_or_default();
+    send(stream, &ServerMessage::Copied { request_id, end: CHECKPOINT_BYTES, bytes });
 }
 
 fn open_producer(state: &mut State, stream: &mut TcpStream, request_id: u64) {

@@ -1,6 +1,8 @@
 //! The client against scripted nodes on loopback, which speak the real protocol over real sockets.
 
 mod background;
+#[cfg(feature = "cli")]
+mod backup;
 mod begin;
 mod consumer;
 mod ending;

@@ -1,0 +1,25 @@
+//! Copying a checkpoint of several parts.
+
+use super::fake::FakeCluster;
+use super::wait_for_end;
+use crate::client::Error;
+use crate::protocol::frame::FEATURE_CLUSTER_VERSION_2;
+
+fn read_checkpoint(sent: &'static [u8]) -> Result<Vec<u8>, Error> {
+    let cluster = FakeCluster::start(2);
+    cluster.state().features = FEATURE_CLUSTER_VERSION_2;
+    cluster.state().checkpoint = sent;
+    // The client learns the leader's address from the follower, so it is connected to both.
+    let client = crate::client::Cluster::at(&cluster.addresses[1..])?.with_timeout(super::FOREVER);
+    wait_for_end(move || client.log_source()?.read_checkpoint())
+}
+
+#[test]
+fn leader_sends_the_checkpoint_that_followers_lack() {
+    assert_eq!(read_checkpoint(b"abc").unwrap(), b"abc");
+}
+
+#[test]
+fn checkpoint_that_never_completes_is_an_error() {
+    assert!(matches!(read_checkpoint(b"ab"), Err(Error::NotReady { .. })));
+}
