@@ -15,7 +15,7 @@ struct Shared {
     bytes_max: usize,
     /// The sum of all shares.
     used: Mutex<usize>,
-    /// Wakes the waiting thread when a share is dropped. Only the holder of `turn` waits here.
+    /// Wakes the waiting thread when a share shrinks or is dropped. Only the holder of `turn` waits here.
     has_fallen: Condvar,
     /// The holder of this lock is served next, so that small requests don't keep a large one waiting for ever.
     turn: Mutex<()>,
@@ -66,6 +66,9 @@ impl Share {
         if bytes > self.bytes && new > self.budget.bytes_max {
             return false;
         }
+        if bytes < self.bytes {
+            self.budget.has_fallen.notify_one();
+        }
         *used = new;
         self.bytes = bytes;
         true
@@ -83,6 +86,24 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.resize(0);
-        self.budget.has_fallen.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Budget, Duration};
+
+    #[test]
+    fn smaller_share_wakes_the_waiting_thread() {
+        let budget = Budget::new(10);
+        let mut share = budget.empty_share();
+        assert!(share.resize(10));
+        std::thread::scope(|scope| {
+            let waiter = scope.spawn(|| budget.wait_for(5, Duration::from_secs(30)));
+            // The test passes in either order, but only a thread that already waits needs the wake.
+            std::thread::sleep(Duration::from_millis(50));
+            assert!(share.resize(5));
+            assert_eq!(waiter.join().unwrap().map(|share| share.bytes()), Some(5));
+        });
     }
 }
