@@ -129,7 +129,8 @@ impl Division {
             let granted = share & !self.held();
             self.workers.push(Worker {
                 id,
-                report,
+                // There is no earlier report, so the worker does not count as stuck below.
+                report: Report::default(),
                 reported_ns: now_ns,
                 share,
                 held: 0,

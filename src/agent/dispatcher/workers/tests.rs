@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Workers;
+use super::division::{Division, Report};
 use crate::agent::rings::commands::ConnectionId;
 use crate::agent::rings::control::CommitTail;
 use crate::base::clock::NS_PER_MS;
@@ -311,5 +312,18 @@ fn every_partition_gets_a_worker_in_the_end() {
         bench.programs.clone().into_keys().for_each(|number| bench.close(number));
         bench.pass(100);
         assert!(bench.workers.next_deadline_ns().is_none() && bench.workers.connections.is_empty());
+    }
+}
+
+#[test]
+fn first_report_makes_no_worker_stuck() {
+    let late = Report { assigned: 0b01, held: 0b01, late_at: Some(7), ..Report::default() };
+    let free = Report { assigned: 0b10, held: 0b10, is_free: true, ..Report::default() };
+    let mut division = Division::new(0b11, u64::MAX);
+    // The late worker loses its last partition only when it reports the same event again.
+    for expected in [0b01, 0] {
+        division.report(1, late, 0);
+        division.report(2, free, 0);
+        assert_eq!(division.offers().next().unwrap().partitions, expected);
     }
 }
