@@ -55,6 +55,7 @@ const TOO_MANY: Refusal =
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub connections_max: usize,
+    /// The server stops reading a head at this size. A head that the last read completes is accepted, so it can be longer by one read.
     pub head_bytes_max: usize,
     /// A client has this long to send the head of its request. It can pause this long while it sends the rest, or takes the answer.
     pub timeout: Duration,

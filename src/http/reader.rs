@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::request::{Framing, ParsedHead, Request, parse};
 use super::{Limits, Refusal};
 
-const READ_BYTES: usize = 16 << 10;
+pub(super) const READ_BYTES: usize = 16 << 10;
 /// The size of a chunk with its extensions, or a line of the trailer.
 const CHUNK_LINE_BYTES_MAX: usize = 4 << 10;
 const TRAILER_LINES_MAX: usize = 64;

@@ -3,6 +3,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::reader::READ_BYTES;
 use super::{Exchange, HttpServer, Limits};
 
 const LIMITS: Limits = Limits {
@@ -150,4 +151,18 @@ fn silent_clients_are_disconnected() {
     assert_eq!(send(address, ""), "");
     assert_eq!(send(address, "GET / HTTP/1.1\r\n"), "");
     assert_eq!(send(address, "POST / HTTP/1.1\r\nContent-Length: 1\r\n\r\n"), "");
+}
+
+#[test]
+fn complete_head_has_a_limit_too() {
+    let (_server, address) = start(LIMITS);
+    let limit = LIMITS.head_bytes_max;
+    for (bytes, status) in [(limit, b"HTTP/1.1 200"), (limit + READ_BYTES, b"HTTP/1.1 400")] {
+        let head = format!("{:a<1$}\r\n\r\n", "GET / HTTP/1.1\r\nCookie: ", bytes - 4);
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.write_all(head.as_bytes()).unwrap();
+        let mut answer = [0; 12];
+        stream.read_exact(&mut answer).unwrap();
+        assert_eq!(&answer, status);
+    }
 }
