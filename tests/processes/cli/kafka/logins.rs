@@ -316,3 +316,50 @@ fn narrower_file_of_the_leader_hides_no_records() {
     assert_eq!(billing.list_offset("invoices.a", -1), Err(29));
     assert_eq!(billing.fetch("invoices.a", 1), Err(29));
 }
+
+mod deep {
+    use super::{
+        Authority, Gateway, LOGINS, TestCluster, fs, log_in, unused_address, use_certificate, wait_for,
+    };
+    use crate::cli::archive::{keep_briefly, tercet};
+
+    #[test]
+    fn refused_search_of_a_gap_proves_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let permit = |node: u16, topic: &str| {
+            let new = dir.path().join("new");
+            let file = dir.path().join(format!("clients-{node}.toml"));
+            fs::write(&new, format!("[admin]\nadmin = true\n[billing]\nread = ['{topic}']\n"))
+                .expect("a file");
+            fs::rename(&new, &file).expect("a file");
+            file
+        };
+        let authority = Authority::new();
+        let [admin, ..] = ["admin", "shipper", "billing"].map(|name| authority.client(dir.path(), name));
+        use_certificate(Some(admin));
+        let cluster = TestCluster::start_with(3, |settings| {
+            keep_briefly(settings);
+            settings.security.tls_cert = Some(authority.node(dir.path(), settings.node_id.0));
+            settings.security.clients = Some(permit(settings.node_id.0, "t"));
+        });
+        wait_for("node 3 leads", || tercet(&cluster, "transfer --to 3").code.filter(|code| *code == 0));
+        cluster.publish("unread\n");
+        cluster.wait_deleted(1);
+
+        let logins = dir.path().join("logins.toml").display().to_string();
+        fs::write(&logins, LOGINS).expect("a file");
+        let gateway = Gateway::start_at(&cluster, &unused_address(), &["--logins", &logins]);
+        let mut client = log_in(&gateway, "billing", "secret");
+        wait_for("a commit", || client.commit("g", &(-1, String::new()), "t", 1).ok());
+        wait_for("the new start", || client.list_offset("t", -2).ok().filter(|start| *start == 2));
+        // The leader still counts the topic, but a search begins at node 1.
+        for (readable, expected) in [("t", Ok(1)), ("other", Err(30)), ("t", Ok(1))] {
+            permit(1, readable);
+            wait_for("the answer for these permissions", || {
+                let committed = client.committed("g", "t");
+                assert_ne!(committed, Ok(2), "the group would not notice its lost record");
+                (committed == expected).then_some(())
+            });
+        }
+    }
+}
