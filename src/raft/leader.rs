@@ -291,7 +291,7 @@ impl Raft {
 
     /// Whether an entry of this term is committed. Only then does the leader know everything that was committed
     /// before (PITFALLS 44).
-    pub fn has_committed_in_term(&self) -> bool {
+    pub(super) fn has_committed_in_term(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| self.commit >= leading.term_start)
     }
 }

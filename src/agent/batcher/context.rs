@@ -86,6 +86,11 @@ impl Context {
         self.answer(connection, &ServerMessage::RequestError { request_id, code, text });
     }
 
+    /// Whether this node leads, and has applied an entry of its term. Before that, its state can lack what earlier leaders have committed.
+    pub fn has_applied_own_term(&self) -> bool {
+        self.raft.is_leader() && self.raft.term_at(self.log.applied().index) == Some(self.raft.term())
+    }
+
     /// The leader, if it is known and is another node. Until clients are notified of a new one, answers name the old one.
     pub fn other_leader(&self) -> Leader<'static> {
         let (term, leader) = self.announced_leader;

@@ -84,6 +84,15 @@ impl<C: Clock> Batcher<C> {
                             text,
                         );
                     }
+                    ClientMessage::ListProducers { request_id, .. }
+                    | ClientMessage::ListConsumers { request_id, .. }
+                    | ClientMessage::DescribeConsumers { request_id, .. }
+                    | ClientMessage::FindWaiting { request_id, .. }
+                        if self.cx.raft.is_leader() && !self.cx.has_applied_own_term() =>
+                    {
+                        let text = "the new leader has not committed an entry yet";
+                        self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotReady, text);
+                    }
                     ClientMessage::AskArchive { request_id, question } => {
                         self.ask_archive(ReplyTo { connection, request_id }, question, limited, features);
                     }

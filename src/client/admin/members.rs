@@ -399,7 +399,12 @@ impl Admin {
     pub(in super::super) fn list_producers(&mut self, after: &str) -> Result<Vec<Producer>, Error> {
         self.ask(
             |request_id, _| ClientMessage::ListProducers { request_id, after },
-            |answer| producers_in(answer).map(Verdict::Done),
+            |answer| match answer {
+                ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
+                    Some(Verdict::Retry(Some(Error::NotReady { text: (*text).to_owned() })))
+                }
+                answer => producers_in(answer).map(Verdict::Done),
+            },
         )
     }
 

@@ -431,6 +431,9 @@ fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> 
             ClientMessage::AskArchive { .. } | ClientMessage::ChangeArchive { .. },
         ) => explain_old_node("kept topics", ARCHIVE_SINCE, node),
         (FEATURE_CLUSTER_VERSION_8, _) => explain_old_node("standby nodes", STANDBYS_SINCE, node),
+        (FEATURE_CLUSTER_VERSION_9, ClientMessage::PlaceConsumer { passing, .. }) if passing.is_none() => {
+            explain_old_node("common starts for all workers", HISTORY_SINCE, node)
+        }
         (FEATURE_CLUSTER_VERSION_9, _) => {
             explain_old_node("consumers that pass missing events", HISTORY_SINCE, node)
         }

@@ -93,9 +93,7 @@ impl<C: Clock> Publishing<C> {
     /// Whether an uncommitted entry can have a position for this consumer, which a second start would replace.
     fn may_get_position(&self, known: &KnownProducer<'_>, cx: &Context) -> bool {
         // A worker of release 0.4 opens a partition first, and then sends its start to this leader or to the previous one.
-        let knows_earlier_terms =
-            cx.raft.has_committed_in_term() && cx.log.applied().index == cx.raft.commit_index();
-        let may_have_sent = self.programs.has_request(known.id) || !knows_earlier_terms;
+        let may_have_sent = self.programs.has_request(known.id) || !cx.has_applied_own_term();
         known.consumer.is_some()
             && !known.is_service
             && (may_have_sent || self.producers.is_changing(known.id))

@@ -226,7 +226,14 @@ impl<C: Clock> Publishing<C> {
         let id = known.map(|known| known.id);
         let reply = reply(known);
         // An unknown name needs no entry. The reply is then an empty list.
-        let Some(id) = id else { return cx.answer(connection, &reply) };
+        let Some(id) = id else {
+            // An uncommitted entry may have deleted the name, and a failover would undo that.
+            let last = cx.log.last().index;
+            return match last > cx.log.applied().index {
+                true => self.waiters.add(last, connection, WaitingRequest::Delete(Box::new(reply))),
+                false => cx.answer(connection, &reply),
+            };
+        };
         self.programs.remove(id);
         match self.append_request(cx, |context| encode_delete_producer(context, id)) {
             Some(index) => self.waiters.add(index, connection, WaitingRequest::Delete(Box::new(reply))),

@@ -59,7 +59,7 @@ impl<C: Clock> Batcher<C> {
         if needs_leader && !self.cx.raft.is_leader() {
             return self.cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
         }
-        if needs_leader && !self.has_current_rules() {
+        if needs_leader && !self.cx.has_applied_own_term() {
             return self
                 .send_answer(reply_to, Err("the new leader has not committed an entry yet".to_owned()));
         }
@@ -193,11 +193,6 @@ impl<C: Clock> Batcher<C> {
         Handled::Answer(ArchiveAnswer::Stored { answer })
     }
 
-    fn has_current_rules(&self) -> bool {
-        let raft = &self.cx.raft;
-        raft.is_leader() && raft.term_at(self.cx.log.applied().index) == Some(raft.term())
-    }
-
     pub(super) fn send_answer(&mut self, reply_to: ReplyTo, answer: Result<ArchiveAnswer, String>) {
         let ReplyTo { connection, request_id } = reply_to;
         match answer.map(Box::new) {
@@ -249,7 +244,7 @@ impl<C: Clock> Batcher<C> {
             return self.cx.refuse(reply_to, code, &text);
         }
         // A new rule begins at the log's start, so that must not be moving.
-        let is_steady = self.retention.trim_in_progress().is_none() && self.has_current_rules();
+        let is_steady = self.retention.trim_in_progress().is_none() && self.cx.has_applied_own_term();
         let checked = self.check_may_change().and(is_steady.then_some(()).ok_or(ChangeOutcome::NotReady));
         let next = match checked.map(|()| self.seal_before_rules()) {
             Ok(place) => match self.apply_change(change, place, features) {

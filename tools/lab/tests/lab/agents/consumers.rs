@@ -3,7 +3,7 @@
 use tercet::agent::batcher::BatcherLimits;
 use tercet::agent::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, PublishFrame};
 use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use tercet::entry::{EntryKind, EventParts, POSITION_ATTRIBUTE, encode_event};
+use tercet::entry::{EntryKind, EventParts, POSITION_ATTRIBUTE, Passing, encode_event};
 use tercet::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
 };
@@ -64,6 +64,58 @@ pub fn leader() -> (Bench, u64) {
     let (mut bench, term) = elect_with([FEATURES_KNOWN; 2]);
     bench.settle(term);
     (bench, term)
+}
+
+fn is_not_ready(bench: &mut Bench) -> bool {
+    matches!(bench.answers()[..], [ServerMessage::RequestError { code: RequestErrorCode::NotReady, .. }])
+}
+
+#[test]
+fn new_leader_reports_no_old_positions() {
+    let (mut bench, term) = elect_with([FEATURES_KNOWN; 2]);
+    let request = ClientMessage::DescribeConsumers { request_id: 1, is_single: true, name: "c" };
+    bench.ask(&request);
+    assert!(is_not_ready(&mut bench));
+    bench.settle(term);
+    bench.ask(&request);
+    assert!(matches!(bench.answers()[..], [ServerMessage::ConsumerDetails { .. }]));
+}
+
+#[test]
+fn second_deletion_waits_for_the_first() {
+    let (mut bench, term) = leader();
+    open(&mut bench, term, 0);
+    for request_id in [1, 2] {
+        bench.ask(&ClientMessage::DeleteConsumer { request_id, name: "c" });
+    }
+    assert_eq!(bench.answers().len(), 0);
+    bench.settle(term);
+    assert_eq!(bench.answers().len(), 2);
+}
+
+#[test]
+fn start_replaces_no_uncommitted_position() {
+    let (mut bench, term) = leader();
+    let opened = open(&mut bench, term, 0);
+    bench.push(request(opened.producer_id, opened.epoch, (1, 0, 1)));
+    let create = ClientMessage::PlaceConsumer {
+        request_id: 1,
+        name: "c",
+        position: Offset(2),
+        passing: Passing::NONE,
+        is_new: true,
+        is_shared: false,
+        filter: "*",
+    };
+    bench.ask(&create);
+    assert!(is_not_ready(&mut bench));
+    bench.settle(term);
+    bench.answers();
+    bench.ask(&create);
+    assert!(matches!(
+        bench.answers()[..],
+        [ServerMessage::ConsumerOpened(ConsumerOpened { position: Offset(1), .. })]
+    ));
 }
 
 #[test]
