@@ -332,8 +332,14 @@ fn choose_start(
     if positions.len() >= PARTITIONS {
         return Ok(None);
     }
-    let Some(first) = positions.into_iter().min().map(StartAt::Offset) else { return Ok(Some(start)) };
-    // An earlier worker has stored the start of only some partitions. The other partitions must not begin later.
+    let Some(&lowest) = positions.iter().min() else { return Ok(Some(start)) };
+    // After an unfinished creation, the other partitions must not begin later. But the rest of a deleted consumer looks the same.
+    warn(format_args!(
+        "warning: only {} of the {PARTITIONS} partitions of consumer '{name}' have a position, so the others begin at offset {lowest}. \
+         That is right if it is new. If it was being deleted, stop its workers, and reset or delete it",
+        positions.len()
+    ));
+    let first = StartAt::Offset(lowest);
     // `u64::MAX` has the bits of all 64 partitions.
     Ok(Some(match admin.fetch_passing(name, u64::MAX)? {
         Passing::NONE => ReadFrom::At(first),

@@ -218,6 +218,11 @@ fn interrupted_creation_keeps_its_start() {
     let late = tercet(&cluster, "subscribe --json --consumer team --share --from 1 --count 2");
     let late = late.expect_code(0).expect_line("--from is only for new consumers");
     assert!(list_orders(&late).iter().all(|(offset, _)| *offset >= 2));
+
+    // A restore can end within a deletion.
+    create("rest*63", 3, false, "rest*63");
+    let worker = tercet(&cluster, "subscribe --consumer rest --share --count 1");
+    worker.expect_code(0).expect_line("only 1 of the 64 partitions");
 }
 
 #[test]
