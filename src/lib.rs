@@ -95,10 +95,11 @@ use modules::*;
 pub use base::ids::{ClusterId, Incarnation};
 // For the clients in other languages.
 pub use client::{
-    Ack, Batch, Change, Client, Cluster, Consumer, ConsumerStatus, Due, DueTime, Error, ErrorKind, Event,
-    Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher,
+    Ack, Batch, Change, Client, Cluster, Committed, Consumer, ConsumerStatus, Due, DueTime, Error, ErrorKind,
+    Event, Lock, Member, MemberStep, Members, NodeStatus, Outputs, PeerStatus, Position, Producer, Publisher,
     Readable, Reject, Row, ServiceClient, SharedPublisher, StandbyProgress, StartAt, StoredEvent, Subscriber,
-    Table, TableStatus, Timer, Timers, Timing, TopicStatus, Waker, Watcher, WorkerStatus, arm, wait,
+    Table, TableStatus, Timer, Timers, Timing, TopicStatus, Transaction, Transactions, Waker, Watcher,
+    WorkerStatus, arm, wait,
 };
 #[doc(hidden)]
 pub use client::{LogEnd, Read, ReadFrom, Reading, Until, wait_for_clients};

@@ -49,6 +49,8 @@ pub const ID_BYTES_MAX: usize = 255;
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
 /// Longest key of a row.
 pub const KEY_BYTES_MAX: usize = 1024;
+/// Most conditions of one transaction.
+pub const CONDITIONS_MAX: usize = 16;
 /// Longest answer to a read of a table: it has space for the largest row, also that of a delayed event.
 pub const PAGE_BYTES_MAX: usize = EVENT_BYTES_MAX + 2 * KEY_BYTES_MAX;
 /// For `tables.bytes_max`, a row counts as its key, its value and this many bytes.
@@ -66,6 +68,10 @@ const _: () = assert!(
 const _: () = assert!(
     EVENT_BYTES_MAX + KEY_BYTES_MAX + 4096 < ENTRY_BYTES_MAX,
     "a delayed event and the delete of its row fit into a batch"
+);
+const _: () = assert!(
+    EVENT_BYTES_MAX + CONDITIONS_MAX * (TOPIC_BYTES_MAX + KEY_BYTES_MAX) + 4096 < FRAME_BYTES_MAX,
+    "a transaction fits into a frame"
 );
 const _: () = assert!(ENTRY_BYTES_MAX < FRAME_BYTES_MAX, "a batch fits into a frame");
 const _: () = assert!((FRAME_BYTES_MAX as u64) < SEGMENT_BYTES_MIN / 4, "four frames fit into a segment");

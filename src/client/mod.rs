@@ -70,7 +70,7 @@ pub(crate) use self::gateway::pool::{Lease, Permit, Pool};
 #[cfg(feature = "cli")]
 pub(crate) use self::gateway::position_store::{OpenedConsumer, PositionChange, PositionStore};
 pub use self::links::Waker;
-pub use self::publisher::{Ack, Event, Publisher, SharedPublisher};
+pub use self::publisher::{Ack, Committed, Event, Publisher, SharedPublisher};
 #[cfg(feature = "cli")]
 pub(crate) use self::read::explain_start_beyond_end;
 pub use self::read::{LogEnd, Read, ReadFrom, Reading, Until};
@@ -81,7 +81,9 @@ pub(crate) use self::service::check_service_name;
 pub(crate) use self::subscriber::filter::Filter;
 pub use self::subscriber::position::Position;
 pub use self::subscriber::{StartAt, StoredEvent, Subscriber};
-pub use self::table::{Change, Lock, Row, Table, TableStatus, Timer, Timers, Watcher};
+pub use self::table::{
+    Change, Lock, Row, Table, TableStatus, Timer, Timers, Transaction, Transactions, Watcher,
+};
 #[cfg(feature = "cli")]
 pub(crate) use self::table::{RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};

@@ -50,6 +50,8 @@ pub const TIMES_SINCE: u32 = 8;
 pub const ARCHIVE_SINCE: u32 = 8;
 /// The first cluster version in which the rules of the archive have a history, and a consumer can pass missing events.
 pub const HISTORY_SINCE: u32 = 9;
+/// The first cluster version in which every leader can answer a transaction.
+pub const TRANSACTIONS_SINCE: u32 = 9;
 
 layout! {
     pub(super) struct ConfigurationHeader {

@@ -50,7 +50,7 @@ pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE};
 pub use batch::BatchAccumulator;
 pub use configuration::{
     ARCHIVE_SINCE, CONSUMERS_SINCE, Configuration, FILTERS_SINCE, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE,
-    Member, MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
+    Member, MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE, TRANSACTIONS_SINCE,
 };
 pub use dead_letter::{DEAD_LETTER_SUFFIX, LETTER_OFFSET_ATTRIBUTE};
 pub use error::EntryError;

@@ -63,6 +63,14 @@ impl<C: Clock> Batcher<C> {
                 }
             }
             BatcherRequest::PublishIf(frame, if_offset) => self.take_condition(frame, if_offset),
+            BatcherRequest::PublishTogether(frame, conditions) => {
+                match self.obstacle_to_transaction(&frame, &conditions) {
+                    Some(Refusal { code, text }) => {
+                        Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx)
+                    }
+                    None => self.publishing.take_transaction(frame, conditions, &mut self.cx),
+                }
+            }
             BatcherRequest::Advance(frame) => {
                 let obstacle = self.obstacle_to_valid_rows(&frame.outputs);
                 self.publishing.advance_consumer(frame, obstacle, &mut self.cx);
@@ -175,6 +183,7 @@ impl<C: Clock> Batcher<C> {
             | ClientMessage::OpenConsumer { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::PublishIf { .. }
+            | ClientMessage::PublishTogether { .. }
             | ClientMessage::Advance(_) => {}
             // Other agents answer these.
             ClientMessage::Hello(_)
@@ -192,7 +201,10 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader refuses a frame whose ids have these lengths.
-    fn obstacle_to_ids(&self, IdLengths { least, most }: IdLengths) -> Option<Refusal<PublishErrorCode>> {
+    pub(super) fn obstacle_to_ids(
+        &self,
+        IdLengths { least, most }: IdLengths,
+    ) -> Option<Refusal<PublishErrorCode>> {
         if least == 0 || most > ID_BYTES_MAX {
             let text = format!("an id must have 1 to {ID_BYTES_MAX} bytes");
             return Some(Refusal { code: PublishErrorCode::Malformed, text });

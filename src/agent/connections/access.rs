@@ -81,6 +81,13 @@ impl LimitedClient {
                 let missing = self.explain_refusal(Permission::Publish(publish));
                 return missing.or_else(|| self.explain_refusal(Permission::ReadTable(table)));
             }
+            Permission::PublishTogether(publish, conditions) => {
+                let conditions = conditions.to_vec();
+                let reads = conditions.iter().map(|condition| Permission::ReadTable(&condition.table));
+                return reads
+                    .chain([Permission::Publish(publish)])
+                    .find_map(|part| self.explain_refusal(part));
+            }
             Permission::Administer => (false, "administer the cluster".to_owned()),
         };
         (!is_allowed).then(|| self.refuse(&action))

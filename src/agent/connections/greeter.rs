@@ -170,19 +170,19 @@ impl ClientGreeter {
 
     fn encode_refusal(&self, message: &ClientMessage<'_>, text: &str) -> Vec<u8> {
         let refusal = match message {
-            ClientMessage::Publish(publish) | ClientMessage::PublishIf { publish, .. } => {
-                ServerMessage::PublishError(PublishError {
-                    producer_id: publish.producer_id,
-                    sequence: publish
-                        .events()
-                        .next()
-                        .and_then(Result::ok)
-                        .map_or(Sequence::ZERO, |event| event.sequence),
-                    count: publish.event_count,
-                    code: PublishErrorCode::NotAllowed,
-                    text,
-                })
-            }
+            ClientMessage::Publish(publish)
+            | ClientMessage::PublishIf { publish, .. }
+            | ClientMessage::PublishTogether { publish, .. } => ServerMessage::PublishError(PublishError {
+                producer_id: publish.producer_id,
+                sequence: publish
+                    .events()
+                    .next()
+                    .and_then(Result::ok)
+                    .map_or(Sequence::ZERO, |event| event.sequence),
+                count: publish.event_count,
+                code: PublishErrorCode::NotAllowed,
+                text,
+            }),
             ClientMessage::Subscribe(subscribe)
             | ClientMessage::SubscribeKeys { subscribe, .. }
             | ClientMessage::SubscribeStored { subscribe, .. } => {

@@ -12,6 +12,7 @@
 //! *Credits* are the events and bytes that a client may have unacknowledged.
 
 mod fair_share;
+mod publish_errors;
 mod stage_recorder;
 mod workers;
 
@@ -19,6 +20,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use self::fair_share::{FairShare, Uncommitted};
+use self::publish_errors::{error_code_for, publish_error_text};
 use self::stage_recorder::StageRecorder;
 use self::workers::Workers;
 use super::Agent;
@@ -39,10 +41,7 @@ use crate::protocol::client::{
     AckKind, AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
     PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram, Work,
 };
-use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_NOT_STORED,
-    Frame,
-};
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, FEATURE_NOT_STORED, Frame};
 
 #[derive(Clone, Copy, Debug)]
 pub struct DispatcherLimits {
@@ -572,12 +571,7 @@ impl<N: Net> Dispatcher<N> {
         received: Option<&SharedBytes>,
     ) -> Result<Handled, String> {
         let limited = user.limited().cloned();
-        if let ClientMessage::OpenConsumer { name, reset_to: Offset(1..), .. }
-        | ClientMessage::PlaceConsumer { name, is_new: false, .. }
-        | ClientMessage::DeleteConsumer { name, .. } = message
-        {
-            self.workers.note_reset(name);
-        }
+        self.note_reset(message);
         *is_worker |= matches!(message, ClientMessage::Work(_));
         // The network can delay a worker's request to open a partition until another worker has that partition.
         let may_open = |name| !*is_worker || self.old_node.is_some() || self.workers.may_open(id, name);
@@ -619,6 +613,12 @@ impl<N: Net> Dispatcher<N> {
                 let frame = self.parse_publish(id, limited, publish, received)?;
                 Handled::Request(BatcherRequest::PublishIf(frame, *if_offset))
             }
+            ClientMessage::PublishTogether { conditions, publish } => {
+                self.use_credit(uncommitted, publish)?;
+                let mut frame = self.parse_publish(id, limited, publish, received)?;
+                frame.is_transaction = true;
+                Handled::Request(BatcherRequest::PublishTogether(frame, conditions.to_vec().into()))
+            }
             ClientMessage::Advance(advance) => Handled::Request(BatcherRequest::Advance(AdvanceFrame {
                 request_id: advance.request_id,
                 next_sequence: advance.next_sequence,
@@ -628,6 +628,16 @@ impl<N: Net> Dispatcher<N> {
             })),
             _ => Handled::Request(BatcherRequest::message(id, limited, frame)),
         })
+    }
+
+    /// Notifies the workers if the message resets or deletes their consumer.
+    fn note_reset(&mut self, message: &ClientMessage<'_>) {
+        if let ClientMessage::OpenConsumer { name, reset_to: Offset(1..), .. }
+        | ClientMessage::PlaceConsumer { name, is_new: false, .. }
+        | ClientMessage::DeleteConsumer { name, .. } = message
+        {
+            self.workers.note_reset(name);
+        }
     }
 
     /// Adds the events to the client's uncommitted events, and checks its credit. Call this before `parse_publish`: the batcher would never
@@ -693,6 +703,7 @@ impl<N: Net> Dispatcher<N> {
             events,
             id_bytes,
             rows,
+            is_transaction: false,
             received_ns: self.now_ns,
         })
     }
@@ -712,17 +723,6 @@ enum Handled {
     Request(BatcherRequest),
     Refusal(Vec<u8>),
     Answer(ServerMessage<'static>),
-}
-
-/// Older clients don't know the codes for ids, tables and times.
-const fn error_code_for(code: PublishErrorCode, features: u64) -> PublishErrorCode {
-    let needed = match code {
-        PublishErrorCode::NeedsUpgrade => FEATURE_CLUSTER_VERSION_5,
-        PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => FEATURE_CLUSTER_VERSION_7,
-        PublishErrorCode::BadTime => FEATURE_CLUSTER_VERSION_8,
-        _ => 0,
-    };
-    if features & needed == needed { code } else { PublishErrorCode::Malformed }
 }
 
 /// Older clients don't know the kinds for ids.
@@ -764,33 +764,4 @@ fn flush_runs<S: NetStream>(client: &mut Client<S>, group: GroupId, durability: 
         client.connection.outbox.push_with(|out| ServerMessage::PublishAck(ack).encode(group, out));
     }
     client.state.runs.clear();
-}
-
-fn publish_error_text(code: PublishErrorCode) -> String {
-    match code {
-        PublishErrorCode::SequenceGap { expected } => {
-            format!("sequence gap: send the event with sequence {expected} first")
-        }
-        PublishErrorCode::Fenced { epoch } => {
-            format!(
-                "another client has opened this producer (epoch {}); let only one client use the name",
-                epoch.0
-            )
-        }
-        PublishErrorCode::UnknownProducer => {
-            "identity expired: the producer was deleted or idle for too long; open it again".to_owned()
-        }
-        PublishErrorCode::EventTooLarge { limit_bytes } => {
-            format!("the event is larger than {limit_bytes} bytes; split it")
-        }
-        PublishErrorCode::NeedsUpgrade => "the cluster version is too old; upgrade all nodes".to_owned(),
-        PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => {
-            "the tables take no rows now; try again".to_owned()
-        }
-        PublishErrorCode::BadTime => "this row can't have a time; leave it out".to_owned(),
-        PublishErrorCode::Malformed => "invalid encoding of the event; update the client".to_owned(),
-        PublishErrorCode::NotAllowed => {
-            "it may not use this producer; change the clients file of the nodes".to_owned()
-        }
-    }
 }

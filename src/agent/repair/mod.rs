@@ -556,6 +556,7 @@ impl<D: Disk> RepairAgent<D> {
             BatcherRequest::ConsumerClosed { .. } | BatcherRequest::PublisherClosed(_) => return,
             BatcherRequest::Publish(frame)
             | BatcherRequest::PublishIf(frame, _)
+            | BatcherRequest::PublishTogether(frame, _)
             | BatcherRequest::Advance(AdvanceFrame { outputs: frame, .. }) => {
                 self.replies.push_back(BatcherReply::Taken { bytes: frame.events.len() });
                 BatcherReply::NotLeader { connection: frame.connection }

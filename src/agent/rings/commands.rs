@@ -24,7 +24,8 @@ use crate::log::{
 use crate::net::SharedBytes;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::client::{
-    AckRun, COUNTERS_MAX, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage, StatusReply, Waiting,
+    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage,
+    StatusReply, Waiting,
 };
 use crate::protocol::frame::{FEATURES_KNOWN, Frame, FrameHeader};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
@@ -246,6 +247,8 @@ pub struct PublishFrame {
     /// `None`: no event has an id.
     pub id_bytes: Option<IdLengths>,
     pub rows: Rows,
+    /// All events are stored in one entry, or none is.
+    pub is_transaction: bool,
     /// When the dispatcher read it.
     pub received_ns: u64,
 }
@@ -299,6 +302,8 @@ pub enum BatcherRequest {
     Publish(PublishFrame),
     /// One row, and the version that its key must have.
     PublishIf(PublishFrame, Offset),
+    /// A transaction.
+    PublishTogether(PublishFrame, Arc<[Condition]>),
     Advance(AdvanceFrame),
     /// A connection that has sent positions of this consumer has closed.
     ConsumerClosed {

@@ -150,9 +150,9 @@ impl Running {
             (Machine::Tables(tables), Question::Read { request_id, read, log_time_ns }) => {
                 self.encode_reply(*request_id, guard_query(|| tables.answer_read(read, *log_time_ns)))
             }
-            (Machine::Tables(tables), Question::Version { table, key }) => {
-                Answer::Version(tables.version_of_row(table, key))
-            }
+            (Machine::Tables(tables), Question::Conditions(conditions)) => Answer::Verdict(
+                conditions.iter().all(|it| tables.version_of_row(&it.table, &it.key) == it.version),
+            ),
             (Machine::Tables(tables), Question::DueRows { until, timestamp_unix_ns }) => {
                 Answer::DueRows(tables.list_due_rows(*until, *timestamp_unix_ns))
             }

@@ -11,7 +11,7 @@ pub(super) mod notice;
 use std::any::Any;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, Weak, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::error::Error;
@@ -105,7 +105,7 @@ pub struct Cluster {
     pub(super) addresses: KnownAddresses,
     pub(super) system: Arc<dyn System>,
     /// The connections of its open tables. Clones share them until a setting changes.
-    pub(super) table_pool: Arc<Mutex<Option<Weak<dyn Any + Send + Sync>>>>,
+    pub(super) table_pool: Arc<Mutex<Option<Box<dyn Any + Send + Sync>>>>,
 }
 
 impl Cluster {

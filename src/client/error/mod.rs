@@ -33,7 +33,7 @@ pub enum Error {
         /// The reason.
         text: String,
     },
-    /// The condition of a write to a [table](crate::Table) doesn't hold. Nothing was stored.
+    /// The condition of a write to a [table](crate::Table), or of a [transaction](crate::Transaction), doesn't hold. Nothing was stored.
     #[error("conflict: {text}; nothing was stored, so read the row again")]
     Conflict {
         /// The table and the key.
@@ -53,8 +53,8 @@ pub enum Error {
         /// The leader's reason.
         text: String,
     },
-    /// A write to a [table](crate::Table) may be stored or not. It isn't sent again.
-    #[error("the row may be stored or not, so read it again: {reason}")]
+    /// A write to a [table](crate::Table), or a [transaction](crate::Transaction), may be stored or not. It isn't sent again.
+    #[error("the write may be stored or not, so read it again: {reason}")]
     UnknownResult {
         /// What went wrong.
         #[source]
@@ -743,8 +743,14 @@ fn explain_not_acknowledged(sequence: u64, reason: &Error) -> String {
 /// The part of a table's call that can be too large.
 pub(super) const ROW_VALUE: &str = "the value";
 
+pub(super) const TRANSACTION: &str = "the transaction";
+
 fn advise_to_split(what: &str) -> &'static str {
-    if what == ROW_VALUE { "split it into several rows" } else { "split the event" }
+    match what {
+        ROW_VALUE => "split it into several rows",
+        TRANSACTION => "use fewer or smaller writes",
+        _ => "split the event",
+    }
 }
 
 fn explain_unknown_consumer(name: &str, is_deleted: bool) -> String {

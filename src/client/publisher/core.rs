@@ -22,15 +22,17 @@ use crate::client::cluster::notice::Notice;
 use crate::client::due_time::{Timing, disarm_copy, warn_of_direct_write};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
-use crate::client::links::{LinkRef, Links, PUBLISHES_MAX, SentRequest};
+use crate::client::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
 use crate::client::table::owners::OwnerCheck;
-use crate::entry::{ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, TIMES_SINCE, check_key};
-use crate::protocol::client::{ClientMessage, Publish, ServerMessage};
+use crate::entry::{
+    ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, TIMES_SINCE, TRANSACTIONS_SINCE, check_key,
+};
+use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, ServerMessage};
 use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_PRODUCER_NAMES,
-    FEATURE_USE_PRODUCER,
+    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8,
+    FEATURE_CLUSTER_VERSION_9, FEATURE_PRODUCER_NAMES, FEATURE_USE_PRODUCER,
 };
 
 /// A write takes no more frames after this many bytes. Those that the socket doesn't accept are copied.
@@ -41,6 +43,16 @@ const WRITE_BYTES: usize = 256 << 10;
 pub(super) struct Identity {
     pub(super) producer_id: ProducerId,
     pub(super) epoch: Epoch,
+}
+
+/// How the events of the outbox belong together.
+pub(super) enum Mode {
+    /// Each event is stored by itself.
+    Stream,
+    /// The outbox has one row, which is stored only if its key has this version.
+    CompareAndSet(Offset),
+    /// The outbox has one transaction.
+    Transaction(Arc<[Condition]>),
 }
 
 fn knows_names(links: &Links, link: LinkRef) -> bool {
@@ -88,8 +100,7 @@ pub(super) struct Core {
     leader: NodeId,
     /// One bit for each feature that the leader lacks. Such a leader would store duplicates, or rows that don't count.
     missing_features: u64,
-    /// For compare-and-set: the outbox has one event, which is stored only if its key has this version.
-    pub(super) condition: Option<Offset>,
+    pub(super) mode: Mode,
     /// Why the leader has refused an event for now, until one is acknowledged.
     pub(super) refusal: Option<Error>,
     /// The leader has refused what was sent last.
@@ -126,7 +137,7 @@ impl Core {
             system: Arc::clone(&cluster.system),
             leader: NodeId(0),
             missing_features: 0,
-            condition: None,
+            mode: Mode::Stream,
             refusal: None,
             was_refused: false,
             was_interrupted: false,
@@ -203,8 +214,18 @@ impl Core {
         Err(Error::NeedsUpgrade { text })
     }
 
+    pub(super) fn check_leader_for_transaction(&self) -> Result<(), Error> {
+        if self.missing_features & FEATURE_CLUSTER_VERSION_9 == 0 {
+            return Ok(());
+        }
+        Err(Error::NeedsUpgrade { text: explain_old_node("transactions", TRANSACTIONS_SINCE, self.leader) })
+    }
+
     /// An error if the events must wait for a newer leader.
     fn check_leader_for_outbox(&self) -> Result<(), Error> {
+        if matches!(self.mode, Mode::Transaction(_)) {
+            return self.check_leader_for_transaction();
+        }
         let is_waiting = |last: Sequence| last >= self.outbox.first() && !self.outbox.is_empty();
         self.check_leader(
             is_waiting(self.last_with_id),
@@ -266,22 +287,52 @@ impl Core {
                 bytes: self.outbox.events_of(frame),
             };
             self.was_refused = false;
-            match self.condition {
-                Some(if_offset) => {
+            match &self.mode {
+                Mode::Stream => links.publish(link, self.frames.iter().map(publish)),
+                &Mode::CompareAndSet(if_offset) => {
                     links.send(
                         link,
                         &ClientMessage::PublishIf { if_offset, publish: publish(&self.frames[0]) },
                     );
                     links.flush(link);
                 }
-                None => links.publish(link, self.frames.iter().map(publish)),
+                Mode::Transaction(conditions) => {
+                    let conditions = Arc::clone(conditions);
+                    self.send_transaction(links, link, Identity { producer_id, epoch }, &conditions);
+                }
             }
         }
     }
 
+    /// Sends the frames of the current write and the rest of the outbox as one message. Nothing else is in flight, so no credit is needed.
+    #[cold]
+    fn send_transaction(
+        &mut self,
+        links: &mut Links,
+        link: LinkRef,
+        identity: Identity,
+        conditions: &[Condition],
+    ) {
+        let unlimited = Credit { events: usize::MAX, bytes: usize::MAX, ..links.credit_of(link) };
+        self.frames.extend(std::iter::from_fn(|| self.outbox.take_frame(&unlimited)));
+        let parts: Vec<_> = self.frames.iter().map(|frame| self.outbox.events_of(frame)).collect();
+        let bytes = &parts.concat();
+        assert_eq!(bytes.len(), self.outbox.len_bytes(), "a transaction is sent as a whole");
+        let Identity { producer_id, epoch } = identity;
+        let publish = Publish { producer_id, epoch, event_count: self.outbox.len() as u16, bytes };
+        let mut buffer = Vec::new();
+        let conditions = Conditions::encode(conditions, &mut buffer);
+        links.send(link, &ClientMessage::PublishTogether { conditions, publish });
+        links.flush(link);
+    }
+
     /// The client as its user knows it.
     pub(super) fn describe(&self) -> String {
-        if self.is_of_table { "a write to a table".to_owned() } else { format!("publisher '{}'", self.name) }
+        match self.mode {
+            Mode::Transaction(_) => "a transaction".to_owned(),
+            _ if self.is_of_table => "a write to a table".to_owned(),
+            _ => format!("publisher '{}'", self.name),
+        }
     }
 
     pub(super) fn note_progress(&mut self) -> Answer<'static> {

@@ -95,6 +95,16 @@ pub struct Ack {
     pub is_duplicate: bool,
 }
 
+/// The cluster has stored a [transaction](crate::Transaction) durably.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Committed {
+    /// The offset of the first write. The others follow it without a gap. For a duplicate, it is the offset of the event with its id.
+    pub offset: u64,
+    /// An earlier transaction or event has this id, so this call has stored nothing.
+    pub is_duplicate: bool,
+}
+
 /// Acknowledgements of consecutive events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct AckRange {

@@ -7,6 +7,7 @@
 //! Each call locks the `engine`, which decides when to send and to wait. `core` builds the requests, and `answers` takes the replies.
 //! Between calls, the thread of `background` uses the same engine.
 
+mod alone;
 mod answers;
 mod background;
 mod core;
@@ -29,14 +30,14 @@ use std::time::Duration;
 use self::background::Handle;
 use self::engine::Engine;
 use self::event::AckRange;
-pub use self::event::{Ack, Event};
+pub use self::event::{Ack, Committed, Event};
 pub use self::shared::SharedPublisher;
 use super::cluster::Cluster;
 use super::due_time::{Due, Timing};
 use super::error::Error;
 use super::links::Waker;
 use super::wait::{Client, sealed::Wait};
-use crate::base::ids::{Offset, Sequence};
+use crate::base::ids::Sequence;
 use crate::entry::validate_name;
 
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
@@ -391,40 +392,6 @@ impl Publisher {
         }
         core.outbox.start_at(sequence);
         core.first_sequence = sequence;
-    }
-
-    /// Publishes the only event in flight, and returns its offset. `None`: its condition doesn't hold. After an error, the publisher
-    /// has ended, so it doesn't send the event later.
-    pub(super) fn publish_alone(
-        &self,
-        event: Event<'_>,
-        timing: Timing<'_>,
-        condition: Option<Offset>,
-    ) -> Result<Option<u64>, Error> {
-        let mut engine = self.handle.lock()?;
-        let core = &mut engine.queue.requests;
-        core.condition = condition;
-        core.was_interrupted = false;
-        let sequence = engine.send(&event, timing, 0)?;
-        let waited = engine.wait_for_acks_before(sequence.next());
-
-        let core = &mut engine.queue.requests;
-        let offset = core.acks.pop_back().and_then(|run| run.ack(0).offset);
-        let is_conflict = core.outbox.not_stored.take().is_some();
-        let forgotten = || {
-            let text = "the cluster has forgotten this client during the call".to_owned();
-            Error::UnknownResult { reason: Box::new(Error::NotReady { text }) }
-        };
-        let error = match waited {
-            Ok(()) if offset.is_some() || is_conflict => return Ok(offset),
-            // The acknowledgement has no offset, so it doesn't show whether the row was stored.
-            Ok(()) => forgotten(),
-            Err(Error::IdentityExpired { .. }) if core.may_have_written() => forgotten(),
-            Err(reason) if core.may_have_written() => Error::UnknownResult { reason: Box::new(reason) },
-            Err(reason) => reason,
-        };
-        engine.close();
-        Err(engine.queue.end(error))
     }
 
     /// Limits the number of events in flight: 16,384 by default. The nodes have limits of their own.

@@ -15,6 +15,7 @@ mod pool;
 mod read;
 mod state;
 mod timers;
+mod transaction;
 mod watch;
 
 use std::fmt;
@@ -26,6 +27,7 @@ use self::pool::TablePool;
 use self::read::RowReader;
 pub(super) use self::state::{Opening, PlaceInAttempt, State, StateOfEvent};
 pub use self::timers::{Timer, Timers};
+pub use self::transaction::{Transaction, Transactions};
 pub use self::watch::{Change, Watcher};
 use super::cluster::Cluster;
 use super::due_time::{DueTime, Timing, check_timer_name, later_table};
@@ -298,7 +300,7 @@ impl Table {
         }
         let change = RowChange::new(&self.name, key, value);
         let time = self.cluster().system.unix_ns();
-        let (stored, owner_warning) = self.pool.write(&self.name, |publisher| {
+        let (stored, owner_warning) = self.pool.write(std::slice::from_ref(&self.name), |publisher| {
             let stored = send_change(change, |event| {
                 publisher.publish_alone(event.with_timestamp_unix_ns(time), timing, if_offset)
             })?;

@@ -4,9 +4,8 @@
 //! dropped without affecting others.
 //!
 //! A write without a result can still reach the leader, and undo a newer write. So the pool remembers its producer. The next `get` or
-//! write of that table first opens the producer again, which fences the old write.
+//! write of that table first opens the producer again, which fences the old write. A transaction first fences all such writes.
 
-use std::any::Any;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -26,7 +25,14 @@ pub(super) struct TablePool {
     process: Process,
     readers: Idle<RowReader>,
     publishers: Idle<NamedPublisher>,
-    unsettled: Mutex<Vec<UnsettledWrite>>,
+    unsettled: Arc<Mutex<Vec<UnsettledWrite>>>,
+}
+
+/// The cluster keeps this, so that the writes without a result outlive the pool's last handle.
+struct LastPool {
+    pool: Weak<TablePool>,
+    process: Process,
+    unsettled: Arc<Mutex<Vec<UnsettledWrite>>>,
 }
 
 struct NamedPublisher {
@@ -37,7 +43,7 @@ struct NamedPublisher {
 /// A write that has no result, and may still be on its way to the leader.
 #[derive(Clone, PartialEq, Eq)]
 struct UnsettledWrite {
-    table: String,
+    tables: Vec<String>,
     producer: String,
 }
 
@@ -70,22 +76,27 @@ impl<T> Idle<T> {
 }
 
 impl TablePool {
-    /// The pool lasts as long as one of its tables. A forked child gets its own.
+    /// The pool lasts as long as one of its handles. A forked child gets its own.
     pub fn of(cluster: &Cluster) -> Arc<Self> {
         let mut shared = lock_unless_forked(&cluster.table_pool);
-        let known = shared.as_ref().and_then(|shared| shared.as_ref()?.upgrade()?.downcast::<Self>().ok());
-        known.filter(|pool| pool.process.is_current()).unwrap_or_else(|| {
-            let readers = Idle::new();
-            let publishers = Idle::new();
-            let cluster = cluster.clone();
-            let process = Process::current();
-            let unsettled = Mutex::default();
-            let pool = Arc::new(Self { cluster, process, readers, publishers, unsettled });
-            if let Some(shared) = &mut shared {
-                **shared = Some(Arc::downgrade(&pool) as Weak<dyn Any + Send + Sync>);
-            }
-            pool
-        })
+        let last = shared.as_ref().and_then(|shared| shared.as_ref()?.downcast_ref::<LastPool>());
+        let last = last.filter(|last| last.process.is_current());
+        if let Some(pool) = last.and_then(|last| last.pool.upgrade()) {
+            return pool;
+        }
+        let unsettled = last.map_or_else(Arc::default, |last| Arc::clone(&last.unsettled));
+        let pool = Arc::new(Self {
+            cluster: cluster.clone(),
+            process: Process::current(),
+            readers: Idle::new(),
+            publishers: Idle::new(),
+            unsettled: Arc::clone(&unsettled),
+        });
+        if let Some(shared) = &mut shared {
+            let last = LastPool { pool: Arc::downgrade(&pool), process: Process::current(), unsettled };
+            **shared = Some(Box::new(last));
+        }
+        pool
     }
 
     pub fn read<T>(&self, read: impl FnOnce(&mut RowReader) -> Result<T, Error>) -> Result<T, Error> {
@@ -97,8 +108,12 @@ impl TablePool {
     }
 
     /// `write` must leave no event in flight.
-    pub fn write<T>(&self, table: &str, write: impl Fn(&Publisher) -> Result<T, Error>) -> Result<T, Error> {
-        self.settle(table)?;
+    pub fn write<T>(
+        &self,
+        tables: &[String],
+        write: impl Fn(&Publisher) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.settle_if(|earlier| earlier.tables.iter().any(|table| tables.contains(table)))?;
         self.publishers.lend(|idle| {
             loop {
                 let was_idle = idle.is_some();
@@ -107,7 +122,7 @@ impl TablePool {
                     // The cluster has forgotten the producer while it was idle.
                     Err(Error::IdentityExpired { .. }) if was_idle => {}
                     Err(error @ Error::UnknownResult { .. }) => {
-                        let unsettled = UnsettledWrite { table: table.to_owned(), producer: named.producer };
+                        let unsettled = UnsettledWrite { tables: tables.to_vec(), producer: named.producer };
                         self.lock_unsettled().push(unsettled);
                         return Err(error);
                     }
@@ -125,9 +140,17 @@ impl TablePool {
 
     /// Fences the writes of this table that had no result. Otherwise one could arrive late, and undo a newer write.
     pub fn settle(&self, table: &str) -> Result<(), Error> {
+        self.settle_if(|write| write.tables.iter().any(|written| written == table))
+    }
+
+    pub fn settle_all(&self) -> Result<(), Error> {
+        self.settle_if(|_| true)
+    }
+
+    fn settle_if(&self, is_wanted: impl Fn(&UnsettledWrite) -> bool) -> Result<(), Error> {
         self.process.check()?;
         loop {
-            let Some(write) = self.lock_unsettled().iter().find(|write| write.table == table).cloned() else {
+            let Some(write) = self.lock_unsettled().iter().find(|write| is_wanted(write)).cloned() else {
                 return Ok(());
             };
             // Opening the producer is the fence. The new publisher is not needed.

@@ -189,6 +189,7 @@ impl Table {
     /// The rows at the offset of their last page. The subscriber continues there.
     fn collect(&self, prefix: &[u8], needs_log: bool) -> Result<(Pages, Option<Subscriber>), Error> {
         let read = self.first_page(prefix)?;
+        self.pool.settle(&self.name)?;
         let started = self.cluster().start_stopwatch();
         loop {
             let mut pages = self.pool.read(|reader| reader.read_pages(read, usize::MAX))?;

@@ -51,6 +51,8 @@ pub(super) struct State {
     pub frames: Vec<Vec<u64>>,
     /// Every publish is answered with this. An unknown producer is known once it is opened.
     pub refuse: Option<PublishErrorCode>,
+    /// The acknowledgement of each transaction.
+    pub transaction_runs: Vec<AckRun>,
     /// These nodes don't answer.
     pub frozen: Vec<u16>,
     /// Accepted connections: node, stream.
@@ -148,6 +150,7 @@ impl FakeCluster {
             lose_frame: None,
             frames: Vec::new(),
             refuse: None,
+            transaction_runs: Vec::new(),
             frozen: Vec::new(),
             streams: Vec::new(),
             held: Vec::new(),
@@ -378,6 +381,10 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         }
         ClientMessage::OpenProducer { request_id, .. } => open_producer(state, stream, *request_id),
         ClientMessage::Publish(publish) => take_publish(node, state, stream, publish),
+        ClientMessage::PublishTogether { .. } => {
+            let runs = List::from_slice(&state.transaction_runs);
+            send(stream, &ServerMessage::PublishAck(PublishAck { durability: Durability::Disk, runs }));
+        }
         ClientMessage::StatusQuery { request_id } => send_status(node, state, stream, *request_id),
         ClientMessage::CommitQuery { request_id, leader_required } => {
             let answer = if *leader_required && !leads {

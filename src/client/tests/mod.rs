@@ -17,6 +17,7 @@ mod publisher_trouble;
 mod query;
 mod shared;
 mod subscriber;
+mod transaction;
 mod transfer;
 mod wait;
 

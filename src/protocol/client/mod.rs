@@ -6,12 +6,14 @@
 //! Decoded messages borrow from the receive buffer. Only rare ones, such as status replies, allocate. This module only encodes and
 //! decodes; the agents enforce the requirements and carry out the requests.
 
+mod conditions;
 mod consumers;
 mod hello;
 mod latency;
 mod leader;
 mod list;
 mod members;
+mod permission;
 mod producers;
 mod publish;
 mod query;
@@ -20,6 +22,7 @@ mod subscribe;
 mod tables;
 mod work;
 
+pub use conditions::{Condition, Conditions};
 pub use consumers::{
     Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerOpened, ConsumerRow,
     SEARCHED_BYTES_MAX, SEARCHED_MAX, Waiting,
@@ -37,6 +40,7 @@ pub use list::{List, WireItem};
 pub use members::{
     ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, MembersAnswer, standby_counters,
 };
+pub use permission::Permission;
 pub use producers::{PRODUCERS_PAGE_MAX, ProducerRow};
 pub use publish::{
     AckKind, AckRun, EventsError, ProducerOpened, Publish, PublishAck, PublishError, PublishErrorCode,
@@ -339,6 +343,8 @@ wire_messages! {
             filter: &'a str as name(FILTER_BYTES_MAX),
             table: &'a str as name(TOPIC_BYTES_MAX),
         },
+        /// A transaction: publishes all events in one entry, if all conditions hold. Requires the feature `FEATURE_CLUSTER_VERSION_9`.
+        PUBLISH_TOGETHER => PublishTogether { conditions: Conditions<'a>, publish: Publish<'a> },
         /// Like `Subscribe`, for the events whose attribute `key` begins with `prefix`. They come in [`ServerMessage::Events`].
         /// Where the archive may lack erased ones, the node reports them as deleted. Requires the feature `FEATURE_KEY_PREFIX`.
         SUBSCRIBE_KEYS => SubscribeKeys { subscribe: Subscribe<'a>, prefix: &'a [u8] as bytes(KEY_BYTES_MAX) },
@@ -370,31 +376,6 @@ wire_messages! {
             peer: &'a str as address(ADDRESS_BYTES_MAX),
         },
     }
-}
-
-/// The permission that a client needs to send a message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Permission<'a> {
-    /// Nothing.
-    None,
-    /// To publish at all, and to use the producer with this name.
-    OpenProducer(&'a str),
-    /// To publish to the topics of these events. The batcher knows the name of their producer, and checks it.
-    Publish(Publish<'a>),
-    /// To publish to the topics of a consumer's outputs. Dead letters of the client's own consumers are always allowed.
-    PublishOutputs(Publish<'a>),
-    /// To use the producer with this name.
-    UseProducer(&'a str),
-    /// To use the consumer with this name.
-    UseConsumer(&'a str),
-    /// To read the topics of this filter. Empty: all topics.
-    Read(&'a str),
-    /// To read this table.
-    ReadTable(&'a str),
-    /// To publish this row, and to read its table.
-    PublishIf(Publish<'a>),
-    /// Everything.
-    Administer,
 }
 
 wire_messages! {
@@ -613,6 +594,9 @@ impl<'a> ClientMessage<'a> {
             | Self::PlaceConsumer { name, .. }
             | Self::ListWorkers { name, .. } => (&[Control], Permission::UseConsumer(name)),
             Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
+            Self::PublishTogether { conditions, publish } => {
+                (&[Publisher], Permission::PublishTogether(*publish, *conditions))
+            }
             Self::ReadTable { read, .. } => match read.kind {
                 // The reply leaves out tables that the client may not read.
                 ReadKind::Tables | ReadKind::Timers => (&[Control], Permission::None),
@@ -697,6 +681,7 @@ impl<'a> ClientMessage<'a> {
             Self::Hello(_)
             | Self::Publish(_)
             | Self::PublishIf { .. }
+            | Self::PublishTogether { .. }
             | Self::Subscribe(_)
             | Self::SubscribeKeys { .. }
             | Self::SubscribeStored { .. }

@@ -41,6 +41,11 @@ impl<'a> Fields<'a> {
         Self { reader: ByteReader::new(frame.fixed()), kind: frame.header.kind }
     }
 
+    /// Reads fields that were taken out of a frame of this kind.
+    pub(crate) const fn of_part(bytes: &'a [u8], kind: u8) -> Self {
+        Self { reader: ByteReader::new(bytes), kind }
+    }
+
     /// Checks that no bytes are left, so that each message has only one encoding.
     pub(crate) fn finish(self) -> Result<(), ProtocolError> {
         match self.reader.left() {

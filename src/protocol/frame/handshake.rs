@@ -64,7 +64,7 @@ pub const FEATURE_DISK_SPACE: u64 = 1 << 21;
 pub const FEATURE_KEY_PREFIX: u64 = 1 << 22;
 /// The node supports cluster version 8, which standby nodes and due times need, and its settings allow it.
 pub const FEATURE_CLUSTER_VERSION_8: u64 = 1 << 23;
-/// The node supports cluster version 9, and its settings allow it. Clients may send it `place_consumer`.
+/// The node supports cluster version 9, and its settings allow it. Clients may send it `place_consumer` and `publish_together`.
 pub const FEATURE_CLUSTER_VERSION_9: u64 = 1 << 24;
 /// Clients may send the node `subscribe_stored`, and the questions 5 to 11 of `ask_archive`. The client knows rules with a history.
 pub const FEATURE_STORED: u64 = 1 << 25;

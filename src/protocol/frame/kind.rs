@@ -11,8 +11,8 @@
 //! | `0x2b-0x2e` | standby nodes and the archive |
 //! | `0x2f-0x32` | further reports |
 //! | `0x33-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x79` | client to node |
-//! | `0x58-0x5f`, `0x7a-0x7f` | reserved for clients |
+//! | `0x40-0x57`, `0x60-0x7a` | client to node |
+//! | `0x58-0x5f`, `0x7b-0x7f` | reserved for clients |
 //! | `0x80-0xa9` | node to client |
 //! | `0xaa-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
@@ -145,6 +145,7 @@ kinds! {
     CHANGE_ARCHIVE = 0x77, "change_archive";
     SUBSCRIBE_STORED = 0x78, "subscribe_stored";
     PLACE_CONSUMER = 0x79, "place_consumer";
+    PUBLISH_TOGETHER = 0x7a, "publish_together";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -193,7 +194,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x79 | 0x80..=0xa9), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x7a | 0x80..=0xa9), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

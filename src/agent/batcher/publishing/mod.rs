@@ -21,6 +21,7 @@ mod queries;
 mod rows;
 mod service;
 mod states;
+mod transactions;
 mod waiters;
 
 use std::collections::BTreeMap;
@@ -126,7 +127,7 @@ pub struct Publishing<C> {
     programs: Programs,
     /// The queries that wait until a quorum has confirmed this leader.
     queries: Queries,
-    /// The compare-and-set requests that wait for the tables.
+    /// The transactions and compare-and-set requests that wait for the tables.
     conditions: Conditions,
     /// The last writes of other producers to the tables that consumers use as their state.
     states: States,
@@ -248,7 +249,8 @@ impl<C: Clock> Publishing<C> {
         }
         self.note_events_of(frame.connection, frame.producer_id);
         while at < frame.events.len() {
-            if !self.has_capacity(cx) {
+            // A transaction comes here only to be answered. It must not wait, because a gap before it could close meanwhile.
+            if !self.has_capacity(cx) && !frame.is_transaction {
                 self.batch.unfinished = Some(UnfinishedFrame { frame, taken_bytes: at });
                 return;
             }

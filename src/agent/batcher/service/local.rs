@@ -317,7 +317,7 @@ impl Services {
     }
 
     /// Asks for the version of a row. False: try again later.
-    pub fn ask_version(&mut self, number: u64, offset: Offset, question: Question, cx: &Context) -> bool {
+    pub fn ask_verdict(&mut self, number: u64, offset: Offset, question: Question, cx: &Context) -> bool {
         self.ask(Asker::Condition(number), offset, question, cx)
     }
 
@@ -339,8 +339,8 @@ impl Services {
         self.local.as_ref().map_or(ClockTimes::NONE, |local| local.rings.progress.first_due())
     }
 
-    pub fn take_versions(&mut self) -> impl Iterator<Item = Reply<Offset>> {
-        self.local.iter_mut().flat_map(|local| local.queries.take_versions())
+    pub fn take_verdicts(&mut self) -> impl Iterator<Item = Reply<bool>> {
+        self.local.iter_mut().flat_map(|local| local.queries.take_verdicts())
     }
 
     /// Why these tables take no puts now. If they don't know their size, they could grow without a limit.

@@ -52,7 +52,7 @@ pub(super) struct WaitingQueries {
     bytes: usize,
     last_number: u64,
     /// Answers to the leader's conditions, until `publishing` takes them. `due_rows` has the answers about timers.
-    versions: Vec<Reply<Offset>>,
+    verdicts: Vec<Reply<bool>>,
     due_rows: Vec<Reply<Vec<Expiry>>>,
 }
 
@@ -92,8 +92,8 @@ impl WaitingQueries {
             (Asker::Client(ReplyTo { connection, .. }), Answer::Frame(frame)) => {
                 cx.reply(BatcherReply::Message { connection, frame });
             }
-            (Asker::Condition(number), Answer::Version(version)) => {
-                self.versions.push(Reply { number, answer: Some(version) });
+            (Asker::Condition(number), Answer::Verdict(holds)) => {
+                self.verdicts.push(Reply { number, answer: Some(holds) });
             }
             (Asker::Due(number), Answer::DueRows(rows)) => {
                 self.due_rows.push(Reply { number, answer: Some(rows) })
@@ -105,13 +105,13 @@ impl WaitingQueries {
     fn give_up(&mut self, asker: Asker, applied: Offset, cx: &mut Context) {
         match asker {
             Asker::Client(reply_to) => answer_not_yet(reply_to, applied, cx),
-            Asker::Condition(number) => self.versions.push(Reply { number, answer: None }),
+            Asker::Condition(number) => self.verdicts.push(Reply { number, answer: None }),
             Asker::Due(number) => self.due_rows.push(Reply { number, answer: None }),
         }
     }
 
-    pub(super) fn take_versions(&mut self) -> impl Iterator<Item = Reply<Offset>> {
-        self.versions.drain(..)
+    pub(super) fn take_verdicts(&mut self) -> impl Iterator<Item = Reply<bool>> {
+        self.verdicts.drain(..)
     }
 
     pub(super) fn take_due_rows(&mut self) -> impl Iterator<Item = Reply<Vec<Expiry>>> {

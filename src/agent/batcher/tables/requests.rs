@@ -1,4 +1,4 @@
-//! Connects the tables with requests of clients: reads, rows and their conditions.
+//! Connects the tables with requests of clients: reads, rows, their conditions, and transactions.
 //!
 //! A read with an offset goes to this node's tables, which answer when they have applied that event. A read of the current value first
 //! waits until a quorum has confirmed the leader. Rows are checked here, and then published like other events; their conditions wait in
@@ -15,14 +15,43 @@ use crate::agent::rings::commands::{PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::base::limits::{KEY_BYTES_MAX, QUERY_BYTES_MAX};
+use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::base::service::ServiceKind::Tables;
-use crate::entry::{TABLES_SINCE, consumer_of};
+use crate::entry::{
+    ID_ATTRIBUTE, TABLES_SINCE, TRANSACTIONS_SINCE, check_key, checked_events, consumer_of, validate_topic,
+};
 use crate::protocol::client::{
-    EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, RequestErrorCode, ServerMessage, TableRead,
-    encode_list,
+    Condition, EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, RequestErrorCode, ServerMessage,
+    TableRead, encode_list,
 };
 use crate::tables::ClientRead;
+
+fn for_publisher(refusal: Refusal<RequestErrorCode>) -> Refusal<PublishErrorCode> {
+    let code = match refusal.code {
+        RequestErrorCode::NotAllowed => PublishErrorCode::BadTime,
+        RequestErrorCode::NeedsUpgrade => PublishErrorCode::NeedsUpgrade,
+        _ => PublishErrorCode::TablesBehind,
+    };
+    Refusal { code, text: refusal.text }
+}
+
+/// Checks the rules that only transactions have.
+fn check_transaction(events: &[u8], conditions: &[Condition]) -> Result<(), String> {
+    let count = checked_events(events).count();
+    let bytes = events.len();
+    if count > BATCH_EVENTS_MAX || bytes > EVENT_BYTES_MAX {
+        return Err(format!(
+            "a transaction has {count} events and {bytes} bytes; use at most {BATCH_EVENTS_MAX} and {EVENT_BYTES_MAX}"
+        ));
+    }
+    if checked_events(events).skip(1).any(|event| event.attributes.get(ID_ATTRIBUTE).is_some()) {
+        return Err("only the first event of a transaction can have an id".to_owned());
+    }
+    conditions.iter().try_for_each(|condition| {
+        validate_topic(&condition.table).map_err(|error| format!("bad table in a condition: {error}"))?;
+        check_key(&condition.key)
+    })
+}
 
 impl<C: Clock> Batcher<C> {
     /// Why this leader has no tables yet.
@@ -53,15 +82,7 @@ impl<C: Clock> Batcher<C> {
                 code: PublishErrorCode::Malformed,
                 text: format!("a row needs the attribute `key` with 1 to {KEY_BYTES_MAX} bytes"),
             }),
-            Rows::Valid | Rows::Timed => {
-                let refusal = self.obstacle_to_valid_rows(frame)?;
-                let code = match refusal.code {
-                    RequestErrorCode::NotAllowed => PublishErrorCode::BadTime,
-                    RequestErrorCode::NeedsUpgrade => PublishErrorCode::NeedsUpgrade,
-                    _ => PublishErrorCode::TablesBehind,
-                };
-                Some(Refusal { code, text: refusal.text })
-            }
+            Rows::Valid | Rows::Timed => self.obstacle_to_valid_rows(frame).map(for_publisher),
         }
     }
 
@@ -77,15 +98,29 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
+    /// Why this leader refuses a transaction, whatever its rows' versions are.
+    pub(in super::super) fn obstacle_to_transaction(
+        &mut self,
+        frame: &PublishFrame,
+        conditions: &[Condition],
+    ) -> Option<Refusal<PublishErrorCode>> {
+        if let Err(text) = check_transaction(&frame.events, conditions) {
+            return Some(Refusal { code: PublishErrorCode::Malformed, text });
+        }
+        let old_version = self.members.obstacle_to("transactions", TRANSACTIONS_SINCE, &self.peers, &self.cx);
+        let old_version = old_version.filter(|_| self.cx.raft.is_leader()).map(for_publisher);
+        old_version.or_else(|| self.obstacle_to_ids(frame.id_bytes?)).or_else(|| self.obstacle_to_rows(frame))
+    }
+
     /// Passes questions and answers between the conditions and the tables.
     pub(in super::super) fn check_conditions(&mut self) -> usize {
         let Self { services, publishing, cx, .. } = self;
         let tables = &mut services[Tables as usize];
-        tables.take_versions().for_each(|reply| publishing.note_version(reply.number, reply.answer));
+        tables.take_verdicts().for_each(|reply| publishing.note_verdict(reply.number, reply.answer));
         let work = publishing.finish_conditions(cx);
         if publishing.producers().stored(Tables).is_some() {
             publishing
-                .ask_conditions(|number, last, question| tables.ask_version(number, last, question, cx));
+                .ask_conditions(|number, last, question| tables.ask_verdict(number, last, question, cx));
         }
         work
     }

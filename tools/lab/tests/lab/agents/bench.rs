@@ -503,6 +503,7 @@ impl Bench {
         let last_sequence = Sequence(sequence);
         let chunk = PublishFrame {
             id_bytes: None,
+            is_transaction: false,
             rows: tercet::agent::rings::commands::Rows::None,
             connection: CLIENT,
             limited: None,

@@ -303,6 +303,7 @@ pub fn request(
 ) -> BatcherRequest {
     let outputs = PublishFrame {
         id_bytes: None,
+        is_transaction: false,
         rows: tercet::agent::rings::commands::Rows::None,
         limited: None,
         connection: CLIENT,

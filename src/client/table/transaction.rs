@@ -1,0 +1,293 @@
+//! Transactions: conditions and writes that the leader decides as a whole (decision 0035).
+//!
+//! A [`Transaction`] is plain data. It can't keep encoded events, because a due time counts only for the producer that it names, and the
+//! pool chooses the producer. So `commit` checks everything first, and each publisher that it tries encodes the writes for itself.
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::pool::TablePool;
+use super::{check_key, check_table_name, version_of};
+use crate::base::ids::{Offset, Sequence};
+use crate::base::limits::{BATCH_EVENTS_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX};
+use crate::client::cluster::Cluster;
+use crate::client::due_time::{Due, DueTime, Timing};
+use crate::client::error::{Error, TRANSACTION};
+use crate::client::publisher::{Committed, Event};
+use crate::entry::{ID_ATTRIBUTE, RowChange, encode_event};
+use crate::protocol::client::Condition;
+
+/// Events, rows and timers that are stored together or not at all, and only if all conditions hold.
+///
+/// ```no_run
+/// use tercet::{Cluster, Error, Event, Transaction};
+///
+/// let cluster = Cluster::new("127.0.0.1:9001")?;
+/// let transactions = cluster.transactions();
+/// let account = cluster.table("accounts")?.get("alice")?.ok_or("no account")?;
+///
+/// let mut write = Transaction::new();
+/// write.id("o17");
+/// write.require("accounts", "alice", Some(account.offset));
+/// write.send(Event::new("orders.new", "buy 10"));
+/// write.put("accounts", "alice", "900");
+/// match transactions.commit(&write) {
+///     Err(Error::Conflict { .. }) => println!("the account has changed"),
+///     result => println!("stored at offset {}", result?.offset),
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// It has up to 16 conditions, and 1 to 64 writes with about 1 MiB in total. Building it never fails: [`Transactions::commit`] reports
+/// bad input.
+#[derive(Clone, Debug, Default)]
+pub struct Transaction {
+    pub(crate) id: Option<Vec<u8>>,
+    pub(crate) conditions: Vec<Condition>,
+    writes: Vec<Write>,
+    /// Why the first write that could not be added is invalid.
+    error: Option<Error>,
+}
+
+/// An [`Event`] that owns its parts.
+#[derive(Clone, Debug)]
+struct Write {
+    topic: String,
+    body: Vec<u8>,
+    attributes: Vec<(String, Vec<u8>)>,
+    priority: u8,
+    timestamp_unix_ns: Option<u64>,
+    timing: OwnedTiming,
+}
+
+#[derive(Clone, Debug)]
+enum OwnedTiming {
+    Now,
+    Expiring(DueTime),
+    Later(Due),
+}
+
+impl Write {
+    fn borrow_attributes(&self) -> Vec<(&str, &[u8])> {
+        self.attributes.iter().map(|(name, value)| (name.as_str(), value.as_slice())).collect()
+    }
+
+    fn find_id(&self) -> Option<&[u8]> {
+        self.attributes.iter().find(|(name, _)| name == ID_ATTRIBUTE).map(|(_, id)| id.as_slice())
+    }
+
+    const fn timing(&self) -> Timing<'_> {
+        match &self.timing {
+            OwnedTiming::Now => Timing::Now,
+            OwnedTiming::Expiring(time) => Timing::Expiring(*time),
+            OwnedTiming::Later(due) => Timing::Later(due),
+        }
+    }
+}
+
+impl Transaction {
+    /// A transaction without conditions and writes.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Makes the transaction safe to repeat, also from another program. The id has 1 to 255 bytes.
+    ///
+    /// It becomes the [id](Event::attributes) of the first write, so a repetition must begin with the same topic or table. If a recent
+    /// event there has this id, nothing is stored, and the result [says so](Committed::is_duplicate). A conflict leaves the id unused.
+    pub fn id(&mut self, id: impl AsRef<[u8]>) {
+        self.id = Some(id.as_ref().to_vec());
+    }
+
+    /// Adds the condition that the key's row has exactly this offset, right before the transaction. `None`: that the key has no row.
+    pub fn require(&mut self, table: &str, key: impl AsRef<[u8]>, offset: Option<u64>) {
+        let version = offset.map_or(Offset::ZERO, version_of);
+        self.conditions.push(Condition { table: table.to_owned(), key: key.as_ref().to_vec(), version });
+    }
+
+    /// Adds an event.
+    pub fn send(&mut self, event: Event<'_>) {
+        self.add(event, OwnedTiming::Now);
+    }
+
+    /// Adds an event that readers get when it is [due](Due).
+    pub fn send_later(&mut self, event: Event<'_>, due: Due) {
+        self.add(event, OwnedTiming::Later(due));
+    }
+
+    #[doc(hidden)]
+    pub fn send_timed(&mut self, event: Event<'_>, timing: Timing<'_>) {
+        match timing {
+            Timing::Now => self.send(event),
+            Timing::Expiring(time) => self.add(event, OwnedTiming::Expiring(time)),
+            Timing::Later(due) => self.send_later(event, due.clone()),
+        }
+    }
+
+    /// Cancels the [timer](Due::named) with this name. It is no error if there is none, or if it has fired.
+    pub fn cancel(&mut self, topic: &str, name: impl AsRef<[u8]>) {
+        if let Err(error) = Event::with_cancel(topic, name.as_ref(), |event| self.send(event)) {
+            self.error.get_or_insert(error);
+        }
+    }
+
+    /// Puts a row into a [table](crate::Table).
+    pub fn put(&mut self, table: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| self.send(event));
+    }
+
+    /// Like [`put`](Self::put), for a row that [expires](crate::Table::put_expiring).
+    pub fn put_expiring(
+        &mut self,
+        table: &str,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expiry: impl Into<DueTime>,
+    ) {
+        let timing = OwnedTiming::Expiring(expiry.into());
+        Event::with_row(table, key.as_ref(), Some(value.as_ref()), |event| self.add(event, timing));
+    }
+
+    /// Deletes a row. It is no error if the key has none.
+    pub fn delete(&mut self, table: &str, key: impl AsRef<[u8]>) {
+        Event::with_row(table, key.as_ref(), None, |event| self.send(event));
+    }
+
+    fn add(&mut self, event: Event<'_>, timing: OwnedTiming) {
+        let attributes = event.attributes.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec()));
+        self.writes.push(Write {
+            topic: event.topic.to_owned(),
+            body: event.body.to_vec(),
+            attributes: attributes.collect(),
+            priority: event.priority,
+            timestamp_unix_ns: event.timestamp_unix_ns,
+            timing,
+        });
+    }
+
+    /// Passes the writes to `take` as a publisher gets them: the first has the id, and those without a timestamp have `now_unix_ns`.
+    pub(crate) fn with_events<T>(
+        &self,
+        now_unix_ns: u64,
+        take: impl FnOnce(&[(Event<'_>, Timing<'_>)]) -> T,
+    ) -> T {
+        let mut attributes: Vec<_> = self.writes.iter().map(Write::borrow_attributes).collect();
+        if let Some(id) = &self.id
+            && self.writes.first().is_some_and(|first| first.find_id().is_none())
+        {
+            attributes[0].push((ID_ATTRIBUTE, id));
+        }
+        let events = self.writes.iter().zip(&attributes).map(|(write, attributes)| {
+            let event = Event::new(&write.topic, &write.body)
+                .with_attributes(attributes)
+                .with_priority(write.priority)
+                .with_timestamp_unix_ns(write.timestamp_unix_ns.unwrap_or(now_unix_ns));
+            (event, write.timing())
+        });
+        take(&Vec::from_iter(events))
+    }
+
+    /// Checks everything but the contents of the writes.
+    fn check(&self) -> Result<(), Error> {
+        self.error.clone().map_or(Ok(()), Err)?;
+        for condition in &self.conditions {
+            check_table_name(&condition.table)?;
+            check_key(&condition.key)?;
+        }
+        let writes = self.writes.len();
+        let conditions = self.conditions.len();
+        let id_of_first = self.writes.first().and_then(Write::find_id);
+        let id = self.id.as_deref().or(id_of_first);
+        let problem = if !(1..=BATCH_EVENTS_MAX).contains(&writes) {
+            format!("it has {writes} events, rows and timers; use 1 to {BATCH_EVENTS_MAX}")
+        } else if conditions > CONDITIONS_MAX {
+            format!("it has {conditions} conditions; use at most {CONDITIONS_MAX}")
+        } else if let Some(id) = id.filter(|id| !(1..=ID_BYTES_MAX).contains(&id.len())) {
+            format!("its id has {} bytes; use 1 to {ID_BYTES_MAX}", id.len())
+        } else if id_of_first.is_some() && id_of_first != id {
+            format!("its first event has another id; leave out the attribute `{ID_ATTRIBUTE}`")
+        } else if self.writes[1..].iter().any(|write| write.find_id().is_some()) {
+            format!("a later event has the attribute `{ID_ATTRIBUTE}`; give the id to the transaction")
+        } else {
+            return Ok(());
+        };
+        Err(Error::BadName(format!("bad transaction: {problem}")))
+    }
+}
+
+/// Checks that any publisher can encode the events into one entry. Returns the tables that they write, each once.
+fn check_events(events: &[(Event<'_>, Timing<'_>)], now_unix_ns: u64) -> Result<Vec<String>, Error> {
+    // A publisher names a timer by two numbers.
+    let longest_name = || format!("{0}-{0}", u64::MAX);
+    let mut tables = Vec::new();
+    let mut encoded = Vec::new();
+    for (event, timing) in events {
+        timing.apply(*event, "", now_unix_ns, longest_name, |event| {
+            if let Some(row) = RowChange::find(event.topic, event.attributes.iter().copied(), event.body) {
+                check_table_name(row.table)?;
+                check_key(row.key)?;
+                tables.push(row.table.to_owned());
+            }
+            Ok(encode_event(&mut encoded, &event.to_parts(Sequence(1)))?)
+        })?;
+    }
+    if encoded.len() > EVENT_BYTES_MAX {
+        return Err(Error::EventTooLarge { what: TRANSACTION, bytes: encoded.len(), limit: EVENT_BYTES_MAX });
+    }
+    tables.sort_unstable();
+    tables.dedup();
+    Ok(tables)
+}
+
+/// Commits [transactions](Transaction), from any number of threads. This value shares its connections with the open
+/// [tables](crate::Table). They close when their last user is dropped, so reuse the value for many calls.
+#[derive(Clone)]
+pub struct Transactions(Arc<TablePool>);
+
+impl Cluster {
+    /// Access to transactions. No connection is opened before the first call.
+    #[must_use]
+    pub fn transactions(&self) -> Transactions {
+        Transactions(TablePool::of(self))
+    }
+}
+
+impl Transactions {
+    /// Stores all writes in one entry if all conditions hold, and waits until they are durable.
+    ///
+    /// # Errors
+    /// After [`UnknownResult`](Error::UnknownResult), all writes are stored or none. Repeat the transaction if it has an
+    /// [id](Transaction::id), or read a row that it writes. Through this [`Cluster`], both first make sure that it can't arrive later.
+    ///
+    /// After any other error, this call has stored nothing: a [`Conflict`](Error::Conflict), bad input, a missing permission,
+    /// [full](Error::TablesFull) tables, a node that is [too old](Error::NeedsUpgrade), or no leader in time.
+    pub fn commit(&self, transaction: &Transaction) -> Result<Committed, Error> {
+        self.commit_with_warnings(transaction).map(|(committed, _)| committed)
+    }
+
+    /// Also returns a warning for each written table that is the state of a consumer.
+    #[doc(hidden)]
+    pub fn commit_with_warnings(&self, transaction: &Transaction) -> Result<(Committed, Vec<String>), Error> {
+        transaction.check()?;
+        let now_unix_ns = self.0.cluster.system.unix_ns();
+        let stored = transaction.with_events(now_unix_ns, |events| {
+            let tables = check_events(events, now_unix_ns)?;
+            // An earlier transaction without a result may have no table in common with this one, but must not follow it.
+            self.0.settle_all()?;
+            self.0.write(&tables, |publisher| {
+                let committed = publisher.publish_together(events, &transaction.conditions)?;
+                let warnings = tables.iter().filter_map(|table| publisher.owner_warning(table));
+                Ok(committed.map(|committed| (committed, warnings.collect())))
+            })
+        })?;
+        let text = "a row does not have the version that the transaction requires";
+        stored.ok_or_else(|| Error::Conflict { text: text.to_owned() })
+    }
+}
+
+impl fmt::Debug for Transactions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Transactions")
+    }
+}
