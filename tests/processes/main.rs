@@ -14,4 +14,5 @@ mod programs;
 mod second_site;
 mod services;
 mod shared_memory;
+mod transactions;
 mod workers;

@@ -1,11 +1,11 @@
-//! Writes of tables that the network delays until their call has failed.
+//! Writes of tables and transactions that the network delays until their call has failed.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tercet::{Cluster, Table};
+use tercet::{Cluster, Error, Event, Table, Transaction, Transactions};
 
 use super::tables::client;
 use crate::cluster::{TestCluster, wait_for};
@@ -32,7 +32,11 @@ fn forward(mut client: TcpStream, mut node: TcpStream, held: &Held) -> io::Resul
 }
 
 /// `fail` makes a call whose rows arrive only after `repair`. Returns the value of the key `k` after that.
-fn deliver_late(fail: fn(&mut Table) -> bool, repair: fn(&mut Table) -> bool) -> Option<Vec<u8>> {
+fn deliver_late<T>(
+    open: fn(&Cluster) -> T,
+    fail: fn(&mut T) -> bool,
+    repair: fn(&mut T) -> bool,
+) -> Option<Vec<u8>> {
     let cluster = TestCluster::start(1);
     let held = Held::new(Mutex::new(Some(Vec::new())));
     let proxy = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -49,7 +53,7 @@ fn deliver_late(fail: fn(&mut Table) -> bool, repair: fn(&mut Table) -> bool) ->
     let mut direct = client(&cluster).table("t").expect("a name");
     direct.put("k", "old").expect("a leader");
     let delayed = Cluster::new(&address).expect("an address").with_timeout(Duration::from_millis(500));
-    let mut delayed = delayed.table("t").expect("a name");
+    let mut delayed = open(&delayed);
     let late = wait_for("a held write", || {
         assert!(fail(&mut delayed));
         held.lock().expect("no panic").take_if(|held| !held.is_empty())
@@ -66,14 +70,50 @@ fn deliver_late(fail: fn(&mut Table) -> bool, repair: fn(&mut Table) -> bool) ->
     direct.get("k").expect("a leader").map(|row| row.value)
 }
 
+fn open_table(cluster: &Cluster) -> Table {
+    cluster.table("t").expect("a name")
+}
+
 #[test]
 fn failed_clear_deletes_no_later_row() {
-    let value = deliver_late(|table| table.clear().is_err(), |table| table.clear().is_ok());
+    let value = deliver_late(open_table, |table| table.clear().is_err(), |table| table.clear().is_ok());
     assert_eq!(value.as_deref(), Some(&b"new"[..]));
 }
 
 #[test]
 fn failed_put_overwrites_no_later_row() {
-    let value = deliver_late(|table| table.put("k", "stale").is_err(), |table| table.get("k").is_ok());
+    let value =
+        deliver_late(open_table, |table| table.put("k", "stale").is_err(), |table| table.get("k").is_ok());
+    assert_eq!(value.as_deref(), Some(&b"new"[..]));
+}
+
+/// The table `t` is not the first one of the transaction.
+fn fail_transaction(transactions: &Transactions) -> bool {
+    let mut write = Transaction::new();
+    write.put("other", "k", "stale");
+    write.put("t", "k", "stale");
+    // On a busy machine, the time can end before the request is sent.
+    wait_for("an unknown result", || {
+        matches!(transactions.commit(&write).expect_err("no answer"), Error::UnknownResult { .. })
+            .then_some(true)
+    })
+}
+
+#[test]
+fn transaction_fences_an_unknown_one_with_no_table_open() {
+    let commit_event = |transactions: &mut Transactions| {
+        let mut write = Transaction::new();
+        write.send(Event::new("events", ""));
+        transactions.commit(&write).is_ok()
+    };
+    let value =
+        deliver_late(Cluster::transactions, |transactions| fail_transaction(transactions), commit_event);
+    assert_eq!(value.as_deref(), Some(&b"new"[..]));
+}
+
+#[test]
+fn list_fences_the_transaction_of_a_dropped_handle() {
+    let fail = |cluster: &mut Cluster| fail_transaction(&cluster.transactions());
+    let value = deliver_late(Cluster::clone, fail, |cluster| open_table(cluster).list("").is_ok());
     assert_eq!(value.as_deref(), Some(&b"new"[..]));
 }

@@ -25,7 +25,7 @@ mod kafka;
 mod late_writes;
 mod lock;
 mod monitoring;
-mod permissions;
+pub mod permissions;
 mod pipes;
 mod playbooks;
 mod publish;
