@@ -70,6 +70,8 @@ enum Subject {
     Rows,
     /// Memory, watching, saving and starting with 100,000 and a million rows
     ManyRows,
+    /// The p50 of a transaction with two conditions and three events, and of a conditional put
+    Transactions,
     /// How late timers fire, and how long 500,000 for one moment take
     Timers,
     /// Timers and locks through elections, and through 20 kills of the leader
@@ -97,6 +99,7 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
         Subject::Latencies => measure_latencies(args, &start(args, Variant::EmptyService, &interrupt)?)?,
         Subject::Table => measure_table(args, &interrupt)?,
         Subject::Rows => rows::measure_rows(args, &interrupt)?,
+        Subject::Transactions => rows::measure_transactions(args, &interrupt)?,
         Subject::ManyRows => rows::measure_many(args, &interrupt)?,
         Subject::Timers => timers::measure_timers(args, &interrupt)?,
         Subject::TimerFailovers => timers::check_failovers(args, &interrupt)?,

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tercet::metrics::names;
-use tercet::{Change, Event, Publisher, StartAt};
+use tercet::{Change, Event, Publisher, StartAt, Transaction};
 
 use super::{Args, BODY, PAUSE, RATE_TIME, SAMPLES, Variant, median, print_row, start};
 use crate::harness::cluster::{Cluster, TIMEOUT};
@@ -12,6 +12,8 @@ use crate::harness::interrupt::Interrupt;
 
 const KEYS: u64 = 100_000;
 const TABLE: &str = "rows";
+/// The first key of the second rows of transactions.
+const OTHER_KEYS: u64 = KEYS / 2;
 /// The leader logs this when it requests a snapshot.
 const SAVE_LINE: &str = "to save the";
 
@@ -74,6 +76,36 @@ pub(super) fn measure_rows(args: &Args, interrupt: &Interrupt) -> LabResult<()> 
     print(&["plain events", "rows, until applied"], &rates.map(median), "events/s");
     print(&["consumer with an output", "consumer with a put"], &consumed.map(median), "events/s");
     print(&["publish", "get", "conditional put"], &times_us.map(median), "us");
+    Ok(())
+}
+
+/// A conditional put, and a transaction with two conditions and three events, in alternating calls.
+pub(super) fn measure_transactions(args: &Args, interrupt: &Interrupt) -> LabResult<()> {
+    let mut puts_us = Vec::new();
+    let mut transactions_us = Vec::new();
+    for _ in 0..args.runs {
+        let cluster = start(args, Variant::Plain, interrupt)?;
+        let client = cluster.client()?;
+        let mut table = client.table(TABLE)?;
+        let transactions = client.transactions();
+        put_rows(&mut client.publisher("load")?, KEYS)?;
+        for number in 0..SAMPLES as u64 {
+            let key = key_of(number, KEYS);
+            let version = table.get(key)?.map(|row| row.offset);
+            puts_us.push(time_us(|| table.put_if(key, BODY, version))?.1);
+
+            let mut write = Transaction::new();
+            write.send(Event::new("load", &BODY));
+            for key in [key, key_of(OTHER_KEYS + number, KEYS)] {
+                write.require(TABLE, key, table.get(key)?.map(|row| row.offset));
+                write.put(TABLE, key, BODY);
+            }
+            transactions_us.push(time_us(|| transactions.commit(&write))?.1);
+        }
+    }
+    let put_us = median(puts_us);
+    print_row("conditional put", put_us, "us", put_us);
+    print_row("transaction", median(transactions_us), "us", put_us);
     Ok(())
 }
 

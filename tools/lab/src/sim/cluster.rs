@@ -48,6 +48,7 @@ const READERS: Host = 550;
 /// In facts, the partitions of the consumer that uses `next` have the numbers from this one on.
 const FIRST_READER: u16 = 20;
 const TABLES: Host = 700;
+const TELLERS: Host = 725;
 const KAFKA: Host = 750;
 const TIMERS: Host = 800;
 const ARCHIVE: Host = 850;
@@ -59,15 +60,16 @@ fn draw_consumers(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
     old.chain([(reader, READERS), (reader, READERS + 1)]).filter(|_| plan.has(Feature::Consumers))
 }
 
-/// The programs of tables, timers and the archive.
+/// The programs of tables, timers, transactions and the archive.
 fn draw_programs(plan: &Plan) -> Vec<((Kind, u16), Host)> {
     use Kind::{Eraser, Historian, Keeper, Lock, Reminder, Table, Timers, Watcher};
     let state = Kind::State { is_shared: plan.generator("state").chance(300_000) };
     let forgets_erasures = plan.shape.archive.erasures.records_max < tercet::entry::ERASURES_MAX;
     let helper = if forgets_erasures { Eraser } else { Historian };
-    let groups: [(_, _, &[Kind]); 3] = [
+    let groups: [(_, _, &[Kind]); 4] = [
         (Feature::Tables, TABLES, &[Table, Table, Table, Watcher, state, state]),
         (Feature::Timers, TIMERS, &[Timers, Timers, Reminder, Lock, Lock, Lock]),
+        (Feature::Transactions, TELLERS, &[Kind::Teller; 4]),
         (Feature::Archive, ARCHIVE, &[Keeper, Historian, helper]),
     ];
     let drawn = groups.into_iter().filter(|(feature, ..)| plan.has(*feature));

@@ -56,6 +56,8 @@ pub enum Feature {
     Tables,
     /// Rows expire, programs delay events and take a lock. All wall clocks except one are right. The run also has a service.
     Timers,
+    /// Programs commit transactions. The run also has a service.
+    Transactions,
     /// A program changes the rules of the archive, and others read old events.
     Archive,
     /// Two gateways for Kafka, with producers and groups.
@@ -94,6 +96,7 @@ impl Feature {
         (Self::Ids, 100_000),
         (Self::Tables, 50_000),
         (Self::Timers, 50_000),
+        (Self::Transactions, 50_000),
         (Self::Archive, 100_000),
         (Self::Kafka, 50_000),
         (Self::CleanStops, 100_000),
@@ -254,8 +257,8 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
             shape.names_max = 1000;
             shape.batcher.tables_bytes_max = [3_300, u64::MAX, u64::MAX][prng.below(3) as usize];
         }
-        // Timers that never fire would keep small tables full.
-        Feature::Timers => {
+        // Timers that never fire, and the rows of transactions, would keep small tables full.
+        Feature::Timers | Feature::Transactions => {
             shape.names_max = 1000;
             shape.batcher.tables_bytes_max = u64::MAX;
         }

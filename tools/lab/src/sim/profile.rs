@@ -52,7 +52,8 @@ impl Profile {
             self.features.contains(feature) || (self.has_other_features && is_drawn(*feature, *rate))
         });
         let mut features: Vec<Feature> = features.map(|(feature, _)| *feature).collect();
-        let has_tables = features.contains(&Feature::Tables) || features.contains(&Feature::Timers);
+        let has_tables =
+            features.iter().any(|it| matches!(it, Feature::Tables | Feature::Timers | Feature::Transactions));
         if has_tables && !features.contains(&Feature::Service) {
             features.push(Feature::Service);
         }

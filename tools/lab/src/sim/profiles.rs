@@ -391,6 +391,15 @@ const CLIENTS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
+        name: "transactions",
+        about: "programs commit and repeat transactions on a few rows, while leaders change and connections break",
+        features: &[Feature::Transactions],
+        faults: &[fault::KILL, fault::TRANSFER, fault::PARTITION_FULL, fault::STREAM_RESET],
+        adjust: publish_little,
+        reaches: &["conflict", "condition_asked_again", "transaction_repeated", "row_expired"],
+        ..Profile::PLAIN
+    },
+    Profile {
         name: "timers",
         about: "rows expire, events are delayed and programs take a lock, with other features and all faults; then the cluster is restored",
         features: &[Feature::Timers, Feature::Restore],

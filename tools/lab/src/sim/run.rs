@@ -103,6 +103,8 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
         .time
         .check(&end)
         .map_err(|what| Violation::new("timers fire once, and never early", what))?;
+    let checked = cluster.history.borrow().transactions.check(end.log());
+    checked.map_err(|what| Violation::new("transactions are atomic", what))?;
     cluster.history.borrow().kafka.check(end.log())?;
     cluster.history.borrow().check(end.log()).map_err(|what| Violation::new("tables are linearizable", what))
 }
@@ -119,6 +121,8 @@ fn count_rare_states(report: &mut Report, cluster: &Cluster) {
         "watcher_caught_up",
         history.count(|it| matches!(it, Request::Watch(_, seen) if seen.len() > 1)),
     );
+    let repeated = history.transactions.count(|result| matches!(result, Ok(it) if it.is_duplicate));
+    report.rare.insert("transaction_repeated", repeated);
     report.rare.insert("lock_passed_on", history.time.holders.saturating_sub(1));
     report.rare.insert("kafka_batch_refused", history.kafka.count(|it| matches!(it, Seen::Refused)));
     let is_gap = |it: &Seen| matches!(it, Seen::Fetched(range, all) if all.is_empty() && !range.is_empty());

@@ -7,7 +7,9 @@ use tercet::base::limits::FRAME_BYTES_MAX;
 use tercet::base::prng::Prng;
 use tercet::entry::EventParts;
 use tercet::net::{InBuffer, ReadUntil};
-use tercet::protocol::client::{ADDRESS_BYTES_MAX, ClientMessage, Entries, EventRun, Publish, ServerMessage};
+use tercet::protocol::client::{
+    ADDRESS_BYTES_MAX, ClientMessage, Conditions, Entries, EventRun, Publish, ServerMessage,
+};
 use tercet::protocol::frame::{
     FRAME_HEADER_BYTES, Frame, FrameError, FrameRead, FrameWriter, HELLO_FRAME_BYTES_MAX, kind, read_frame,
     split_frame,
@@ -216,6 +218,10 @@ pub fn client_message(bytes: &[u8]) {
         message.encode(frame.header.group, &mut again);
         assert_eq!(again, bytes, "{message:?} has one encoding");
         if let ClientMessage::Publish(publish) = &message {
+            events(publish);
+        }
+        if let ClientMessage::PublishTogether { conditions, publish } = &message {
+            assert_eq!(Conditions::encode(&conditions.to_vec(), &mut Vec::new()), *conditions);
             events(publish);
         }
     });

@@ -24,7 +24,7 @@ use tercet::protocol::client::{
     SubscribeFrom, SubscriptionError, SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome,
     Waiting, Work, WorkerRow,
 };
-use tercet::protocol::client::{ReadKind, TableRead};
+use tercet::protocol::client::{Condition, Conditions, ReadKind, TableRead};
 use tercet::protocol::frame::{ProtocolOffer, RefuseCode, kind};
 use tercet::protocol::peer::{
     AppendHeader, CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
@@ -36,6 +36,16 @@ use tercet::raft::{AppendOutcome, Message};
 pub const GROUP: GroupId = GroupId(0);
 const CLUSTER: ClusterId = ClusterId(0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100);
 const ADDRESS: &str = "127.0.0.1:9002";
+
+fn encode_transaction(publish: Publish<'_>) -> Vec<u8> {
+    let condition = |key: &str, version| Condition { table: "accounts".into(), key: key.into(), version };
+    let list = [condition("alice", Offset(1707)), condition("bob", Offset::ZERO)];
+    let mut buffer = Vec::new();
+    let conditions = Conditions::encode(&list, &mut buffer);
+    let mut bytes = Vec::new();
+    ClientMessage::PublishTogether { conditions, publish }.encode(GROUP, &mut bytes);
+    bytes
+}
 
 pub fn samples() -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
@@ -63,6 +73,7 @@ pub fn samples() -> Vec<(String, Vec<u8>)> {
     let mut bytes = Vec::new();
     ClientMessage::PublishIf { if_offset: Offset(1707), publish }.encode(GROUP, &mut bytes);
     all.push(("publish_if".to_owned(), bytes));
+    all.push(("publish_together".to_owned(), encode_transaction(publish)));
     let advance = Advance {
         request_id: 5,
         producer_id: ProducerId(2),

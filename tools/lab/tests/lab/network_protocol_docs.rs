@@ -80,6 +80,7 @@ fn documented_limits_are_correct() {
     let rows = [
         ("frame", frame_bytes()),
         ("events in one publish", grouped(PUBLISH_EVENTS_MAX)),
+        ("conditions in one transaction", grouped(limits::CONDITIONS_MAX)),
         ("runs in one acknowledgement", grouped(ACK_RUNS_MAX)),
         ("entries in one append", grouped(APPEND_ENTRIES_MAX)),
         ("members, peers in one message", grouped(limits::NODES_MAX)),

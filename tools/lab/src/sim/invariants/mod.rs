@@ -33,6 +33,7 @@ pub(super) mod tables;
 mod term_starts;
 mod time;
 mod topics;
+pub(super) mod transactions;
 mod votes;
 
 pub use self::archive::{Archives, FilesState, is_erased};

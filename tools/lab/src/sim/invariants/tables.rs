@@ -52,6 +52,7 @@ pub struct History {
     pub done: BTreeSet<Offset>,
     pub kafka: super::KafkaHistory,
     pub time: super::TimeHistory,
+    pub transactions: super::transactions::TransactionHistory,
 }
 
 /// The changes of one table, by their offsets.

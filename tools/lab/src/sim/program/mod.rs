@@ -13,6 +13,7 @@ mod subscribe;
 mod table;
 mod tap;
 mod time;
+mod transaction;
 
 use std::cell::{Ref, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,8 @@ pub enum Kind {
     /// It writes and reads a table.
     Table,
     Watcher,
+    /// It commits transactions.
+    Teller,
     /// A consumer with a state.
     State {
         is_shared: bool,
@@ -320,6 +323,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Subscriber => (subscribe::run(machine, &cluster), 50),
             Kind::Table => (table::write_and_read(machine, &cluster, nodes), 100),
             Kind::Reader { is_shared } => (read::run(machine, &cluster, is_shared), 600),
+            Kind::Teller => (transaction::run(machine, &cluster, nodes), 100),
             Kind::Timers => (time::set_timers(machine, &cluster), 100),
             Kind::Reminder => (time::remind(machine, &cluster), 600),
             Kind::Lock => (time::take_turns(machine, &cluster), 100),

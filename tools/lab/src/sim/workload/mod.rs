@@ -26,6 +26,7 @@ pub use service::{SERVICE, ServiceKind, ServiceRecord, plan_counter};
 pub use short_subscriber::ShortSubscriber;
 
 use super::invariants::tables::{FILLER, ROWS, STATE};
+use super::invariants::transactions::{ACCOUNTS, TRANSFERS};
 use std::hash::BuildHasher;
 use tercet::entry::strip_later;
 
@@ -213,7 +214,9 @@ pub fn partition_of_input(input: Offset) -> usize {
 /// Consumers have outputs only for the events of publishers, not for other outputs or for rows.
 #[must_use]
 pub fn is_input(producer: &str, topic: &str) -> bool {
-    !is_consumer(producer) && ![ROWS, STATE, FILLER, LEASES, ALARMS, REMINDERS].contains(&strip_later(topic))
+    !is_consumer(producer)
+        && ![ROWS, STATE, FILLER, LEASES, ALARMS, REMINDERS, ACCOUNTS, TRANSFERS]
+            .contains(&strip_later(topic))
 }
 
 #[must_use]
