@@ -27,6 +27,7 @@ mod table;
 mod timer;
 mod top;
 mod topic;
+mod transaction;
 mod transfer;
 
 use std::path::PathBuf;
@@ -57,6 +58,7 @@ use self::table::TableCommand;
 use self::timer::TimerCommand;
 use self::top::TopOptions;
 use self::topic::TopicCommand;
+use self::transaction::TransactionOptions;
 use self::transfer::TransferOptions;
 use super::ExtendNode;
 use super::bench::args::BenchOptions;
@@ -91,6 +93,8 @@ pub enum Command {
         #[command(subcommand)]
         command: TableCommand,
     },
+    /// Store several events, rows and timers together or not at all (exit code 1 if a condition fails)
+    Transaction(TransactionOptions),
     /// Show the delayed events, or cancel one
     Timer {
         #[command(subcommand)]
@@ -177,6 +181,7 @@ pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, comm
         Command::Publish(options) => publish::run(&options),
         Command::Subscribe(options) => subscribe::run(&options),
         Command::Table { command } => table::run(&command),
+        Command::Transaction(options) => transaction::run(&options),
         Command::Timer { command } => timer::run(&command),
         Command::Lock(options) => lock::run(&options),
         Command::LockGuard(options) => lock::guard::run(&options),

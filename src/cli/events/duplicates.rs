@@ -34,7 +34,7 @@ const FIRST: usize = 1000;
 /// This many lines can be sent after a duplicate by id before it is compared. One pass over the log then serves many duplicates.
 const LATER_LINES_MAX: u64 = 32_768;
 /// The longest wait for a stored event, and the longest search for those whose offsets the cluster has forgotten.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of open subscribers. A client with a certificate needs a subscriber for each topic.
 const SUBSCRIBERS_MAX: usize = 16;
 
@@ -764,7 +764,7 @@ impl Duplicates {
 }
 
 /// Whether the attribute is the generated name of an unnamed timer. Each run generates another name.
-fn is_generated(topic: &str, (name, value): (&str, &[u8])) -> bool {
+pub(super) fn is_generated(topic: &str, (name, value): (&str, &[u8])) -> bool {
     name == KEY_ATTRIBUTE && value.starts_with(UNNAMED_PREFIX.as_bytes()) && target_topic(topic).is_some()
 }
 

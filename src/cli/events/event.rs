@@ -136,13 +136,13 @@ struct DelayedLine {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Value {
+pub(super) enum Value {
     Text(String),
     Base64(String),
 }
 
 /// Parses the attributes, and fails as soon as there are too many. Otherwise a long line could need ten times its size in memory.
-fn read_attributes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<(String, Value)>, D::Error> {
+pub(super) fn read_attributes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<(String, Value)>, D::Error> {
     struct Limited;
     impl<'de> Visitor<'de> for Limited {
         type Value = Vec<(String, Value)>;
@@ -346,7 +346,7 @@ impl<'a> InputEvent<'a> {
     }
 }
 
-fn decode_attributes(given: Vec<(String, Value)>) -> Result<Vec<(String, Vec<u8>)>, String> {
+pub(super) fn decode_attributes(given: Vec<(String, Value)>) -> Result<Vec<(String, Vec<u8>)>, String> {
     let mut attributes = Vec::new();
     for (name, value) in given {
         let value = match value {
@@ -362,7 +362,11 @@ fn decode_attributes(given: Vec<(String, Value)>) -> Result<Vec<(String, Vec<u8>
 }
 
 /// The bytes of a field that has either a text or Base64.
-fn choose_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
+pub(super) fn choose_bytes(
+    name: &str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Vec<u8>, String> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(text)) => decode(&format!("{name}_base64"), &text),

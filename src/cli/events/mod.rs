@@ -1,4 +1,4 @@
-//! Publishing lines, and reading and printing events: for `publish`, `subscribe`, `consumer`, `table` and `web`.
+//! Publishing lines, and reading and printing events: for `publish`, `subscribe`, `consumer`, `table`, `transaction` and `web`.
 //!
 //! To publish, `input` splits the lines, `event` parses them, `engine` sends them, and `duplicates` checks the lines that were not stored.
 
@@ -15,3 +15,4 @@ pub mod print;
 pub mod retry;
 pub mod rows;
 pub mod tally;
+pub mod transaction;

@@ -22,6 +22,7 @@ mod source;
 mod tables;
 mod timers;
 mod topics;
+mod transactions;
 mod upload;
 
 use std::io::{self};
@@ -227,7 +228,7 @@ impl Web {
             | "/v1/tables" | "/v1/topics" | "/v1/archive" | "/v1/standbys" => &["GET", "HEAD"],
             "/v1/events" => &["GET", "HEAD", "POST"],
             "/v1/timers" => &["GET", "HEAD", "DELETE"],
-            "/v1/consumers/retry" => &["POST"],
+            "/v1/consumers/retry" | "/v1/transactions" => &["POST"],
             _ if parse_service_name(&path).is_some() => &["POST"],
             _ if page.is_some() => &["GET", "HEAD"],
             _ => return Err(WebError::not_found(&method, &path)),
@@ -318,11 +319,14 @@ impl Web {
         ))
     }
 
-    /// Serves `POST /v1/events` and `POST /v1/consumers/retry`. Both publish events.
+    /// Serves `POST` of `/v1/events`, `/v1/transactions` and `/v1/consumers/retry`. All publish events.
     fn change(&self, exchange: &mut Exchange, mut parameters: Parameters) -> Result<Value, WebError> {
         self.check_allows_publish()?;
         if exchange.request.path == "/v1/events" {
             return publish(exchange, parameters, &self.publishers);
+        }
+        if exchange.request.path == "/v1/transactions" {
+            return transactions::commit(exchange, parameters, &self.tables, &self.publishers);
         }
         let name = parameters.take("name");
         let offset = parameters.take_number("offset")?;

@@ -181,7 +181,10 @@ fn publish_one(
 }
 
 /// The id from the header `Idempotency-Key`, whose value may have quotes.
-fn read_idempotency_key(exchange: &Exchange, publishers: &Publishers) -> Result<Option<String>, WebError> {
+pub fn read_idempotency_key(
+    exchange: &Exchange,
+    publishers: &Publishers,
+) -> Result<Option<String>, WebError> {
     let mut keys = exchange.request.headers("idempotency-key");
     let Some(key) = keys.next() else { return Ok(None) };
     let key = key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key);

@@ -3,7 +3,7 @@
 //! The conditions of HTTP can name several versions, but the cluster's compare-and-set takes only one. For such a condition, this file
 //! reads the row, checks the condition itself, and writes only if the row is still the same.
 //!
-//! [`Tables`] also limits how many requests use the tables at a time, including those of `rows.rs` and `timers.rs`.
+//! [`Tables`] also limits how many requests use the tables at a time, including those of `rows.rs`, `timers.rs` and `transactions.rs`.
 
 use std::time::Instant;
 

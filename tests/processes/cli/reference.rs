@@ -211,6 +211,8 @@ fn every_json_field_is_documented() {
         arguments.extend(["--servers", &servers, "--json"]);
         outputs.push((title, run(&arguments)));
     }
+    let transaction = br#"{"events":[{"send":{"topic":"orders","body":"o17"}}]}"#;
+    outputs.push(("transaction", run_with(&["transaction", "--servers", &servers, "--json"], transaction)));
     let dir = cluster.path("bench").display().to_string();
     // Without `--servers`, so that it can kill a leader.
     let bench =

@@ -7,6 +7,7 @@ mod nginx;
 mod protocol;
 mod selections;
 mod tables;
+mod transactions;
 mod webdriver;
 
 use std::io::{BufRead, BufReader, Read, Write};

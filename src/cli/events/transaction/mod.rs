@@ -1,0 +1,89 @@
+//! Commits a transaction that is given as JSON, for `tercet transaction` and `POST /v1/transactions`.
+//!
+//! Both must give the same result and the same warnings, so they only translate what [`commit`] returns. `parse` reads the JSON, the
+//! client library checks and commits the transaction, and `compare` checks a duplicate.
+
+mod compare;
+mod parse;
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use self::compare::{Comparison, compare};
+pub use self::parse::{JSON_BYTES_MAX, parse};
+use super::rows::{escape, explain_instant_expiry, explain_overdue_event};
+use crate::client::explain_direct_write;
+use crate::entry::RowChange;
+use crate::{Cluster, Committed, Error, Event, Timing, Transaction};
+
+/// The result of a transaction that the cluster has acknowledged.
+pub enum Answer {
+    Stored(Stored),
+    /// The id belongs to other writes, so nothing was stored. The text is for the user.
+    ReusedId(String),
+}
+
+pub struct Stored {
+    pub committed: Committed,
+    pub warnings: BTreeSet<String>,
+    /// The client library has written these to stderr, which the user of a command sees, but not a client of HTTP.
+    pub logged_warnings: BTreeSet<String>,
+}
+
+pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Answer, Error> {
+    let (committed, owner_warnings) = cluster.transactions().commit_with_warnings(transaction)?;
+    let offset = committed.offset;
+    let mut stored =
+        Stored { committed, warnings: BTreeSet::new(), logged_warnings: BTreeSet::from_iter(owner_warnings) };
+    // Nothing here reads the timestamps, so they can be zero.
+    transaction.with_events(0, |writes| {
+        for (event, timing) in writes {
+            stored.warnings.extend(explain_past_time(*timing));
+            let is_delete = find_row(event).is_some_and(|row| row.value.is_none());
+            stored.logged_warnings.extend(explain_direct_write(event.topic).filter(|_| !is_delete));
+        }
+        if !stored.committed.is_duplicate {
+            return Ok(Answer::Stored(stored));
+        }
+        match compare(cluster, writes, offset)? {
+            Comparison::Same => {}
+            Comparison::Unknown(reason) => {
+                stored.warnings.insert(format!(
+                    "cannot compare the transaction with the events that have its id, at offset {offset}: {reason}. It is not stored now"
+                ));
+            }
+            Comparison::Different(difference) => {
+                let id = escape(transaction.id.as_deref().unwrap_or_default());
+                return Ok(Answer::ReusedId(format!(
+                    "id '{id}' belongs to another transaction or event, at offset {offset}: {difference}. Nothing was stored; use a new id"
+                )));
+            }
+        }
+        Ok(Answer::Stored(stored))
+    })
+}
+
+/// Whether the transaction can wait for full tables. A timer is a put too.
+pub fn has_puts(transaction: &Transaction) -> bool {
+    let is_put = |event: &Event<'_>| find_row(event).is_some_and(|row| row.value.is_some());
+    transaction.with_events(0, |writes| {
+        writes.iter().any(|(event, timing)| is_put(event) || matches!(timing, Timing::Later(_)))
+    })
+}
+
+fn find_row<'a>(event: &Event<'a>) -> Option<RowChange<'a>> {
+    RowChange::find(event.topic, event.attributes.iter().copied(), event.body)
+}
+
+fn explain_past_time(timing: Timing<'_>) -> Option<String> {
+    match timing {
+        Timing::Now => None,
+        Timing::Expiring(time) => explain_instant_expiry(time),
+        Timing::Later(due) => explain_overdue_event(due.time),
+    }
+}
+
+pub fn to_json(committed: &Committed) -> Value {
+    json!({ "offset": committed.offset, "is_duplicate": committed.is_duplicate })
+}

@@ -1,0 +1,51 @@
+//! `POST /v1/transactions`: the body is the input of `tercet transaction`.
+//!
+//! A transaction uses the connections of the tables, so it counts against the limits of [`Tables`]. A header that looks like a condition
+//! or an id is used or refused, but never ignored.
+
+use serde_json::Value;
+
+use super::error::{WebError, add_warning};
+use super::parameters::Parameters;
+use super::publish::read_idempotency_key;
+use super::publishers::Publishers;
+use super::source::OTHER_EVENT;
+use super::tables::Tables;
+use super::upload::read_body;
+use crate::cli::events::event::id_prefix;
+use crate::cli::events::transaction::{self, Answer, JSON_BYTES_MAX, Stored, has_puts, parse, to_json};
+use crate::http::Exchange;
+
+pub fn commit(
+    exchange: &mut Exchange,
+    parameters: Parameters,
+    tables: &Tables,
+    publishers: &Publishers,
+) -> Result<Value, WebError> {
+    parameters.finish()?;
+    if ["if-match", "if-none-match"].iter().any(|name| exchange.request.header(name).is_some()) {
+        return Err(WebError::bad_input(
+            "If-Match and If-None-Match are for one row; use `require` in the body",
+        ));
+    }
+    let header_id = read_idempotency_key(exchange, publishers)?.map(String::into_bytes);
+    // `_share` reserves the transaction's memory in the budget until the cluster has answered.
+    let (json, _share) = read_body(exchange, &publishers.budget, "body", JSON_BYTES_MAX)?;
+    let mut request = parse(&json, &id_prefix(&tables.cluster)).map_err(WebError::bad_input)?;
+    drop(json);
+    if request.id.is_some() && header_id.is_some() && request.id != header_id {
+        return Err(WebError::bad_input("`id` and Idempotency-Key differ; remove one"));
+    }
+    request.id = request.id.or(header_id);
+
+    match tables.take_turn(has_puts(&request), || transaction::commit(&tables.cluster, &request))? {
+        Answer::ReusedId(text) => Err(WebError::new(OTHER_EVENT, "Conflict", text)),
+        Answer::Stored(Stored { committed, warnings, logged_warnings }) => {
+            let mut answer = to_json(&committed);
+            for warning in warnings.into_iter().chain(logged_warnings) {
+                add_warning(&mut answer, Some(warning));
+            }
+            Ok(answer)
+        }
+    }
+}
