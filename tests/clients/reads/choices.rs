@@ -9,6 +9,8 @@ use super::model::{ALL, Model, selects};
 /// The topics of ordinary events. Only the rule `*` keeps prices.
 pub const TOPICS: &[&str] = &["orders.new", "orders.new", "orders.paid", "fills", "prices"];
 pub const DELAYED_TOPIC: &str = "orders.late";
+/// Transactions put its only row. It matches `o*`, but not `orders.*`.
+pub const TABLE: &str = "owners";
 /// The dead letters of the first one also match `orders.*`.
 pub const FAILING_CONSUMERS: &[&str] = &["orders", "mailer"];
 pub const KEYS: &[&str] = &["ada", "bob", "cyd"];

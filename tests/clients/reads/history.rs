@@ -14,9 +14,11 @@ use serde_json::Value;
 use tercet::base::clock::NS_PER_S;
 use tercet::client::ArchiveState;
 use tercet::config::Settings;
-use tercet::{Cluster, Due, Publisher, StartAt, Subscriber};
+use tercet::{Cluster, Due, Error, Publisher, StartAt, Subscriber, Transaction};
 
-use super::choices::{Choices, DELAYED_TOPIC, FAILING_CONSUMERS, FILTER_PARTS, KEYS, PATTERNS, TOPICS};
+use super::choices::{
+    Choices, DELAYED_TOPIC, FAILING_CONSUMERS, FILTER_PARTS, KEYS, PATTERNS, TABLE, TOPICS,
+};
 use super::model::{Event, Fate, Model, Reader, Start, selects};
 use crate::cluster::{LIMIT, TestCluster, run, wait_for};
 use crate::driver::Driver;
@@ -192,7 +194,47 @@ impl History {
         for _ in 0..self.choices.between(1..4) {
             let count = self.choices.between(1..4);
             let topics = Vec::from_iter((0..count).map(|_| self.choices.pick(TOPICS)));
-            self.publish(&topics);
+            if self.choices.is_one_in(4) {
+                self.commit(&topics);
+            } else {
+                self.publish(&topics);
+            }
+        }
+    }
+
+    /// Stores an event for each topic in one transaction, perhaps with a row. Its conflict and its duplicate must leave no event.
+    fn commit(&mut self, topics: &[&str]) {
+        let mut topics = topics.to_vec();
+        if self.choices.is_one_in(2) {
+            topics.insert(self.choices.between(0..topics.len() as u64 + 1) as usize, TABLE);
+        }
+        self.note(&format!("commit a transaction of {topics:?}"));
+        let first_offset = self.model.next_offset();
+        let last_put = self.model.events.iter().rfind(|event| event.topic == TABLE);
+        let mut write = Transaction::new();
+        write.id(format!("transaction-{first_offset}"));
+        write.require(TABLE, "row", last_put.map(|event| event.offset));
+        for (offset, topic) in (first_offset..).zip(&topics) {
+            let body = format!("event-{offset}");
+            let attributes = [("key", self.choices.pick(KEYS).as_bytes())];
+            if *topic == TABLE {
+                write.put(TABLE, "row", &body);
+            } else {
+                write.send(tercet::Event::new(topic, &body).with_attributes(&attributes));
+            }
+        }
+
+        let transactions = self.client.transactions();
+        let mut outdated = write.clone();
+        outdated.require(TABLE, "absent", Some(1));
+        let refused = transactions.commit(&outdated);
+        assert!(matches!(refused, Err(Error::Conflict { .. })), "{refused:?}");
+        for is_duplicate in [false, true] {
+            let committed = transactions.commit(&write).expect("a leader");
+            assert_eq!((committed.offset, committed.is_duplicate), (first_offset, is_duplicate));
+        }
+        for topic in topics {
+            assert_eq!(self.observe_event().topic, topic);
         }
     }
 
@@ -286,12 +328,12 @@ impl History {
     /// A stored event of a kept topic. No trim can delete it meanwhile.
     fn pick_kept_event(&mut self) -> Option<Event> {
         let is_kept = |event: &Event| self.model.rules.iter().any(|rule| selects(rule, &event.topic));
-        let is_timer = |event: &Event| event.topic.ends_with(DELAYED_TOPIC);
+        let is_timer_or_row = |event: &Event| event.topic.ends_with(DELAYED_TOPIC) || event.topic == TABLE;
         let kept = self
             .model
             .events
             .iter()
-            .filter(|it| it.is_stored() && !it.is_erased && is_kept(it) && !is_timer(it));
+            .filter(|it| it.is_stored() && !it.is_erased && is_kept(it) && !is_timer_or_row(it));
         let kept = Vec::from_iter(kept);
         (!kept.is_empty()).then(|| self.choices.pick(&kept).clone())
     }
