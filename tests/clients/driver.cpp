@@ -16,6 +16,7 @@ static std::optional<tercet::subscriber> subscriber;
 static std::optional<tercet::consumer> consumer;
 static std::optional<tercet::table> table;
 static std::optional<tercet::watcher> watcher;
+static tercet::transaction transaction;
 
 static std::string encode(std::string_view bytes) {
   const char *digits = "0123456789abcdef";
@@ -279,6 +280,30 @@ static const std::map<std::string, command> commands{
     {"output_put", plain([](auto &f) { consumer->outputs().put(f.at(1), f.at(2), f.at(3)); })},
     {"output_delete", plain([](auto &f) { consumer->outputs().erase(f.at(1), f.at(2)); })},
     {"run_batch", plain([](auto &f) { run_batch(f.at(1)); })},
+    {"tx_new", plain([](auto &f) {
+       transaction = {};
+       if (!f.at(1).empty()) transaction.id(f[1]);
+     })},
+    {"tx_require", plain([](auto &f) {
+       if (f.at(3) == "absent") return transaction.require(f[1], f[2], std::nullopt);
+       transaction.require(f[1], f[2], std::stoull(f[3]));
+     })},
+    {"tx_send", plain([](auto &f) { transaction.send(event(f)); })},
+    {"tx_send_later", plain([](auto &f) {
+       const auto due = tercet::due::after(timeout(f.at(1))).named(f.at(2));
+       transaction.send_later(event(fields(f.begin() + 2, f.end())), due);
+     })},
+    {"tx_cancel", plain([](auto &f) { transaction.cancel(f.at(1), f.at(2)); })},
+    {"tx_put", plain([](auto &f) {
+       if (f.at(4) == "0") return transaction.put(f[1], f[2], f[3]);
+       transaction.put_expiring(f[1], f[2], f[3], tercet::due::after(timeout(f[4])));
+     })},
+    {"tx_delete", plain([](auto &f) { transaction.erase(f.at(1), f.at(2)); })},
+    {"tx_commit",
+     [](auto &) {
+       const tercet::committed committed = cluster->transactions().commit(transaction);
+       return "ok " + std::to_string(committed.offset) + (committed.is_duplicate ? " 1" : " 0");
+     }},
 };
 
 static std::string answer(const std::string &line) {

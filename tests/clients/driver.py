@@ -71,6 +71,7 @@ class Driver:
     outputs: tercet.Outputs
     table: tercet.Table
     watcher: tercet.Watcher
+    transaction: tercet.Transaction
 
     def answer(self, line: str) -> str:
         command, _, rest = line.partition(" ")
@@ -283,6 +284,31 @@ class Driver:
             self.consumer.stop()
 
         self.consumer.run_batch(put, size=2, wait=math.inf)
+
+    def do_tx_new(self, id: bytes) -> None:
+        self.transaction = tercet.Transaction(id=id or None)
+
+    def do_tx_require(self, table: bytes, key: bytes, condition: bytes) -> None:
+        self.transaction.require(table.decode(), key, None if condition == b"absent" else int(condition))
+
+    def do_tx_send(self, *event: bytes) -> None:
+        with_event(self.transaction.send, event)
+
+    def do_tx_send_later(self, delay: bytes, name: bytes, *event: bytes) -> None:
+        with_event(partial(self.transaction.send_later, after=int(delay) / 1000, name=name), event)
+
+    def do_tx_cancel(self, topic: bytes, name: bytes) -> None:
+        self.transaction.cancel(topic.decode(), name)
+
+    def do_tx_put(self, table: bytes, key: bytes, value: bytes, expiry: bytes) -> None:
+        self.transaction.put(table.decode(), key, value, expire=int(expiry) / 1000 or None)
+
+    def do_tx_delete(self, table: bytes, key: bytes) -> None:
+        self.transaction.delete(table.decode(), key)
+
+    def do_tx_commit(self) -> str:
+        committed = self.cluster.commit(self.transaction)
+        return f"ok {committed.offset} {committed.is_duplicate:d}"
 
 
 def main() -> None:

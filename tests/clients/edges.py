@@ -751,6 +751,27 @@ class Time(unittest.TestCase):
         self.assertLess(first.token, second.token)
 
 
+class Transactions(unittest.TestCase):
+    def test_only_the_own_row_or_an_offset_is_a_version(self) -> None:
+        table = CLUSTER.table("versions")
+        table.put("a", "1")
+        require = tercet.Transaction().require
+        self.assertRaises(tercet.BadInput, require, "versions", "b", table.get("a"))
+        for wrong in True, "1", 1.0:
+            self.assertRaises(TypeError, require, "versions", "a", wrong)
+
+    def test_forked_child_commits_too(self) -> None:
+        write = tercet.Transaction()
+        write.send("forked-transactions", "1")
+        committed = CLUSTER.commit(write)
+        self.assertEqual(pickle.loads(pickle.dumps(committed)), committed)
+        child = multiprocessing.get_context("fork").Process(target=CLUSTER.commit, args=[write])
+        child.start()
+        child.join()
+        CLUSTER.commit(write)
+        self.assertEqual(read("forked-transactions"), [b"1"] * 3)
+
+
 class Values(unittest.TestCase):
     def test_values_can_be_pickled_and_copied(self) -> None:
         with CLUSTER.publisher() as publisher:

@@ -56,6 +56,11 @@
 //! | `output_get TABLE KEY` | `ok VALUE` or `none` | |
 //! | `output_put TABLE KEY VALUE`, `output_delete TABLE KEY` | `ok` | |
 //! | `run_batch TABLE` | `ok` | waits for a batch of two events, puts the body of each under its key, and ends |
+//! | `tx_new ID` | `ok` | begins a transaction; the id can be empty |
+//! | `tx_require TABLE KEY CONDITION` | `ok` | the condition is `absent`, or an offset |
+//! | `tx_send EVENT…`, `tx_send_later DELAY_MS NAME EVENT…`, `tx_cancel TOPIC NAME` | `ok` | |
+//! | `tx_put TABLE KEY VALUE EXPIRY_MS`, `tx_delete TABLE KEY` | `ok` | the expiry 0: none |
+//! | `tx_commit` | `ok OFFSET IS_DUPLICATE` | the transaction stays |
 //! | `fork COMMAND…` | that of the command | runs a command in a forked child, with the clients of the parent |
 //!
 //! `EVENT…` stands for the fields `TOPIC BODY PRIORITY TIMESTAMP`, and then a name and a value for each attribute. The timestamp 0 means
@@ -97,6 +102,7 @@ mod requests;
 mod rust;
 mod services;
 mod time;
+mod transactions;
 mod tutorial;
 
 use std::process::Command;
@@ -168,5 +174,7 @@ cases! {
         services:
             failed_queries_are_reported,
             service_answers_queries;
+        transactions:
+            transaction_stores_all_or_nothing;
     }
 }

@@ -92,6 +92,7 @@ impl Page {
 
     fn check_tables(&self) {
         assert_eq!(self.run("prices.py").text(), "put b'EURUSD' b'1.0843'\n");
+        assert!(self.run("account.py").text().starts_with("stored at offset "));
         let _running = self.start("risk.py");
         let mut publisher = self.client.publisher("trader").expect("a leader");
         for quantity in ["700", "400", "-50"] {

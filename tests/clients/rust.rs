@@ -6,8 +6,8 @@ use std::io::{BufRead, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tercet::{
-    Change, Cluster, Consumer, Error, Event, Outputs, Publisher, Reject, Row, StartAt, StoredEvent,
-    Subscriber, Table, Watcher,
+    Change, Cluster, Consumer, Due, Error, Event, Outputs, Publisher, Reject, Row, StartAt, StoredEvent,
+    Subscriber, Table, Transaction, Watcher,
 };
 
 use crate::fields::{decode, encode, join};
@@ -29,6 +29,7 @@ struct Clients {
     outputs: Option<Outputs>,
     table: Option<Table>,
     watcher: Option<Watcher>,
+    transaction: Transaction,
 }
 
 /// Reads commands until the end of the input.
@@ -157,6 +158,9 @@ impl Clients {
                 let position = part(self.subscriber.as_ref()).position();
                 return Ok(format!("ok {position}"));
             }
+            (command, fields) if command.starts_with("tx_") => {
+                return self.call_transaction(command, fields, arguments);
+            }
             (command, fields) => {
                 return match self.call_publisher(command, fields, arguments) {
                     Some(answer) => answer,
@@ -280,6 +284,40 @@ impl Clients {
                     Some(open(part(table.as_deref()), text(name), StartAt::Earliest, &[text(filter)])?);
             }
             _ => return self.call_consumer(command, fields, event),
+        }
+        Ok("ok".to_owned())
+    }
+
+    fn call_transaction(
+        &mut self,
+        command: &str,
+        fields: &[&[u8]],
+        event: &[Vec<u8>],
+    ) -> Result<String, Error> {
+        let write = &mut self.transaction;
+        if command == "tx_new" {
+            *write = Transaction::new();
+        }
+        match (command, fields) {
+            ("tx_new", [b""]) => {}
+            ("tx_new", [id]) => write.id(id),
+            ("tx_require", [table, key, b"absent"]) => write.require(text(table), key, None),
+            ("tx_require", [table, key, offset]) => write.require(text(table), key, Some(number(offset))),
+            ("tx_send", _) => with_event(event, |event| write.send(event)),
+            ("tx_send_later", [delay, name, ..]) => with_event(&event[2..], |event| {
+                write.send_later(event, Due::after(timeout(delay)).named(name))
+            }),
+            ("tx_cancel", [topic, name]) => write.cancel(text(topic), name),
+            ("tx_put", [table, key, value, b"0"]) => write.put(text(table), key, value),
+            ("tx_put", [table, key, value, expiry]) => {
+                write.put_expiring(text(table), key, value, timeout(expiry))
+            }
+            ("tx_delete", [table, key]) => write.delete(text(table), key),
+            ("tx_commit", []) => {
+                let committed = part(self.cluster.as_ref()).transactions().commit(write)?;
+                return Ok(format!("ok {} {}", committed.offset, u8::from(committed.is_duplicate)));
+            }
+            _ => panic!("an unknown command: {command}"),
         }
         Ok("ok".to_owned())
     }

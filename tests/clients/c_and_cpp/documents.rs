@@ -177,6 +177,8 @@ fn programs_with_tables_work() {
     let start = |file| spawn_program(&mut command(installed, &compile(installed, dir.path(), file), &nodes));
     assert_eq!(start("prices.cpp").wait().expect_code(0).text(), "EURUSD 1.0843\n");
     assert_eq!(start("price.c").wait().expect_code(0).text(), "1.0843\n");
+    assert!(start("account.cpp").wait().expect_code(0).text().starts_with("stored at offset "));
+    assert_eq!(start("account.c").wait().expect_code(0).text(), "already stored\n");
     assert!(
         start("time.cpp").wait().expect_code(0).text().starts_with("cancelled in time\nwriting with token ")
     );

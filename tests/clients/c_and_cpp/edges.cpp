@@ -352,6 +352,35 @@ static void check_time(const char *servers) {
   expect(!lock->is_held() && quotes.lock("lock", 1h, 0ms)->token() > lock->token(), "the next token is higher");
 }
 
+static void check_transaction_arguments(const char *servers) {
+  tercet_cluster *cluster = nullptr;
+  tercet_transactions *handle = nullptr;
+  expect(tercet_cluster_new(servers, &cluster) == 0 && tercet_transactions_open(cluster, &handle) == 0, "it opens");
+  tercet_cluster_free(cluster);
+  const tercet::transactions owner(handle);
+  const tercet_options options{};
+  const tercet_write put{TERCET_WRITE_PUT, tercet_text("together"), tercet_text("k"), tercet_text("v"), nullptr, {}, {}};
+  std::vector<tercet_write> wrong(7, put);
+  wrong[0].kind = 0;
+  wrong[1].kind = TERCET_WRITE_SEND;
+  wrong[2].kind = TERCET_WRITE_DELETE;
+  wrong[3].options = &options;
+  wrong[4].due.ns = 1;
+  wrong[5].reserved[31] = 1;
+  wrong[6].body.data = nullptr;
+  for (const tercet_write &it : wrong)
+    expect(tercet_transactions_commit(handle, {}, nullptr, 0, &it, 1, nullptr) == TERCET_BAD_INPUT, "a bad write");
+  const tercet_condition later{put.topic, put.key, 0, {1}};
+  for (int result : {tercet_transactions_commit(nullptr, {}, nullptr, 0, &put, 1, nullptr),
+                     tercet_transactions_commit(handle, tercet_text(""), nullptr, 0, &put, 1, nullptr),
+                     tercet_transactions_commit(handle, {}, nullptr, 1, &put, 1, nullptr),
+                     tercet_transactions_commit(handle, {}, &later, 1, &put, 1, nullptr),
+                     tercet_transactions_commit(handle, {}, nullptr, 0, &put, SIZE_MAX, nullptr)})
+    expect(result == TERCET_BAD_INPUT, "a bad argument of a transaction");
+  const tercet_condition absent{put.topic, put.key, 0, {}};
+  expect(tercet_transactions_commit(handle, {}, &absent, 1, &put, 1, nullptr) == 0, "nothing was stored before");
+}
+
 int main(int, char **arguments) {
   // As a daemon. The client must not use their numbers.
   close(0);
@@ -371,6 +400,7 @@ int main(int, char **arguments) {
   check_table_arguments(arguments[1]);
   check_watcher_in_event_loop(cluster);
   check_time(arguments[1]);
+  check_transaction_arguments(arguments[1]);
 
   // Another thread can't use the subscriber, but it can end the call.
   auto subscriber = cluster.subscribe(tercet::latest, "nothing");

@@ -16,7 +16,10 @@ use crate::files::{files, root, rust_files};
 #[path = "../../../tools/clients/c/src/types.rs"]
 mod types;
 
-use types::{Ack, Attribute, Bytes, Due, Options, Row, StoredEvent, TableStatus, Timer};
+use types::{
+    Ack, Attribute, Bytes, Committed, Condition, Due, Options, Row, StoredEvent, TableStatus, Timer,
+    Write as TransactionWrite,
+};
 
 const HEADER: &str = include_str!("../../../tools/clients/c/include/tercet.h");
 
@@ -85,6 +88,9 @@ fn layouts() -> Vec<Layout> {
         layout!(TableStatus, "tercet_table_status", false, name, rows, bytes),
         layout!(Due, "tercet_due", false, kind, ns, name),
         layout!(Timer, "tercet_timer", false, topic, body, due, offset),
+        layout!(Condition, "tercet_condition", false, table, key, offset, reserved),
+        layout!(TransactionWrite, "tercet_write", false, kind, topic, key, body, options, due, reserved),
+        layout!(Committed, "tercet_committed", false, offset, is_duplicate, reserved),
     ]
 }
 

@@ -5,9 +5,9 @@
  * - Texts: a `const char *` is UTF-8 and ends with a zero. tercet_bytes has a size, and can contain any bytes.
  * - Memory: functions copy what they get. What a function returns through a `const` pointer is valid until the next
  *   call with the same handle. Free each handle once. Freeing NULL does nothing.
- * - Threads: any number of threads can use a tercet_cluster, a tercet_shared_publisher and a tercet_lock. The other
- *   handles are for one thread at a time; only their `wake` is for any thread, and for signal handlers. The library
- *   never calls your program from a thread of its own.
+ * - Threads: any number of threads can use a tercet_cluster, a tercet_shared_publisher, a tercet_transactions and a
+ *   tercet_lock. The other handles are for one thread at a time; only their `wake` is for any thread, and for signal
+ *   handlers. The library never calls your program from a thread of its own.
  * - Time: timeouts are milliseconds, or nanoseconds in the functions that end in _ns. 0 doesn't wait, and a negative
  *   one waits for ever.
  */
@@ -124,6 +124,37 @@ typedef struct tercet_timer {
   uint64_t offset; /* of the event that has set the timer */
 } tercet_timer;
 
+/* A condition of a transaction. Start with `tercet_condition condition = {0};`. */
+typedef struct tercet_condition {
+  tercet_bytes table, key;
+  uint64_t offset;      /* the key's row must have exactly this offset. 0: the key must have no row */
+  uint8_t reserved[24]; /* 0 */
+} tercet_condition;
+
+/* A write of a transaction. Start with `tercet_write write = {0};`, and set only the fields of its kind. */
+typedef struct tercet_write {
+  int kind;
+  tercet_bytes topic; /* or the table */
+  tercet_bytes key;   /* of a row; or the name of the timer to cancel */
+  tercet_bytes body;  /* or the value of a row */
+  const tercet_options *options;
+  tercet_due due;
+  uint8_t reserved[32]; /* 0 */
+} tercet_write;
+enum {
+  TERCET_WRITE_PUT = 1,    /* `topic`, `key` and `body`. With `due`, the row expires */
+  TERCET_WRITE_DELETE = 2, /* `topic` and `key` */
+  TERCET_WRITE_SEND = 3,   /* `topic`, `body`, and `options` or NULL. With `due`, the event is delayed */
+  TERCET_WRITE_CANCEL = 4  /* `topic` and `key` */
+};
+
+/* The cluster has written a transaction durably. */
+typedef struct tercet_committed {
+  uint64_t offset;      /* of the first write. The other writes follow without a gap */
+  uint8_t is_duplicate; /* 1: the id was known, so nothing was written, and `offset` is that of the original */
+  uint8_t reserved[23];
+} tercet_committed;
+
 typedef struct tercet_cluster tercet_cluster;
 typedef struct tercet_publisher tercet_publisher;
 typedef struct tercet_shared_publisher tercet_shared_publisher;
@@ -133,6 +164,7 @@ typedef struct tercet_table tercet_table;
 typedef struct tercet_watcher tercet_watcher;
 typedef struct tercet_timers tercet_timers;
 typedef struct tercet_lock tercet_lock;
+typedef struct tercet_transactions tercet_transactions;
 
 /* Cluster: where the nodes are. `servers` is a list such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". This
  * connects to nothing. Clients copy the settings when you open them, so you can free the cluster first. */
@@ -381,8 +413,7 @@ int tercet_watcher_arm(tercet_watcher *watcher);
 int tercet_watcher_wake(tercet_watcher *watcher);
 void tercet_watcher_free(tercet_watcher *watcher);
 
-/* Like tercet_consumer_open_list(), for a consumer whose state is this table. Only it may write the table. It has no
- * batches. */
+/* Like tercet_consumer_open_list(), for a consumer whose state is this table. Only it may write the table. */
 int tercet_table_consumer(tercet_table *table, const char *name, const char *start, const char *const *filters,
                           size_t count, tercet_consumer **consumer);
 /* The same for a shared consumer. An event can use a row only if the row's key, up to its first '|', is the event's
@@ -468,6 +499,17 @@ int tercet_lock_wait_until_lost(tercet_lock *lock, int64_t timeout_ms);
 int tercet_lock_release(tercet_lock *lock);
 /* Releases it too. */
 void tercet_lock_free(tercet_lock *lock);
+
+/* Transactions (docs/TRANSACTIONS.md). The handle connects at its first call. Open it once, and keep it. */
+int tercet_transactions_open(tercet_cluster *cluster, tercet_transactions **transactions);
+/* Stores 1 to 64 writes together, if all of up to 16 conditions hold. Otherwise: TERCET_CONFLICT. It returns when the
+ * writes are durable. `id` has 1 to 255 bytes, or is {NULL, 0}. `committed` can be NULL.
+ * After TERCET_NOT_ACKNOWLEDGED, the transaction may be stored or not; with an id, it is safe to repeat. After other
+ * errors, this call has stored nothing. */
+int tercet_transactions_commit(tercet_transactions *transactions, tercet_bytes id, const tercet_condition *conditions,
+                               size_t condition_count, const tercet_write *writes, size_t write_count,
+                               tercet_committed *committed);
+void tercet_transactions_free(tercet_transactions *transactions);
 
 /* The next line of the library's log, or NULL. Until the first call, warnings go to standard error. */
 const char *tercet_next_log_line(void);

@@ -805,6 +805,12 @@ public:
     detail::check(tercet_timers_open(handle_.get(), &opened));
     return tercet::timers(opened);
   }
+  /// Commits transactions. It connects at its first call.
+  tercet::transactions transactions() const {
+    tercet_transactions *opened = nullptr;
+    detail::check(tercet_transactions_open(handle_.get(), &opened));
+    return tercet::transactions(opened);
+  }
   /// All tables that have rows and that this client may read, sorted by name.
   std::vector<table_status> tables() const {
     std::vector<tercet_table_status> found;

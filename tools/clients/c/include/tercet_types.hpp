@@ -1,4 +1,4 @@
-// A part of tercet.hpp: errors, events, rows and times. Include that file instead.
+// A part of tercet.hpp: errors, events, rows, times and transactions. Include that file instead.
 #ifndef TERCET_TYPES_HPP
 #define TERCET_TYPES_HPP
 
@@ -352,6 +352,92 @@ public:
 
 private:
   detail::owned<tercet_lock, tercet_lock_free> handle_;
+};
+
+/// Up to 16 conditions and 64 writes, which `transactions::commit` stores together or not at all. It copies all
+/// arguments, and sends nothing. `commit` reports bad input.
+class transaction {
+public:
+  /// Makes the transaction safe to repeat. The id counts in the topic or table of the first write.
+  void id(std::string_view text) { id_ = text; }
+  /// The key's row must have exactly this offset. `std::nullopt` or 0: the key must have no row.
+  void require(std::string_view table, std::string_view key, std::optional<std::uint64_t> offset) {
+    conditions_.push_back({copy(table), copy(key), offset.value_or(0), {}});
+  }
+
+  void send(std::string_view topic, std::string_view body) { add(TERCET_WRITE_SEND, topic, {}, body); }
+  void send(const event &event) { add_event(event, {}); }
+  /// Adds an event that readers get when it is due.
+  void send_later(const event &event, const due &time) { add_event(event, keep(time).get()); }
+  /// Cancels the timer with this name. It is no error if the timer has fired already.
+  void cancel(std::string_view topic, std::string_view name) { add(TERCET_WRITE_CANCEL, topic, name, {}); }
+  void put(std::string_view table, std::string_view key, std::string_view value) {
+    add(TERCET_WRITE_PUT, table, key, value);
+  }
+  /// Like `put`, for a row that expires.
+  void put_expiring(std::string_view table, std::string_view key, std::string_view value, const due &expiry) {
+    add(TERCET_WRITE_PUT, table, key, value, keep(expiry).get());
+  }
+  /// Deletes a row. It is no error if the key has none.
+  void erase(std::string_view table, std::string_view key) { add(TERCET_WRITE_DELETE, table, key, {}); }
+
+private:
+  friend class transactions;
+
+  template <class T> const T &keep(T value) {
+    const auto kept = std::make_shared<T>(std::move(value));
+    kept_.push_back(kept);
+    return *kept;
+  }
+  tercet_bytes copy(std::string_view text) { return detail::bytes(keep(std::string(text))); }
+
+  void add(int kind, std::string_view topic, std::string_view key, std::string_view body, tercet_due time = {},
+           const tercet_options *options = nullptr) {
+    writes_.push_back({kind, copy(topic), copy(key), copy(body), options, time, {}});
+  }
+  void add_event(const event &event, tercet_due time) {
+    event.apply([&](tercet_bytes topic, tercet_bytes body, const tercet_options *borrowed) {
+      std::vector<tercet_attribute> copies;
+      for (const attribute given : attributes(borrowed->attributes, borrowed->attribute_count))
+        copies.push_back({copy(given.name), copy(given.value)});
+      tercet_options options = *borrowed;
+      options.attributes = keep(std::move(copies)).data();
+      add(TERCET_WRITE_SEND, detail::view(topic), {}, detail::view(body), time, &keep(options));
+      return 0;
+    });
+  }
+
+  /// The structs of C point to these values. They never move or change, so copies of a transaction share them.
+  std::vector<std::shared_ptr<const void>> kept_;
+  std::optional<std::string> id_;
+  std::vector<tercet_condition> conditions_;
+  std::vector<tercet_write> writes_;
+};
+
+/// The cluster has written a transaction durably.
+struct committed {
+  std::uint64_t offset; ///< Of the first write. The other writes follow without a gap.
+  bool is_duplicate;    ///< The id was known, so nothing was written, and `offset` is that of the original.
+};
+
+/// Commits transactions. Open it once, and keep it. For any number of threads; copies share the connections.
+class transactions {
+public:
+  explicit transactions(tercet_transactions *handle) : handle_(handle, tercet_transactions_free) {}
+
+  /// Returns when all writes are durable. If a condition doesn't hold, the error is `conflict`. After the error
+  /// `not_acknowledged`, the transaction may be stored or not; with an id, it is safe to repeat. After other errors,
+  /// this call has stored nothing.
+  committed commit(const transaction &write) const {
+    const tercet_bytes id = write.id_ ? detail::bytes(*write.id_) : tercet_bytes{};
+    tercet_committed found{};
+    detail::check(tercet_transactions_commit(handle_.get(), id, write.conditions_.data(), write.conditions_.size(),
+                                             write.writes_.data(), write.writes_.size(), &found));
+    return {found.offset, found.is_duplicate != 0};
+  }
+
+private:
+  std::shared_ptr<tercet_transactions> handle_;
 };
 
 struct table_status {

@@ -12,4 +12,5 @@ mod rows;
 mod subscriber;
 mod table;
 mod time;
+mod transaction;
 mod types;

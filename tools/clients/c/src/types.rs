@@ -156,3 +156,30 @@ pub struct Timer {
     pub due: Due,
     pub offset: u64,
 }
+
+#[repr(C)]
+pub struct Condition {
+    pub table: Bytes,
+    pub key: Bytes,
+    /// Zero: the key must have no row.
+    pub offset: u64,
+    pub reserved: [u8; 24],
+}
+
+#[repr(C)]
+pub struct Write {
+    pub kind: c_int,
+    pub topic: Bytes,
+    pub key: Bytes,
+    pub body: Bytes,
+    pub options: *const Options,
+    pub due: Due,
+    pub reserved: [u8; 32],
+}
+
+#[repr(C)]
+pub struct Committed {
+    pub offset: u64,
+    pub is_duplicate: u8,
+    pub reserved: [u8; 23],
+}

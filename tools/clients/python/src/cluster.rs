@@ -16,6 +16,7 @@ use crate::status::{ConsumerStatus, NodeStatus};
 use crate::subscriber::Subscriber;
 use crate::table::{Table, TableStatus};
 use crate::time::Timer;
+use crate::transaction::{Committed, Transaction};
 use crate::workers;
 
 /// A cluster: where its nodes are, and how long to wait for them. Creating it connects to nothing.
@@ -33,6 +34,7 @@ pub struct Cluster {
     settings: Settings,
     services: Services,
     timers: Pool<client::Timers>,
+    transactions: Pool<client::Transactions>,
 }
 
 /// The arguments, for other processes.
@@ -98,7 +100,13 @@ impl Cluster {
             }
         })?;
         let settings = Settings { servers, tls_cert, timeout, client_name, spin, retry_forever };
-        Ok(Self { cluster, settings, services: Services::default(), timers: Pool::default() })
+        Ok(Self {
+            cluster,
+            settings,
+            services: Services::default(),
+            timers: Pool::default(),
+            transactions: Pool::default(),
+        })
     }
 
     /// Opens a publisher. Open it once, and keep it: any number of threads can use it.
@@ -243,6 +251,17 @@ impl Cluster {
     /// it has fired.
     fn cancel_timer(&self, py: Python<'_>, topic: &str, name: Data<'_>) -> PyResult<bool> {
         self.with_timers(py, |timers| timers.cancel(topic, &name.0))
+    }
+
+    /// Stores all writes of a transaction, and waits until they are durable. If a condition doesn't hold, this
+    /// stores nothing, and raises `Conflict`.
+    ///
+    /// After `NotAcknowledged`, the transaction may be stored or not; with an id, it is safe to repeat. Any number
+    /// of threads can commit at a time. The cluster keeps the connections, and a forked child opens its own.
+    fn commit(&self, py: Python<'_>, transaction: &Transaction) -> PyResult<Committed> {
+        let open = || Ok(self.cluster.transactions());
+        call(py, || self.transactions.with("", open, |client| client.commit(&transaction.0)))
+            .map(Committed::from)
     }
 
     /// Asks the service that runs in the nodes, and returns its answer.

@@ -16,6 +16,7 @@ mod status;
 mod subscriber;
 mod table;
 mod time;
+mod transaction;
 mod watcher;
 mod workers;
 
@@ -40,6 +41,8 @@ mod module {
     use crate::table::{Row, Table, TableStatus};
     #[pymodule_export]
     use crate::time::{Lock, Timer};
+    #[pymodule_export]
+    use crate::transaction::{Committed, Transaction};
     #[pymodule_export]
     use crate::watcher::{Change, Watcher};
     use pyo3::prelude::*;

@@ -212,11 +212,11 @@ impl Drop for Table {
 #[pyclass(frozen, get_all, eq, hash, module = "tercet")]
 pub struct Row {
     /// Its key.
-    key: Vec<u8>,
+    pub key: Vec<u8>,
     /// Its value.
     value: Vec<u8>,
     /// The offset of the event that has put it. This is the row's version.
-    offset: u64,
+    pub offset: u64,
     /// The seconds until it expires, as of the read. `None`: it doesn't expire.
     expires_in: Option<f64>,
 }

@@ -20,6 +20,7 @@ from ._tercet import (
     Ack,
     Change,
     Cluster,
+    Committed,
     Consumer,
     ConsumerStatus,
     Event,
@@ -32,6 +33,7 @@ from ._tercet import (
     Table,
     TableStatus,
     Timer,
+    Transaction,
     Watcher,
 )
 
@@ -44,6 +46,7 @@ __all__ = [
     "BadInput",
     "Change",
     "Cluster",
+    "Committed",
     "Conflict",
     "Consumer",
     "ConsumerStatus",
@@ -66,6 +69,7 @@ __all__ = [
     "Table",
     "TableStatus",
     "Timer",
+    "Transaction",
     "Unavailable",
     "Watcher",
 ]

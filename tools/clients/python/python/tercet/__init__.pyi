@@ -14,6 +14,7 @@ __all__ = [
     "BadInput",
     "Change",
     "Cluster",
+    "Committed",
     "Conflict",
     "Consumer",
     "ConsumerStatus",
@@ -36,6 +37,7 @@ __all__ = [
     "Table",
     "TableStatus",
     "Timer",
+    "Transaction",
     "Unavailable",
     "Watcher",
 ]
@@ -58,7 +60,8 @@ class Unavailable(Error):
 class NotAcknowledged(Error):
     """The publisher has taken the event, but it isn't acknowledged. Don't publish it again, but call `flush`.
 
-    After a write of a `Table`, the row may be stored or not, so read it again.
+    After a write of a `Table`, the row may be stored or not, so read it again. After `Cluster.commit`, repeat the
+    transaction only if it has an id.
     """
 
 class BadInput(Error, ValueError):
@@ -83,7 +86,7 @@ class DataLoss(Error):
     """Events are damaged, lost or out of order. Check the nodes."""
 
 class Conflict(Error):
-    """The condition of a write to a table doesn't hold, or the cluster can't make this change now."""
+    """A condition of a write or a transaction doesn't hold, or the cluster can't make this change now."""
 
 class SystemFailure(Error):
     """The operating system refused a resource, or the client belongs to the parent process."""
@@ -247,6 +250,13 @@ class Cluster:
     def cancel_timer(self, topic: str, name: _Data) -> bool:
         """Cancels a timer. `True`: its event is never published. `False`: there is no such timer, for example because
         it has fired.
+        """
+    def commit(self, transaction: Transaction) -> Committed:
+        """Stores all writes of a transaction, and waits until they are durable. If a condition doesn't hold, this
+        stores nothing, and raises `Conflict`.
+
+        After `NotAcknowledged`, the transaction may be stored or not; with an id, it is safe to repeat. Any number
+        of threads can commit at a time. The cluster keeps the connections, and a forked child opens its own.
         """
     def query(self, service: str, request: _Data, offset: int | None = None) -> bytes:
         """Asks the service that runs in the nodes, and returns its answer.
@@ -666,6 +676,58 @@ class Change:
     @property
     def is_expiry(self) -> bool:
         """Whether the cluster has written this delete, because its row was due."""
+
+@final
+class Transaction:
+    """Up to 16 conditions and 64 writes, which `Cluster.commit` stores together or not at all. Nothing is sent
+    before that call.
+
+    With an `id`, the transaction is safe to repeat. The id counts in the topic or table of the first write.
+    """
+    def __new__(cls, *, id: _Data | None = None) -> Self: ...
+    def require(self, table: str, key: _Data, version: Row | SupportsIndex | None) -> None:
+        """Adds a condition: the key must still have this result of `Table.get`, or a row with this offset. With
+        `None`, the key must have no row.
+        """
+    def send(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> None:
+        """Adds an event. The arguments are those of `Publisher.send`."""
+    def send_later(
+        self,
+        topic: str,
+        body: _Data,
+        *,
+        after: _Delay | None = None,
+        at: datetime | None = None,
+        name: _Data | None = None,
+        attributes: _Attributes | None = None,
+        priority: int = 0,
+        timestamp_ns: int | None = None,
+    ) -> None:
+        """Adds an event that readers get when it is due. The arguments are those of `Publisher.publish_later`."""
+    def cancel(self, topic: str, name: _Data) -> None:
+        """Cancels the timer with this name. It is no error if the timer has fired already."""
+    def put(self, table: str, key: _Data, value: _Data, *, expire: _Delay | datetime | None = None) -> None:
+        """Puts a row into a table. `expire` is as for `Table.put`."""
+    def delete(self, table: str, key: _Data) -> None:
+        """Deletes a row. It is no error if the key has no row."""
+
+@final
+class Committed:
+    """The cluster has written a transaction durably."""
+    @property
+    def offset(self) -> int:
+        """The offset of the first write. The other writes follow without a gap."""
+    @property
+    def is_duplicate(self) -> bool:
+        """The id was known, so nothing was written, and `offset` is that of the original."""
 
 @final
 class Timer:

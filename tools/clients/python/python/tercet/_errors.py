@@ -17,7 +17,8 @@ class Unavailable(Error):
 class NotAcknowledged(Error):
     """The publisher has taken the event, but it isn't acknowledged. Don't publish it again, but call `flush`.
 
-    After a write of a `Table`, the row may be stored or not, so read it again.
+    After a write of a `Table`, the row may be stored or not, so read it again. After `Cluster.commit`, repeat the
+    transaction only if it has an id.
     """
 
     __module__ = "tercet"
@@ -63,7 +64,7 @@ class DataLoss(Error):
 
 
 class Conflict(Error):
-    """The condition of a write to a table doesn't hold, or the cluster can't make this change now."""
+    """A condition of a write or a transaction doesn't hold, or the cluster can't make this change now."""
 
     __module__ = "tercet"
 
