@@ -4,12 +4,13 @@
 //! transaction have consecutive offsets, and the acknowledgement has the first one. This file reads these offsets.
 //!
 //! The log has no mark at the end of a transaction. But a producer has only one transaction in flight, so its events in one entry are
-//! one transaction. Reading one more offset therefore shows whether the stored transaction is longer.
+//! one transaction. A reader of all topics therefore sees at the next offset whether the stored transaction is longer.
 //!
 //! As for `publish --id`, only topics, keys and bodies count. A repetition may compute other times and attributes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Instant;
 
 use crate::cli::events::duplicates::{READ_TIMEOUT, is_generated};
 use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE};
@@ -100,7 +101,13 @@ pub fn compare(
     let offsets = first_offset..log_end.min(writes_end + 1);
     let mut found = vec![None; expected.len() + 1];
     let mut reason = "one of them is erased".to_owned();
+    let started = Instant::now();
     for filter in choose_filters(&cluster, &expected) {
+        // Each write can have its own topic, and each missing event can cost a second.
+        if filter != ALL && started.elapsed() > READ_TIMEOUT {
+            reason = "reading them takes too long".to_owned();
+            continue;
+        }
         match read(&cluster, filter, offsets.clone(), &expected, &mut found) {
             Ok(()) if found[..expected.len()].iter().all(Option::is_some) => break,
             Ok(()) => {}
@@ -132,7 +139,10 @@ fn read(
     found: &mut [Option<Found>],
 ) -> Result<(), Error> {
     let mut subscriber = cluster.subscribe(StartAt::Offset(offsets.start), filter)?;
-    for (place, offset) in offsets.enumerate() {
+    // After a topic's last event, its subscriber would wait for the node's next report of progress.
+    let last_of_topic = expected.iter().rposition(|content| content.topic == filter);
+    let last_place = last_of_topic.unwrap_or(expected.len());
+    for (place, offset) in (0..=last_place).zip(offsets) {
         let is_passed = subscriber.position().offset > offset;
         if !is_passed && let Some(event) = subscriber.look_up(offset, READ_TIMEOUT)? {
             found[place] = Some(Found::new(&event, expected.get(place)));
