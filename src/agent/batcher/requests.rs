@@ -128,8 +128,7 @@ impl<C: Clock> Batcher<C> {
         let to = ReplyTo { connection, request_id: message.request_id() };
         match message {
             ClientMessage::OpenProducer { name, is_anonymous, .. } => {
-                let open = OpenProducer { is_anonymous, ..name.into() };
-                publishing.open_producer(to, open, cx);
+                publishing.open_producer(to, OpenProducer { is_anonymous, ..name.into() }, cx);
             }
             ClientMessage::UseProducer { name } => publishing.note_publisher(connection, name),
             ClientMessage::DeleteProducer { name, .. } => publishing.delete_producer(to, name, cx),
@@ -159,7 +158,6 @@ impl<C: Clock> Batcher<C> {
                 self.read_table(to, (!is_current).then_some(offset), read, limited);
             }
             ClientMessage::PlaceConsumer { name, position, passing, is_new, is_shared, filter, .. } => {
-                let filter = &join_filter(filter, "");
                 let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
                 self.place_consumer(to, OpenProducer { is_start: is_new, ..open }, is_shared);
             }

@@ -12,7 +12,7 @@ use crate::base::ids::Offset;
 use crate::entry::{HISTORY_SINCE, NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};
 use crate::protocol::client::RequestErrorCode;
 use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_8, FEATURE_STORED};
-use crate::stream::ConsumerState;
+use crate::stream::{ConsumerState, join_filter};
 
 /// The missing events that one subscription may skip for all these consumers. None of them reads the events before its own position.
 fn join_passings(consumers: &[ConsumerState]) -> Passing {
@@ -115,6 +115,8 @@ impl<C: Clock> Batcher<C> {
             let text = "a consumer is placed with a position; a reset needs events to pass, and has one name and no filter";
             return self.cx.refuse(reply_to, RequestErrorCode::BadFilter, text);
         }
+        let filter = &join_filter(open.filter, "");
+        let open = OpenProducer { filter, ..open };
         let what = match open.passing.is_none() {
             true => "common starts for all workers",
             false => "consumers that pass missing events",
