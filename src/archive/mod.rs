@@ -56,7 +56,7 @@ use crate::log::layout::MARKS_NAME;
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, ReplacedLog};
 use crate::protocol::archive::{ArchiveReport, GAPS_MAX};
 
-/// For the tables of `docs/PROTOCOL.md`.
+/// For the tables of `docs/internals/PROTOCOL.md`.
 pub const LAYOUTS: &[crate::base::layout::Layout] = &[FileHeader::LAYOUT, Block::LAYOUT];
 
 #[derive(Clone, Copy, Debug)]

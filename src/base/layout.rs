@@ -1,4 +1,4 @@
-//! Describes stored bytes of a fixed size. The struct, its encoder, its decoder and its table in `docs/PROTOCOL.md` follow from one
+//! Describes stored bytes of a fixed size. The struct, its encoder, its decoder and its table in `docs/internals/PROTOCOL.md` follow from one
 //! [`layout!`]. Entry headers and events are not copied when they are read, so they use `zerocopy` instead.
 //!
 //! | in a layout | meaning |
@@ -173,7 +173,7 @@ impl Field {
     }
 }
 
-/// Defines a struct whose fields are stored in this order. Their comments also stand in `docs/PROTOCOL.md`.
+/// Defines a struct whose fields are stored in this order. Their comments also stand in `docs/internals/PROTOCOL.md`.
 macro_rules! layout {
     (@option) => { None };
     (@option $value:expr) => { Some($value as _) };

@@ -1,7 +1,7 @@
 //! Encodes and decodes entries, batches and events, and also the archive's rules and the counts of topics.
 //!
 //! An *entry* is one Raft log entry. The leader encodes it once. Every node stores the same bytes, and subscribers
-//! receive them. All integers are little-endian; all parts start at multiples of eight bytes. `docs/PROTOCOL.md` has
+//! receive them. All integers are little-endian; all parts start at multiples of eight bytes. `docs/internals/PROTOCOL.md` has
 //! the layouts, and hex dumps that a test decodes.
 //!
 //! The producers follow the events because they become known only while events arrive. So [`BatchAccumulator`] can
@@ -87,7 +87,7 @@ pub use topic_counts::{ArchivedTopic, ArchivedTopics, CopiedList, Place, TopicCo
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
 
-/// For the tables of `docs/PROTOCOL.md`.
+/// For the tables of `docs/internals/PROTOCOL.md`.
 pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     configuration::ConfigurationHeader::LAYOUT,
     Member::LAYOUT,

@@ -1,4 +1,4 @@
-//! The header and the watermark slots of a segment file, and the names of all files. `docs/PROTOCOL.md` has their positions.
+//! The header and the watermark slots of a segment file, and the names of all files. `docs/internals/PROTOCOL.md` has their positions.
 //!
 //! This file only encodes and decodes. A segment has two slots, which are written alternately, so a torn write leaves one intact.
 

@@ -8,7 +8,7 @@
 //! reader ── LogReader: mmap for new segments, else pread ◀──────┘
 //! ```
 //!
-//! A data directory (`docs/PROTOCOL.md` has every byte):
+//! A data directory (`docs/internals/PROTOCOL.md` has every byte):
 //!
 //! ```text
 //! identity     cluster, node and incarnation; `format` writes it last
@@ -98,7 +98,7 @@ pub use verify::{
 pub use watermark::IDLE_WATERMARK_NS;
 pub use zeros::PREPARE_SLICE_BYTES;
 
-/// For the tables of `docs/PROTOCOL.md`.
+/// For the tables of `docs/internals/PROTOCOL.md`.
 pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     Identity::LAYOUT,
     hard_state::HardStateSlot::LAYOUT,

@@ -6,7 +6,7 @@
 //! - [`archive`]: the parts of both that concern the archive
 //!
 //! Decoders accept any bytes and never panic. They compare every length and count with its limit before they use it.
-//! Each message has exactly one encoding. `docs/NETWORK_PROTOCOL.md` has the layouts and hex dumps.
+//! Each message has exactly one encoding. `docs/internals/NETWORK_PROTOCOL.md` has the layouts and hex dumps.
 
 pub mod archive;
 pub mod client;

@@ -34,7 +34,7 @@ const FLAG_SERVICE: u8 = 16;
 const FLAG_FILTER: u8 = 32;
 const FLAG_PASSING: u8 = 64;
 
-/// For the tables of `docs/PROTOCOL.md`.
+/// For the tables of `docs/internals/PROTOCOL.md`.
 pub const LAYOUTS: &[Layout] = &[
     TableHeader::LAYOUT,
     ProducerRow::LAYOUT,

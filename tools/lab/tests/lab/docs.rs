@@ -4,8 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
-pub const STORED_DUMPS: &str = "stored-dumps.md";
-pub const MESSAGE_DUMPS: &str = "message-dumps.md";
+pub const STORED_DUMPS: &str = "internals/stored-dumps.md";
+pub const MESSAGE_DUMPS: &str = "internals/message-dumps.md";
 
 pub fn path(page: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)
@@ -41,7 +41,7 @@ pub fn hex_dumps(page: &str) -> Vec<(String, Vec<u8>)> {
 
 /// All that show stored bytes.
 pub fn stored_dumps() -> Vec<(String, Vec<u8>)> {
-    [hex_dumps("PROTOCOL.md"), hex_dumps(STORED_DUMPS)].concat()
+    [hex_dumps("internals/PROTOCOL.md"), hex_dumps(STORED_DUMPS)].concat()
 }
 
 pub fn stored_dump(name: &str) -> Vec<u8> {

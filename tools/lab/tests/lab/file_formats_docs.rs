@@ -1,4 +1,4 @@
-//! Compares `docs/PROTOCOL.md` with the files that the code writes: names, byte tables and hex dumps.
+//! Compares `docs/internals/PROTOCOL.md` with the files that the code writes: names, byte tables and hex dumps.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use tercet_lab::sim::disk::SimDisk;
 
 use crate::docs;
 
-const PAGE: &str = "PROTOCOL.md";
+const PAGE: &str = "internals/PROTOCOL.md";
 const SEGMENT_BYTES: u64 = 8 << 20;
 
 /// A line of a dump: its stated offset, and its bytes.

@@ -1,4 +1,4 @@
-//! Decodes and encodes the hex dump of every message of `docs/NETWORK_PROTOCOL.md`, and compares the bytes.
+//! Decodes and encodes the hex dump of every message of `docs/internals/NETWORK_PROTOCOL.md`, and compares the bytes.
 //!
 //! After a deliberate change of a layout, `TERCET_WRITE_DOCS=1 cargo test --test lab network_protocol_docs` writes new
 //! dumps. Check the difference before you commit it.
@@ -16,7 +16,7 @@ use tercet::protocol::client::{
 use tercet::protocol::frame::{Frame, HELLO_FRAME_BYTES_MAX, TEXT_BYTES_MAX, kind, split_frame};
 use tercet::protocol::peer::{APPEND_ENTRIES_MAX, decode_peer_frame};
 
-const PAGE: &str = "NETWORK_PROTOCOL.md";
+const PAGE: &str = "internals/NETWORK_PROTOCOL.md";
 
 fn decode_and_encode(frame: Frame<'_>) -> Vec<u8> {
     let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! Compares `docs/PROTOCOL.md` and `docs/stored-dumps.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
+//! Compares `docs/internals/PROTOCOL.md` and `docs/internals/stored-dumps.md` with the code. With `TERCET_WRITE_DOCS=1`, it writes the tables.
 
 use tercet::base::checksum::fold64;
 use tercet::base::ids::{
@@ -15,7 +15,7 @@ use tercet::entry::{
 use crate::docs;
 use crate::docs::grouped;
 
-const PAGE: &str = "PROTOCOL.md";
+const PAGE: &str = "internals/PROTOCOL.md";
 
 fn hex(bytes: &[u8]) -> String {
     let lines: Vec<String> = bytes
