@@ -5,7 +5,7 @@
 //! node, which keeps the last value of each key. A [`Table`] borrows its connections from `pool.rs` for each call. This file also has the
 //! methods with which publishers put and delete rows, and cancel timers.
 //!
-//! In a condition, `Offset::ZERO` means that the key must have no row. Before a `get` or a write, `settle` makes the cluster refuse this
+//! In a condition, `Offset::ZERO` means that the key must have no row. Before a current read or a write, `settle` makes the cluster refuse this
 //! table's earlier writes that had no result and are not stored yet.
 
 mod clear;
@@ -96,7 +96,7 @@ pub struct TableStatus {
 /// ```
 ///
 /// All calls wait for at most the cluster's [timeout](Cluster::with_timeout). If a write fails with
-/// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not. The next `get` or write of
+/// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not. The next `get`, `list`, `watch` or write of
 /// this table first ends that doubt: from then on, the failed write is stored, or never will be.
 pub struct Table {
     pool: Arc<TablePool>,

@@ -3,7 +3,7 @@
 //! Each call has a client for itself, and opens one if none is idle. So no call waits for another, and a client that has failed is
 //! dropped without affecting others.
 //!
-//! A write without a result can still reach the leader, and undo a newer write. So the pool remembers its producer. The next `get` or
+//! A write without a result can still reach the leader, and undo a newer write. So the pool remembers its producer. The next current read or
 //! write of that table first opens the producer again, which fences the old write. A transaction first fences all such writes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
