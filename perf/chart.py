@@ -1,51 +1,68 @@
-"""Draws latency by rate as SVG. The colours work on a light and on a dark page."""
+"""Draws the p50 and p99 of some cases as SVG. The colours work on a light and on a dark page."""
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 
-WIDTH, HEIGHT, LEFT, RIGHT, TOP, BOTTOM = 720, 340, 60, 590, 20, 290
+WIDTH = 860
+LEFT = 390
+RIGHT = 790
+TOP = 34
+ROW_HEIGHT = 50
+AXIS_HEIGHT = 50
 GREY = "#808080"
-COLOURS = ["#2f81f7", "#d9730d", "#2da44e"]
-# For each name: the rates, each with its p50 and p99 in ms.
-Lines = dict[str, list[tuple[int, float, float]]]
+P50_COLOUR = "#2f81f7"
+P99_COLOUR = "#d9730d"
+US_PER_UNIT = {"µs": 1, "ms": 1000}
 
 
-def place(value: float, values: tuple[float, float], pixels: tuple[int, int]) -> float:
-    """The pixel of a value on a logarithmic axis."""
-    part = math.log(value / values[0]) / math.log(values[1] / values[0])
-    return round(pixels[0] + part * (pixels[1] - pixels[0]), 1)
+@dataclass(frozen=True)
+class Latency:
+    title: str
+    subtitle: str
+    p50: float
+    p99: float
+    unit: str
 
 
 def text(x: float, y: float, words: str, anchor: str = "middle", colour: str = GREY) -> str:
-    return f'<text x="{x}" y="{y}" text-anchor="{anchor}" fill="{colour}">{words}</text>'
+    return f'<text x="{x:g}" y="{y:g}" text-anchor="{anchor}" fill="{colour}">{words}</text>'
 
 
-def draw_parts(lines: Lines) -> Iterator[str]:
-    points = [point for line in lines.values() for point in line]
-    rates = sorted({rate for rate, _, _ in points})
-    low = math.floor(math.log10(min(p50 for _, p50, _ in points)))
-    high = max(low + 1, math.ceil(math.log10(max(p99 for _, _, p99 in points))))
-
-    def x(rate: int) -> float:
-        return place(rate, (rates[0], rates[-1]), (LEFT, RIGHT))
-
-    def y(ms: float) -> float:
-        return place(ms, (10.0**low, 10.0**high), (BOTTOM, TOP))
-
-    for ms in [factor * 10.0**power for power in range(low, high) for factor in (1, 2, 5)] + [10.0**high]:
-        yield f'<path d="M{LEFT} {y(ms)}H{RIGHT}" stroke="{GREY}" stroke-opacity="0.3"/>'
-        yield text(LEFT - 8, y(ms) + 4, f"{ms:g} ms", "end")
-    yield from (text(x(rate), BOTTOM + 20, f"{rate:,}") for rate in rates)
-    yield text((LEFT + RIGHT) / 2, HEIGHT - 8, "events per second")
-    for number, (colour, (name, line)) in enumerate(zip(COLOURS, lines.items(), strict=True)):
-        for column, (title, dashes) in enumerate([("p50", "none"), ("p99", "6 4")]):
-            style = f'stroke="{colour}" stroke-width="2" stroke-dasharray="{dashes}" fill="none"'
-            path = " ".join(f"{x(rate)},{y(latencies[column])}" for rate, *latencies in line)
-            legend = TOP + 10 + 20 * (number + len(lines) * (1 - column))
-            yield f'<polyline points="{path}" {style}/><path d="M{RIGHT + 15} {legend - 4}h24" {style}/>'
-            yield text(RIGHT + 45, legend, f"{name}, {title}", "start", colour)
+def dot(x: float, y: float, colour: str) -> str:
+    return f'<circle cx="{x:g}" cy="{y:g}" r="5" fill="{colour}"/>'
 
 
-def draw(lines: Lines) -> str:
-    head = f'viewBox="0 0 {WIDTH} {HEIGHT}" width="{WIDTH}" font-family="sans-serif" font-size="13"'
-    return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {head}>', *draw_parts(lines), "</svg>\n"])
+def draw_parts(cases: Sequence[Latency]) -> Iterator[str]:
+    # The axis goes from 10**low to 10**high µs. Halving the least value leaves space for its label.
+    low = math.floor(math.log10(min(case.p50 * US_PER_UNIT[case.unit] for case in cases) / 2))
+    high = math.ceil(math.log10(max(case.p99 * US_PER_UNIT[case.unit] for case in cases)))
+    bottom = TOP + ROW_HEIGHT * len(cases)
+
+    def place(us: float) -> int:
+        return round(LEFT + (math.log10(us) - low) / (high - low) * (RIGHT - LEFT))
+
+    for x, words, colour in (
+        (LEFT, "p50: half are faster", P50_COLOUR),
+        (LEFT + 200, "p99: 99 % are faster", P99_COLOUR),
+    ):
+        yield dot(x, 14, colour) + text(x + 10, 18, words, "start", colour)
+    for us in (10.0**power for power in range(low, high + 1)):
+        yield f'<path d="M{place(us)} {TOP}V{bottom}" stroke="{GREY}" stroke-opacity="0.2"/>'
+        yield text(place(us), bottom + 18, f"{us:g} µs" if us < 1000 else f"{us / 1000:g} ms")
+    yield text((LEFT + RIGHT) / 2, bottom + 42, "time until Tercet acknowledges an event (logarithmic)")
+    for number, case in enumerate(cases):
+        y = TOP + ROW_HEIGHT * (number + 0.5)
+        p50_x = place(case.p50 * US_PER_UNIT[case.unit])
+        p99_x = place(case.p99 * US_PER_UNIT[case.unit])
+        yield f'<g font-weight="bold">{text(4, y - 4, case.title, "start")}</g>'
+        yield text(4, y + 13, case.subtitle, "start")
+        yield f'<path d="M{p50_x} {y:g}H{p99_x}" stroke="{GREY}" stroke-width="2"/>'
+        yield dot(p50_x, y, P50_COLOUR) + text(p50_x - 9, y + 4, f"{case.p50:,g} {case.unit}", "end", P50_COLOUR)
+        yield dot(p99_x, y, P99_COLOUR) + text(p99_x + 9, y + 4, f"{case.p99:,g} {case.unit}", "start", P99_COLOUR)
+
+
+def draw(cases: Sequence[Latency]) -> str:
+    height = TOP + ROW_HEIGHT * len(cases) + AXIS_HEIGHT
+    head = f'viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" font-family="sans-serif" font-size="13"'
+    return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {head}>', *draw_parts(cases), "</svg>\n"])

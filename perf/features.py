@@ -1,4 +1,4 @@
-"""The cases of the table of features in `perf/targets`, and the cluster for each."""
+"""The cases of the tables of features in `perf/targets`, and the cluster for each."""
 
 import contextlib
 import random
@@ -28,8 +28,8 @@ class Case:
 
 # The percentage for 1,000 timers a second at 65,000 events/s.
 TIMERS = "--timers 1.54"
-CASES = {
-    "plain events": Case(),
+PLAIN = {"plain events": Case()}
+SINGLE_FEATURES = PLAIN | {
     "each event has an id": Case("--ids 100"),
     "10 % are kept": Case("--kept 10"),
     "all are kept": Case("--kept 100"),
@@ -38,10 +38,8 @@ CASES = {
     "1,000 timers a second": Case(TIMERS),
     "a consumer": Case("--consumer"),
     "TLS": Case(has_tls=True),
-    "all together: 10 % kept, 10 % rows, ids on 10 %, timers, a consumer, TLS": Case(
-        f"--kept 10 --rows 10 --ids 10 {TIMERS} --consumer", has_tls=True
-    ),
 }
+ALL_FEATURES = PLAIN | {"all features": Case(f"--kept 10 --rows 10 --ids 10 {TIMERS} --consumer", has_tls=True)}
 
 
 def write_settings(directory: Path, node: int, port: int, has_tls: bool) -> Path:

@@ -1,4 +1,4 @@
-"""Compares the latency of Tercet, Aeron Cluster and a bare TCP echo (the floor), in turns. Prints Markdown tables.
+"""Compares the latency of Tercet, Aeron Cluster and a bare TCP echo, in alternating runs. Prints Markdown tables.
 
 The programs for Aeron's side are in perf/aeron. They need JDK 17 or newer, and your own copy of Aeron 1.52.
 """
@@ -24,23 +24,23 @@ from statistics import median
 from typing import Literal
 
 from common import ROOT, TERCET, Result, require
+from pages import FALLS_BEHIND, RATE_SHARE_MIN, describe_origin, describe_runs, head, row, spread
+from summary import record_series
 
 EVENT_BYTES = 512
 WARMUP_SECONDS = 0.5
 # A program that needs this much longer than planned hangs.
 TIMEOUT_SECONDS = 90
-# A run that achieves less than this share of its rate has fallen behind.
-RATE_SHARE_MIN = 0.97
 # Aeron is warm when its JIT compilers use less than this share of its CPU time.
 COMPILER_SHARE_MAX = 0.02
 STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 PORTS_PER_MEMBER = 5  # As in Node.java.
-FLOOR, AERON, SPIN, PARK = "the floor: a TCP echo", "Aeron Cluster", "Tercet, `spin`", "Tercet, `park`"
+ECHO, AERON, SPIN, PARK = "a bare TCP echo", "Aeron Cluster", "Tercet, `spin`", "Tercet, `park`"
 AERON_IPC, SHARED_MEMORY = "Aeron Cluster over IPC", "Tercet, shared memory"
 # The ratios below a table: each system by which Tercet is divided, and its name in that row.
 # Shared memory has no ratio to Aeron over UDP, which would compare the transports instead of the systems.
-SOCKET_RATIOS = {AERON: "Aeron", FLOOR: "the floor"}
-SHARED_MEMORY_RATIOS = {AERON_IPC: "Aeron over IPC", SPIN: "Tercet over TCP", FLOOR: "the floor"}
+SOCKET_RATIOS = {AERON: "Aeron", ECHO: "a TCP echo"}
+SHARED_MEMORY_RATIOS = {AERON_IPC: "Aeron over IPC", SPIN: "Tercet over TCP", ECHO: "a TCP echo"}
 # A p50 below this value is printed with one decimal.
 DECIMAL_BELOW_US = 20
 # The title, Tercet's durability, and Aeron's file sync level.
@@ -269,7 +269,7 @@ class Comparison:
             print(f"  not valid: {result['problem']}", file=sys.stderr)
         return run
 
-    def take_turns(self, title: str, turns: dict[tuple[str, str], Callable[[], Run]]) -> Runs:
+    def alternate(self, title: str, turns: dict[tuple[str, str], Callable[[], Run]]) -> Runs:
         """Measures each system and column once in a round. The host's speed changes, so a column stays together."""
         runs: Runs = defaultdict(list)
         columns = list({column for _, column in turns})
@@ -296,7 +296,7 @@ class Comparison:
             aeron_ipc.warm_up(ONE_NODE_CASES)
             aeron_ipc.pin(self.node_core, self.load_core)
             systems: dict[str, Callable[[Case], Run]] = {
-                FLOOR: partial(self.measure, yardstick, cores=self.cores),
+                ECHO: partial(self.measure, yardstick, cores=self.cores),
                 AERON: aeron.measure,
                 SPIN: partial(self.measure, bench, cores=self.cores, TERCET_THREADS_IDLE="spin"),
                 PARK: partial(self.measure, bench, cores=self.cores, TERCET_THREADS_IDLE="park"),
@@ -305,7 +305,7 @@ class Comparison:
                     self.measure, [*bench, "--shared-memory"], cores=self.cores, TERCET_THREADS_IDLE="spin"
                 ),
             }
-            return self.take_turns(
+            return self.alternate(
                 "one node",
                 {(name, case.title): partial(run, case) for name, run in systems.items() for case in ONE_NODE_CASES},
             )
@@ -323,26 +323,23 @@ class Comparison:
                 turns[PARK, title] = partial(
                     self.measure, bench, THREE_NODE_CASE, [self.load_core], TERCET_THREADS_IDLE="park"
                 )
-            return self.take_turns("three nodes", turns)
+            return self.alternate("three nodes", turns)
 
-    def describe(self) -> str:
-        git = ["git", "describe", "--always", "--dirty"]
-        commit = subprocess.run(git, cwd=ROOT, check=False, capture_output=True, text=True).stdout.strip()
+    def report(self, series: str, tables: Sequence[str]) -> None:
+        """Prints a series with its notes. The next series counts its own warnings."""
+        notes = f"{describe_runs(self.args.runs, self.args.seconds, self.not_valid)} Aeron {self.aeron_version}."
         if self.args.programs != TERCET.parent:
-            commit += f" with the programs in {self.args.programs}"
-        text = (
-            f"Medians of {self.args.runs} runs of {self.args.seconds:g} s in turns, with the least and the greatest "
-            f"value. Events have {EVENT_BYTES} B. Ratios compare the runs of the same round. "
-            f"A run falls behind if it achieves less than {100 * RATE_SHARE_MIN:.0f} % of the rate."
-        )
-        if self.not_valid:
-            text += f" Included, although `tercet bench` calls them not valid: {self.not_valid}."
+            notes += f" The programs are from {self.args.programs}."
         if self.not_warm:
-            text += " **Aeron's JIT compilers were still busy after the warm-up.** Raise `--jit-seconds`."
-        return (
-            f"{text}\n\nCommit {commit or 'unknown'}, Aeron {self.aeron_version}, {time.strftime('%Y-%m-%d')}, "
-            f"{os.cpu_count()} CPUs ({self.machine['cpu']}), {self.machine['kernel']}, {self.machine['file_system']}."
-        )
+            notes += " **Aeron's JIT compilers were still busy after the warm-up.** Raise `--jit-seconds`."
+        lines = [*tables, notes, "", describe_origin(self.machine)]
+        print(*lines, "", sep="\n", flush=True)
+        if self.args.write:
+            if self.not_warm:
+                sys.exit("this series is not written, because Aeron had not warmed up. Raise --jit-seconds")
+            record_series(series, lines)
+        self.not_valid = 0
+        self.not_warm = 0
 
 
 class Aeron:
@@ -422,11 +419,6 @@ class Aeron:
         return self.run(case, WARMUP_SECONDS, self.comparison.args.seconds)
 
 
-def format_spread(values: Sequence[float], digits: int) -> str:
-    middle, low, high = (f"{value:,.{digits}f}" for value in (median(values), min(values), max(values)))
-    return f"{middle} ({low} to {high})"
-
-
 def falls_behind(runs: Sequence[Run]) -> bool:
     """True if the median run does. Fewer such runs stay in the figures, where they raise the greatest value."""
     return 2 * sum(run.is_behind for run in runs) >= len(runs)
@@ -434,10 +426,10 @@ def falls_behind(runs: Sequence[Run]) -> bool:
 
 def format_latency(runs: Sequence[Run]) -> str:
     if falls_behind(runs):
-        return "falls behind"
+        return FALLS_BEHIND
     p50 = [run.p50_us for run in runs]
     p50_digits = 1 if median(p50) < DECIMAL_BELOW_US else 0
-    text = f"{format_spread(p50, p50_digits)} / {format_spread([run.p99_us for run in runs], 0)}"
+    text = f"{spread(p50, p50_digits)} / {spread([run.p99_us for run in runs], 0)}"
     behind = sum(run.is_behind for run in runs)
     return f"{text}; falls behind in {behind} of {len(runs)} runs" if behind else text
 
@@ -447,19 +439,19 @@ def format_ratio(own: Sequence[Run], other: Sequence[Run]) -> str:
         return "-"
     rounds = [(a, b) for a, b in zip(own, other, strict=True) if b.p50_us]
     p50, p99 = [a.p50_us / b.p50_us for a, b in rounds], [a.p99_us / b.p99_us for a, b in rounds]
-    return f"{format_spread(p50, 2)} / {format_spread(p99, 2)}"
+    return f"{spread(p50, 2)} / {spread(p99, 2)}"
 
 
-def print_table(
+def format_table(
     title: str, columns: Sequence[str], runs: Runs, systems: Sequence[str], own: str, others: dict[str, str]
-) -> None:
-    """Prints a row for each system, then the ratios of `own` to each of `others`."""
-    rows = [[f"{title}: p50 / p99 in µs", *columns], ["---"] * (len(columns) + 1)]
-    rows += [[system, *(format_latency(runs[system, column]) for column in columns)] for system in systems]
+) -> Iterator[str]:
+    """Yields a row for each system, then the ratios of `own` to each of `others`."""
+    yield head(f"{title}: p50 / p99 in µs", *columns)
+    for system in systems:
+        yield row(system, *(format_latency(runs[system, column]) for column in columns))
     for other, name in others.items():
-        ratios = (format_ratio(runs[own, column], runs[other, column]) for column in columns)
-        rows.append([f"{own} ÷ {name}", *ratios])
-    print(*(f"| {' | '.join(row)} |" for row in rows), "", sep="\n", flush=True)
+        yield row(f"{own} ÷ {name}", *(format_ratio(runs[own, column], runs[other, column]) for column in columns))
+    yield ""
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -471,10 +463,13 @@ def parse_arguments() -> argparse.Namespace:
     add("--nodes", type=int, choices=(1, 3), help="measure only the part with this many nodes (default: both)")
     add("--jit-seconds", default=60, type=int, help="longest warm-up of an Aeron cluster (default: %(default)s)")
     add("--programs", default=TERCET.parent, type=Path, metavar="DIR", help="has `tercet` and `tercet-lab`")
+    add("--write", action="store_true", help="also write the figures to the pages")
     args = parser.parse_args()
     if min(args.runs, args.jit_seconds) < 1 or not 0.1 <= args.seconds <= 30:
         parser.exit(2, "--runs and --jit-seconds must be at least 1, and --seconds from 0.1 to 30\n")
     args.programs = args.programs.absolute()
+    if args.write and args.programs != TERCET.parent:
+        parser.exit(2, "--write names the commit of this repository, so it needs this build. Leave out --programs\n")
     return args
 
 
@@ -505,11 +500,14 @@ def compare_with_aeron() -> None:
         if args.nodes != 3:
             columns = [case.title for case in ONE_NODE_CASES]
             runs = comparison.measure_one_node()
-            print_table("one node", columns, runs, [FLOOR, AERON, SPIN, PARK], SPIN, SOCKET_RATIOS)
+            tables = list(format_table("one node", columns, runs, [ECHO, AERON, SPIN, PARK], SPIN, SOCKET_RATIOS))
             title = "one node, shared memory"
-            print_table(title, columns, runs, [AERON_IPC, SHARED_MEMORY], SHARED_MEMORY, SHARED_MEMORY_RATIOS)
+            systems = [AERON_IPC, SHARED_MEMORY]
+            tables += format_table(title, columns, runs, systems, SHARED_MEMORY, SHARED_MEMORY_RATIOS)
+            comparison.report("aeron-one-node", tables)
         if args.nodes != 1:
             columns = [title for title, *_ in FLUSHES]
             title = f"three nodes on one core, {THREE_NODE_CASE.title}"
-            print_table(title, columns, comparison.measure_three_nodes(), [AERON, PARK], PARK, {AERON: "Aeron"})
-        print(comparison.describe())
+            runs = comparison.measure_three_nodes()
+            tables = list(format_table(title, columns, runs, [AERON, PARK], PARK, {AERON: "Aeron"}))
+            comparison.report("aeron-three-nodes", tables)

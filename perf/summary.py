@@ -1,0 +1,139 @@
+"""Copies the medians of MEASUREMENTS.md to PERFORMANCE_RESULTS.md, its chart and the README.
+
+Each case comes from exactly one series, so the pages can't disagree. `python3 perf/summary.py` writes the pages without
+measuring.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from chart import Latency, draw
+from pages import CHART, MEASUREMENTS, MISSED, README, RESULTS_PAGE, Series, head, row, write_section
+
+
+@dataclass(frozen=True)
+class Headline:
+    """A row of the first table. `own` is Tercet's figure, and `others` has the figures of other systems."""
+
+    case: str
+    cores: str
+    own: str
+    others: str
+    series: Series
+
+
+def add_unit(cell: str, unit: str) -> str:
+    """A cell can also have words, such as 'falls behind', after its figures or in their place."""
+    return re.sub(r"^([\d.,]+ / [\d.,]+)", rf"\1 {unit}", cell)
+
+
+def convert_to_ms(cell: str) -> str:
+    def convert(us: re.Match[str]) -> str:
+        return f"{float(us[1]) / 1000:.2f} / {float(us[2]) / 1000:.1f} ms"
+
+    return re.sub(r"^([\d.]+) / ([\d.]+)", convert, cell.replace(",", ""))
+
+
+def list_three_node_latencies() -> Iterator[Headline]:
+    cores = "3 nodes and the client share 1 core"
+    series = Series("aeron-three-nodes")
+    own = convert_to_ms(series.cell("Tercet, `park`", "with a flush"))
+    aeron = convert_to_ms(series.cell("Aeron Cluster", "with a flush"))
+    yield Headline("1,000 events/s, with a flush", cores, own, f"Aeron Cluster: {aeron}", series)
+    series = Series("all-features")
+    for title, suffix in ("plain events", ""), ("all features", " and all features"):
+        own = f"{series.cell(title, 'p50, ms')} / {series.cell(title, 'p99, ms')} ms"
+        if MISSED in own:
+            own = own.replace(MISSED, "") + " (misses the p99 target)"
+        yield Headline(f"65,000 events/s, with a flush{suffix}", cores, own, "", series)
+
+
+def list_one_node_latencies() -> Iterator[Headline]:
+    cores = "1 node and the client busy-poll on 1 core each"
+    series = Series("aeron-one-node")
+    for suffix, own_title, aeron_title in [
+        ("", "Tercet, `spin`", "Aeron Cluster"),
+        (", through shared memory", "Tercet, shared memory", "Aeron Cluster over IPC"),
+    ]:
+        own = add_unit(series.cell(own_title, "10,000/s"), "µs")
+        aeron = add_unit(series.cell(aeron_title, "10,000/s"), "µs")
+        yield Headline(f"10,000 events/s, no flush{suffix}", cores, own, f"Aeron Cluster: {aeron}", series)
+
+
+def read_maximum() -> Headline:
+    series = Series("peers")
+
+    def rate(system: str) -> str:
+        return series.cell(system, "maximum, events/s") + "/s"
+
+    cores = f"3 nodes and the client share {series.cores} cores"
+    others = (
+        f"NATS JetStream: {rate('NATS JetStream, 3 nodes, sync always')}, "
+        f"or {rate('NATS JetStream, 3 nodes, default sync')} without a flush"
+    )
+    return Headline("maximum rate, with a flush", cores, rate("Tercet, 3 nodes"), others, series)
+
+
+def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Iterator[str]:
+    yield head("case", "nodes and cores", "Tercet", "for comparison", "measured on")
+    for line in headlines:
+        origin = line.series.processor + (f", commit {line.series.commit}" if names_commit else "")
+        yield row(line.case, line.cores, line.own, line.others, origin)
+    if "--lock-cache" in Series("all-features").text:
+        yield "\nAt 65,000 events/s, the logs reuse their files, which are locked in memory to avoid stalls."
+
+
+def list_chart_rows(headlines: Sequence[Headline]) -> Iterator[Latency]:
+    for line in headlines:
+        if figures := re.match(r"([\d.]+) / ([\d.]+) (µs|ms)", line.own.replace(",", "")):
+            yield Latency(line.case, line.cores, float(figures[1]), float(figures[2]), figures[3])
+
+
+def describe_failover() -> str:
+    series = Series("requirements")
+    killed = series.cell("one core", "failover of a killed leader, ms").removesuffix(MISSED)
+    frozen = series.cell("one core", "failover of a frozen leader, ms").removesuffix(MISSED)
+    return (
+        f"\n**Failover.** Publishers wait {killed} ms when the leader is killed, and {frozen} ms when it freezes "
+        f"(3 nodes and the client share 1 core, {series.processor})."
+    )
+
+
+def copy_table(section: str, series: Series, corner: str, titles: Iterable[str], columns: Sequence[str]) -> None:
+    rows = [row(title, *(series.cell(title, column) for column in columns)) for title in titles]
+    origin = f"\nMeasured on {series.processor}, commit {series.commit}."
+    write_section(RESULTS_PAGE, section, [head(corner, *columns), *rows, origin])
+
+
+def copy_details() -> None:
+    """These tables leave out the figures of the first table."""
+    series = Series("requirements")
+    copy_table("requirements", series, "", series.rows, [column for column in series.rows["required"] if column])
+    series = Series("features")
+    features = [title for title in series.rows if title != "plain events"]
+    copy_table("features", series, "feature", features, ["p99 ÷ p99 of plain events"])
+    series = Series("aeron-one-node")
+    systems = [title for title in series.rows if "÷" not in title]
+    columns = ["one in flight", "100,000/s", "to a subscriber, 10,000/s"]
+    copy_table("one-node", series, "p50 / p99, µs", systems, columns)
+    series = Series("peers")
+    copy_table("peers", series, "system", series.rows, ["p50 / p99 at 10,000/s, ms"])
+
+
+def write_summaries() -> None:
+    headlines = [*list_three_node_latencies(), read_maximum(), *list_one_node_latencies()]
+    write_section(RESULTS_PAGE, "headlines", format_headlines(headlines, names_commit=True))
+    write_section(README, "headlines", [*format_headlines(headlines, names_commit=False), describe_failover()])
+    CHART.write_text(draw(list(list_chart_rows(headlines))))
+    copy_details()
+
+
+def record_series(name: str, lines: Iterable[str]) -> None:
+    """Replaces a series in MEASUREMENTS.md, and updates the pages that quote the series."""
+    write_section(MEASUREMENTS, name, lines)
+    write_summaries()
+
+
+if __name__ == "__main__":
+    write_summaries()
