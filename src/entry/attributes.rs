@@ -16,6 +16,8 @@ use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX};
 const FIXED_BYTES: usize = 3;
 /// An event is not stored if another one with the same topic has this id.
 pub const ID_ATTRIBUTE: &str = "tercet.id";
+/// Beside the id of a transaction: the number of its writes, if it has several. Only clients use it, to compare a duplicate.
+pub const WRITES_ATTRIBUTE: &str = "tercet.writes";
 
 /// The attributes of a decoded event, in the producer's order. A name may occur more than once.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]

@@ -54,7 +54,9 @@ pub enum Error {
         text: String,
     },
     /// A write to a [table](crate::Table), or a [transaction](crate::Transaction), may be stored or not. It isn't sent again.
-    #[error("the write may be stored or not, so read it again: {reason}")]
+    #[error(
+        "the write may be stored or not, so read it again, or repeat a transaction with its id: {reason}"
+    )]
     UnknownResult {
         /// What went wrong.
         #[source]

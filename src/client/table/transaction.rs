@@ -3,6 +3,7 @@
 //! A [`Transaction`] is plain data. It can't keep encoded events, because a due time counts only for the producer that it names, and the
 //! pool chooses the producer. So `commit` checks everything first, and each publisher that it tries encodes the writes for itself.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::client::cluster::Cluster;
 use crate::client::due_time::{Due, DueTime, Timing};
 use crate::client::error::{Error, TRANSACTION};
 use crate::client::publisher::{Committed, Event};
-use crate::entry::{ID_ATTRIBUTE, RowChange, encode_event};
+use crate::entry::{ID_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE, encode_event};
 use crate::protocol::client::Condition;
 
 /// Events, rows and timers that are stored together or not at all, and only if all conditions hold.
@@ -38,14 +39,14 @@ use crate::protocol::client::Condition;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// It has up to 16 conditions, and 1 to 64 writes with about 1 MiB in total. Building it never fails: [`Transactions::commit`] reports
+/// It has up to 16 conditions, and 1 to 64 writes with about 1 MiB in total. It writes each row or timer at most once. Building it never fails: [`Transactions::commit`] reports
 /// bad input.
 #[derive(Clone, Debug, Default)]
 pub struct Transaction {
     pub(crate) id: Option<Vec<u8>>,
     pub(crate) conditions: Vec<Condition>,
     writes: Vec<Write>,
-    /// Why the first write that could not be added is invalid.
+    /// The first mistake that was found while the transaction was built.
     error: Option<Error>,
 }
 
@@ -102,6 +103,11 @@ impl Transaction {
 
     /// Adds the condition that the key's row has exactly this offset, right before the transaction. `None`: that the key has no row.
     pub fn require(&mut self, table: &str, key: impl AsRef<[u8]>, offset: Option<u64>) {
+        // Other systems use zero for a missing row. As a conflict, it would make the usual loop retry for ever.
+        if offset == Some(0) {
+            let text = "bad transaction: no row has the offset 0; to require that a key has no row, use None, or null in JSON";
+            self.error.get_or_insert(Error::BadName(text.to_owned()));
+        }
         let version = offset.map_or(Offset::ZERO, version_of);
         self.conditions.push(Condition { table: table.to_owned(), key: key.as_ref().to_vec(), version });
     }
@@ -172,11 +178,20 @@ impl Transaction {
         now_unix_ns: u64,
         take: impl FnOnce(&[(Event<'_>, Timing<'_>)]) -> T,
     ) -> T {
+        let count = self.writes.len().to_string();
         let mut attributes: Vec<_> = self.writes.iter().map(Write::borrow_attributes).collect();
         if let Some(id) = &self.id
             && self.writes.first().is_some_and(|first| first.find_id().is_none())
         {
             attributes[0].push((ID_ATTRIBUTE, id));
+        }
+        let has_id = |attributes: &[(&str, &[u8])]| attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE);
+        if let Some(first) = attributes.first_mut().filter(|first| has_id(first)) {
+            // A copy of a stored event can have the count of another transaction.
+            first.retain(|(name, _)| *name != WRITES_ATTRIBUTE);
+            if self.writes.len() > 1 {
+                first.push((WRITES_ATTRIBUTE, count.as_bytes()));
+            }
         }
         let events = self.writes.iter().zip(&attributes).map(|(write, attributes)| {
             let event = Event::new(&write.topic, &write.body)
@@ -218,15 +233,24 @@ impl Transaction {
 
 /// Checks that any publisher can encode the events into one entry. Returns the tables that they write, each once.
 fn check_events(events: &[(Event<'_>, Timing<'_>)], now_unix_ns: u64) -> Result<Vec<String>, Error> {
-    // A publisher names a timer by two numbers.
-    let longest_name = || format!("{0}-{0}", u64::MAX);
     let mut tables = Vec::new();
+    let mut rows = BTreeSet::new();
     let mut encoded = Vec::new();
-    for (event, timing) in events {
+    for (place, (event, timing)) in (0..).zip(events) {
+        // A publisher names a timer by two numbers.
+        let longest_name = || format!("{0}-{0}", u64::MAX - place);
         timing.apply(*event, "", now_unix_ns, longest_name, |event| {
             if let Some(row) = RowChange::find(event.topic, event.attributes.iter().copied(), event.body) {
                 check_table_name(row.table)?;
                 check_key(row.key)?;
+                // The second write doesn't build on the first. So a transfer from an account to itself would create money.
+                if !rows.insert((row.table.to_owned(), row.key.to_vec())) {
+                    return Err(Error::BadName(format!(
+                        "bad transaction: it writes '{}' of '{}' twice; write each row or timer once",
+                        row.key.escape_ascii(),
+                        row.table
+                    )));
+                }
                 tables.push(row.table.to_owned());
             }
             Ok(encode_event(&mut encoded, &event.to_parts(Sequence(1)))?)

@@ -89,7 +89,7 @@ fn all_kinds_of_writes_share_one_entry() {
         write.require("t", "old", Some(1));
         write.require("tercet.later.due", "old", Some(2));
         write.send(Event::new("orders", "o1"));
-        write.put("t", "new", "first");
+        write.put("other", "new", "first");
         write.put("t", "new", "second");
         write.put_expiring("t", "short", "", HOUR);
         write.delete("t", "old");
@@ -114,7 +114,7 @@ fn largest_transaction_checks_each_condition() {
     let commit_with = |wrong: Option<usize>, first_bytes: usize| {
         commit(&client, |write| {
             for at in 0..CONDITIONS_MAX {
-                write.require("t", [at as u8; KEY_BYTES_MAX], (wrong == Some(at)).then_some(at as u64));
+                write.require("t", [at as u8; KEY_BYTES_MAX], (wrong == Some(at)).then_some(at as u64 + 1));
             }
             write.put("t", "large", vec![0; first_bytes]);
             (1..BATCH_EVENTS_MAX).for_each(|_| write.send(Event::new("orders", "")));
@@ -151,8 +151,10 @@ fn bad_input_needs_no_cluster() {
         (0..=CONDITIONS_MAX).for_each(|_| write.require("t", "k", None))
     });
     refuse(&format!("the limit is {EVENT_BYTES_MAX}; use fewer"), &|write| {
-        (0..2).for_each(|_| write.put("t", "k", vec![0; EVENT_BYTES_MAX / 2]));
+        (0..2).for_each(|key| write.put("t", [key], vec![0; EVENT_BYTES_MAX / 2]));
     });
+    refuse("writes 'k' of 't' twice", &|write| (0..2).for_each(|_| write.put("t", "k", "")));
+    refuse("no row has the offset 0", &|write| write.require("t", "k", Some(0)));
     refuse("its id has 0 bytes", &|write| write.id(""));
     refuse("its id has 256 bytes", &|write| write.id([b'x'; 256]));
     refuse("a later event has the attribute", &|write| write.send(with_id));
@@ -352,8 +354,9 @@ fn each_state_of_a_consumer_gets_a_warning() {
     let client = connect(&cluster);
     let _consumers = ["a", "b"]
         .map(|name| open(&client, name).consumer(name, StartAt::Earliest, &["orders"]).expect("a leader"));
-    let mut write =
-        build(|write| ["plain", "a", "b", "a"].iter().for_each(|table| write.put(table, "k", "")));
+    let mut write = build(|write| {
+        (0..).zip(["plain", "a", "b", "a"]).for_each(|(key, table)| write.put(table, [key], ""))
+    });
     let (_, warnings) = client.transactions().commit_with_warnings(&write).expect("a leader");
     assert!(
         matches!(&warnings[..], [a, b] if a.contains("consumer 'a'") && b.contains("consumer 'b'")),

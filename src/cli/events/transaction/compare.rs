@@ -3,21 +3,20 @@
 //! The cluster recognizes a duplicate by its id alone. So other writes under a known id would be acknowledged, and lost. The writes of a
 //! transaction have consecutive offsets, and the acknowledgement has the first one. This file reads these offsets.
 //!
-//! The log has no mark at the end of a transaction. But a producer has only one transaction in flight, so its events in one entry are
-//! one transaction. A reader of all topics therefore sees at the next offset whether the stored transaction is longer.
+//! The first event also has the number of writes, so a shorter or longer repetition is found without reading beyond it.
 //!
-//! As for `publish --id`, only topics, keys and bodies count. A repetition may compute other times and attributes.
+//! As for `publish --id`, topics, keys and bodies count, and whether a row expires. A repetition may compute other times and attributes.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::time::Instant;
 
 use crate::cli::events::duplicates::{READ_TIMEOUT, is_generated};
-use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE};
-use crate::{Cluster, Error, Event, StartAt, StoredEvent, Timing};
+use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, WRITES_ATTRIBUTE, is_time_attribute};
+use crate::{Cluster, Error, Event, StartAt, Timing};
 
 /// The filter that selects all topics.
 const ALL: &str = "";
+const OTHER_COUNT: &str = "it has another number of writes";
 
 pub enum Comparison {
     Same,
@@ -35,6 +34,9 @@ struct Content {
     keys: Vec<Vec<u8>>,
     /// Says whether the event is a put, a delete, or no row.
     row_mark: Option<Vec<u8>>,
+    has_due_time: bool,
+    /// In the first event of several: the number of writes.
+    write_count: Option<Vec<u8>>,
     body: Vec<u8>,
 }
 
@@ -53,30 +55,10 @@ impl Content {
             topic: topic.to_owned(),
             keys: values_of(KEY_ATTRIBUTE).collect(),
             row_mark: values_of(ROW_ATTRIBUTE).next(),
+            has_due_time: attributes.iter().any(|(name, _)| is_time_attribute(name)),
+            write_count: values_of(WRITES_ATTRIBUTE).next(),
             body: body.to_vec(),
         }
-    }
-}
-
-/// All events of one transaction have the same origin.
-#[derive(Clone, PartialEq, Eq)]
-struct Origin {
-    producer: String,
-    index: u64,
-}
-
-/// A stored event that was read.
-#[derive(Clone)]
-struct Found {
-    origin: Origin,
-    has_same_content: bool,
-}
-
-impl Found {
-    fn new(event: &StoredEvent<'_>, expected: Option<&Content>) -> Self {
-        let content = Content::new(event.topic, &Vec::from_iter(event.attributes()), event.body);
-        let origin = Origin { producer: event.producer.to_owned(), index: event.index };
-        Self { origin, has_same_content: expected == Some(&content) }
     }
 }
 
@@ -89,17 +71,14 @@ pub fn compare(
     let expected = writes.iter().map(|(event, timing)| Content::of_write(*event, *timing));
     let expected = expected.collect::<Result<Vec<_>, _>>()?;
     let cluster = cluster.clone().with_timeout(READ_TIMEOUT);
-    let log_end = match cluster.last_offset() {
-        Ok(last) => last.unwrap_or(0) + 1,
+    let mut is_compared = vec![false; expected.len()];
+    // Without this check, a client that may not read the first event would wait for offsets that don't exist.
+    match cluster.last_offset() {
+        Ok(last) if last >= Some(first_offset + expected.len() as u64 - 1) => {}
+        Ok(_) => return Ok(Comparison::Different(OTHER_COUNT.to_owned())),
         Err(error) => return Ok(Comparison::Unknown(error.to_string())),
-    };
-    let writes_end = first_offset + expected.len() as u64;
-    if log_end < writes_end {
-        return Ok(Comparison::Different("fewer events are stored there".to_owned()));
     }
 
-    let offsets = first_offset..log_end.min(writes_end + 1);
-    let mut found = vec![None; expected.len() + 1];
     let mut reason = "one of them is erased".to_owned();
     let started = Instant::now();
     for filter in choose_filters(&cluster, &expected) {
@@ -108,16 +87,17 @@ pub fn compare(
             reason = "reading them takes too long".to_owned();
             continue;
         }
-        match read(&cluster, filter, offsets.clone(), &expected, &mut found) {
-            Ok(()) if found[..expected.len()].iter().all(Option::is_some) => break,
-            Ok(()) => {}
+        match find_difference(&cluster, filter, first_offset, &expected, &mut is_compared) {
+            Ok(Some(difference)) => return Ok(Comparison::Different(difference)),
+            Ok(None) if !is_compared.contains(&false) => return Ok(Comparison::Same),
+            Ok(None) => {}
             Err(Error::Refused { .. }) => reason = "this client may not read all of them".to_owned(),
             Err(Error::Trimmed { .. }) => reason = "the log and the archive lack some of them".to_owned(),
             // Each further filter could wait for a timeout.
-            Err(error) => return Ok(judge(&found, error.to_string())),
+            Err(error) => return Ok(Comparison::Unknown(error.to_string())),
         }
     }
-    Ok(judge(&found, reason))
+    Ok(Comparison::Unknown(reason))
 }
 
 /// Only [`ALL`] finds an event that has another topic. But only its own topic finds an event in the archive, or with few permissions.
@@ -130,38 +110,30 @@ fn choose_filters<'a>(cluster: &Cluster, expected: &'a [Content]) -> Vec<&'a str
     }
 }
 
-/// Adds the events that this filter selects to `found`, which has a place for each offset.
-fn read(
+/// Compares the events that this filter selects, and notes their places in `is_compared`.
+fn find_difference(
     cluster: &Cluster,
     filter: &str,
-    offsets: Range<u64>,
+    first_offset: u64,
     expected: &[Content],
-    found: &mut [Option<Found>],
-) -> Result<(), Error> {
-    let mut subscriber = cluster.subscribe(StartAt::Offset(offsets.start), filter)?;
+    is_compared: &mut [bool],
+) -> Result<Option<String>, Error> {
+    let mut subscriber = cluster.subscribe(StartAt::Offset(first_offset), filter)?;
     // After a topic's last event, its subscriber would wait for the node's next report of progress.
     let last_of_topic = expected.iter().rposition(|content| content.topic == filter);
-    let last_place = last_of_topic.unwrap_or(expected.len());
-    for (place, offset) in (0..=last_place).zip(offsets) {
+    let last_place = last_of_topic.unwrap_or(expected.len() - 1);
+    for (place, offset) in (0..=last_place).zip(first_offset..) {
         let is_passed = subscriber.position().offset > offset;
         if !is_passed && let Some(event) = subscriber.look_up(offset, READ_TIMEOUT)? {
-            found[place] = Some(Found::new(&event, expected.get(place)));
+            let stored = Content::new(event.topic, &Vec::from_iter(event.attributes()), event.body);
+            if stored.write_count != expected[place].write_count {
+                return Ok(Some(OTHER_COUNT.to_owned()));
+            }
+            if stored != expected[place] {
+                return Ok(Some(format!("events[{place}] differs")));
+            }
+            is_compared[place] = true;
         }
     }
-    Ok(())
-}
-
-/// `reason` says why events are missing, if any are.
-fn judge(found: &[Option<Found>], reason: String) -> Comparison {
-    let (next, writes) = found.split_last().expect("a place for the event after the writes");
-    let origin = writes.iter().flatten().next().map(|first| &first.origin);
-    let is_part = |event: &Found| Some(&event.origin) == origin;
-    let differs = |event: &Found| !event.has_same_content || !is_part(event);
-    if let Some(place) = writes.iter().position(|event| event.as_ref().is_some_and(differs)) {
-        return Comparison::Different(format!("events[{place}] differs"));
-    }
-    if next.as_ref().is_some_and(is_part) {
-        return Comparison::Different("more events are stored there".to_owned());
-    }
-    if writes.iter().all(Option::is_some) { Comparison::Same } else { Comparison::Unknown(reason) }
+    Ok(None)
 }

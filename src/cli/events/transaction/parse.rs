@@ -24,6 +24,7 @@ pub const JSON_BYTES_MAX: usize = 8 << 20;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TransactionJson {
+    #[serde(default, deserialize_with = "refuse_null")]
     id: Option<String>,
     #[serde(default, deserialize_with = "read_conditions")]
     require: Vec<ConditionJson>,
@@ -57,16 +58,23 @@ struct SendJson {
     topic: String,
     body: Option<String>,
     body_base64: Option<String>,
+    #[serde(default, deserialize_with = "refuse_null")]
     key: Option<String>,
+    #[serde(default, deserialize_with = "refuse_null")]
     key_base64: Option<String>,
     #[serde(default, deserialize_with = "read_attributes")]
     attributes: Vec<(String, Value)>,
     #[serde(default)]
     priority: u8,
+    #[serde(default, deserialize_with = "refuse_null")]
     timestamp_unix_ns: Option<u64>,
+    #[serde(default, deserialize_with = "refuse_null")]
     after: Option<String>,
+    #[serde(default, deserialize_with = "refuse_null")]
     at: Option<String>,
+    #[serde(default, deserialize_with = "refuse_null")]
     name: Option<String>,
+    #[serde(default, deserialize_with = "refuse_null")]
     name_base64: Option<String>,
 }
 
@@ -78,7 +86,9 @@ struct PutJson {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    #[serde(default, deserialize_with = "refuse_null")]
     expire: Option<String>,
+    #[serde(default, deserialize_with = "refuse_null")]
     expire_at: Option<String>,
 }
 
@@ -96,6 +106,11 @@ struct CancelJson {
     topic: String,
     name: Option<String>,
     name_base64: Option<String>,
+}
+
+/// For a field that can be left out. `jq` writes `null` for a misspelt name, which must not drop an id or a delay.
+fn refuse_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(value: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(value).map(Some)
 }
 
 /// Reads a list, and only counts the items beyond its limit. Otherwise a list of `{}` could need a hundred times its size in memory.

@@ -100,9 +100,10 @@ fn each_field_is_stored() {
         json!({ "put": { "table": "rows", "key_base64": "/w==", "value_base64": "AA==", "expire": "1h" } }),
         json!({ "send": { "topic": "due", "body": "cancelled", "after": "1h", "name": "a" } }),
         json!({ "send": { "topic": "due", "body": "waits", "at": "2099-01-01T00:00:00Z" } }),
-        json!({ "cancel": { "topic": "due", "name_base64": "YQ==" } }),
     ]);
     assert_eq!(doors.web.post(PATH, &input).0, 200);
+    let cancel = json!({ "cancel": { "topic": "due", "name_base64": "YQ==" } });
+    assert_eq!(doors.web.post(PATH, with_id(&[cancel])).0, 200);
     assert_eq!(doors.repeat(&input, 1), "");
 
     let client = client(&doors.cluster);
@@ -132,6 +133,9 @@ fn bad_input_stores_nothing() {
         (with_id(&[]), "transaction"),
         (with_fields(r#""id":"a""#).repeat(2), "trailing characters"),
         (with_fields(r#""id":"""#), "`id` has 0 bytes"),
+        (with_fields(r#""id":null"#), "invalid type: null"),
+        (with_event(r#""after":null"#), "invalid type: null"),
+        (with_write(r#"{"put":{"table":"t","key":"k","value":"","expire":null}}"#), "invalid type: null"),
         (with_fields(r#""requires":[]"#), "unknown field `requires`"),
         (with_fields(r#""require":null"#), "a list in `require`"),
         (with_fields(&format!(r#""require":[{condition}],"require":[]"#)), "duplicate field `require`"),
@@ -173,19 +177,20 @@ fn duplicate_is_compared_with_each_write() {
     let input = with_id(&[order.clone(), put.clone()]);
     assert_eq!(doors.web.post(PATH, &input).0, 200);
     let longer = with_id(&[order.clone(), put, send("next", "b")]);
-    doors.refuse(&longer, 2, 422, "fewer events");
+    doors.refuse(&longer, 2, 422, "another number of writes");
     // The same producer stores the missing event, but in another transaction.
     assert_eq!(doors.web.post(PATH, with_id(&[send("next", "b")])).1["offset"], 3);
-    doors.refuse(&longer, 2, 422, "events[2] differs");
+    doors.refuse(&longer, 2, 422, "another number of writes");
     for other in [
         json!({ "put": { "table": "t", "key": "other", "value": "" } }),
         json!({ "put": { "table": "other", "key": "k", "value": "" } }),
+        json!({ "put": { "table": "t", "key": "k", "value": "", "expire": "1h" } }),
         json!({ "delete": { "table": "t", "key": "k" } }),
         json!({ "send": { "topic": "t", "key": "k", "body": "" } }),
     ] {
         doors.refuse(&with_id(&[order.clone(), other]), 2, 422, "events[1] differs");
     }
-    doors.refuse(&with_id(&[order]), 2, 422, "more events");
+    doors.refuse(&with_id(&[order]), 2, 422, "another number of writes");
     assert_eq!(doors.repeat(&input, 1), "");
 }
 
@@ -213,10 +218,11 @@ fn both_doors_give_each_warning_once() {
     let mut consumer = state.consumer("sums", StartAt::Earliest, &["none"]).expect("a leader");
     consumer.flush().expect("a leader");
     let put = |table: &str| json!({ "put": { "table": table, "key": "k", "value": "" } });
-    let expired = json!({ "put": { "table": "t", "key": "k", "value": "", "expire": "0s" } });
+    let expired = |key: &str| json!({ "put": { "table": "t", "key": key, "value": "", "expire": "0s" } });
     let overdue = json!({ "send": { "topic": "t", "body": "", "at": "2020-01-01T00:00:00Z" } });
     let input =
-        json!({ "events": [expired, overdue, expired, put("totals"), put("tercet.later.t")] }).to_string();
+        json!({ "events": [expired("a"), overdue, expired("b"), put("totals"), put("tercet.later.t")] })
+            .to_string();
     for text in [doors.run(&input, &[]).expect_code(0).stderr, doors.web.post(PATH, &input).1.to_string()] {
         for part in ["an expiry of 0", "is not delayed", "the consumer 'sums'", "only for timers"] {
             assert_eq!(text.matches(part).count(), 1, "{part}: {text}");
@@ -241,6 +247,7 @@ fn permissions_apply_to_each_part() {
     assert_eq!(doors.run(&input, &[]).expect_code(0).text(), "1\n");
     assert_eq!(doors.repeat(&input, 1), "");
     doors.refuse(&input.replace('2', "9"), 2, 422, "id 'web/o17'");
+    doors.refuse(&with_id(&[send("a", "1")]), 2, 422, "another number of writes");
     let input = with_id(&[send("inbox", "1"), send("b", "2")]);
     doors.run(&input, &[]).expect_code(0);
     assert!(doors.repeat(&input, 4).contains("may not read"));

@@ -1,4 +1,4 @@
-//! The floor of `tercet-lab yardstick`.
+//! The bare replication of `tercet-lab yardstick`.
 
 use std::process::{Command, Output};
 

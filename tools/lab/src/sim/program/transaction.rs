@@ -1,5 +1,6 @@
 //! Programs that commit transactions on a few rows. They also repeat each other's transactions with ids, often while those still run.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::machine::Machine;
@@ -42,11 +43,17 @@ fn draw_call(machine: &Machine, accounts: &mut Table) -> Result<Call, Error> {
         let key = draw_key();
         (key, rows.iter().find(|row| row.key == [key]).map(|row| row.offset))
     };
-    let draw_write = |_| match machine.between(0, 9) {
-        0 => Write::Delete { key: draw_key() },
-        1 => Write::PutExpiring { key: draw_key(), ms: machine.between(0, 20) },
-        2..6 => Write::Put { key: draw_key() },
-        _ => Write::Event,
+    // A transaction writes each row at most once.
+    let mut written = BTreeSet::new();
+    let draw_write = |_| {
+        let key = draw_key();
+        match machine.between(0, 9) {
+            6.. => Write::Event,
+            _ if !written.insert(key) => Write::Event,
+            0 => Write::Delete { key },
+            1 => Write::PutExpiring { key, ms: machine.between(0, 20) },
+            _ => Write::Put { key },
+        }
     };
     let write_count = if machine.chance(10_000) { BATCH_EVENTS_MAX as u64 } else { machine.between(1, 4) };
     Ok(Call {
