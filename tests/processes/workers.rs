@@ -261,8 +261,12 @@ fn workers_that_start_together_agree_on_the_start() {
 fn deleted_consumer_stays_deleted() {
     let (_cluster, client) = start(1);
     for open in [Cluster::consumer, Cluster::shared_consumer] {
-        open(&client, "mailer", StartAt::Earliest, "jobs").expect("a leader");
-        let workers = [(); 2].map(|()| open(&client, "mailer", StartAt::Earliest, "jobs").expect("a leader"));
+        // Both programs create the consumer at the same time.
+        let workers = std::thread::scope(|scope| {
+            let threads =
+                [(); 2].map(|()| scope.spawn(|| open(&client, "mailer", StartAt::Earliest, "jobs")));
+            threads.map(|thread| thread.join().unwrap().expect("a leader"))
+        });
         wait_for("all parts", || matches!(counts(&client)[..], [1, 0] | [32, 32]).then_some(()));
         client.delete_consumer("mailer").expect("a leader");
         for mut worker in workers {

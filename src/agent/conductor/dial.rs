@@ -388,7 +388,9 @@ impl<N: Net> Conductor<N> {
         let Some(dial) = self.dial_of(peer) else { return };
         let text = &match dial.other_source() {
             Some(ip) => {
-                format!("{text}; but node {peer} is connected from {ip}. If that machine is a clone, stop it")
+                format!(
+                    "{text}; but node {peer} is connected from {ip}. If that address belongs to a clone of the node, stop the clone"
+                )
             }
             None => text.to_owned(),
         };

@@ -30,7 +30,7 @@ impl Engine {
         standby: impl FnOnce() -> Arc<Standby>,
     ) -> Result<Option<Arc<Standby>>, Error> {
         self.wait_for_assignment()?;
-        if self.worker().is_shared() && self.start.is_some() {
+        if self.start.is_some() {
             self.wait_for_creation(admin)?;
         }
         self.wait_for_subscription(readers)?;
@@ -69,10 +69,12 @@ impl Engine {
     }
 
     /// Waits until all partitions have a position, whoever has them. If some began later, they would lack events.
+    ///
+    /// The program then forgets its start. Otherwise it would create the consumer again after a deletion.
     fn wait_for_creation(&mut self, admin: &mut Admin) -> Result<(), Error> {
         let deadline = self.leader.deadline_after(self.cluster().timeout);
         let name = self.worker().name().to_owned();
-        while admin.positions_of(&name)?.len() < PARTITIONS {
+        while !self.is_created(admin, &name)? {
             if self.leader.until(deadline).is_zero() {
                 let text = format!("another worker has not stored where consumer '{name}' starts; try again");
                 return Err(Error::NotReady { text });
@@ -82,6 +84,14 @@ impl Engine {
         }
         self.start = None;
         Ok(())
+    }
+
+    fn is_created(&self, admin: &mut Admin, name: &str) -> Result<bool, Error> {
+        if self.worker().is_shared() {
+            return Ok(admin.positions_of(name)?.len() >= PARTITIONS);
+        }
+        let has_stored_start = self.partitions.all_in(State::Open) != 0 && self.leader.is_idle();
+        Ok(has_stored_start || admin.position_of(name)?.is_some())
     }
 
     /// Waits until a node accepts the subscription, so that opening the consumer already reports deleted events.
