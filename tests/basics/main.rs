@@ -18,6 +18,7 @@ mod ledger;
 mod losses;
 mod released_api;
 mod selections;
+mod service_script;
 mod service_tests;
 mod states;
 mod takeovers;

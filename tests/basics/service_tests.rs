@@ -1,24 +1,19 @@
-//! `ServiceTest` finds wrong services, accepts right ones, and follows the rules of a real node.
+//! `ServiceTest` finds wrong services, and accepts right ones. `tests/clients/service_tests.rs` compares it with a real node.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, HashSet};
 use std::error::Error;
 use std::io::Read;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use tercet::base::limits::{BATCH_EVENTS_MAX, QUERY_BYTES_MAX};
-use tercet::{
-    Cluster, Due, Durability, Event, Node, Outputs, Service, ServiceOutput, ServiceTest, Settings, StartAt,
-    StoredEvent, WriteState,
-};
+use tercet::{Event, Outputs, Service, ServiceTest, StoredEvent, WriteState};
 
-use crate::cluster::{LIMIT, TestCluster, unused_address};
-use crate::consumers::{client, publish};
 use crate::files::{code_block, root};
-
-const START_S: u64 = 1_577_836_800;
+use crate::service_script::{START_S, Script, run_script};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Mistake {
@@ -147,59 +142,138 @@ fn count_in_shared_map(events: usize) -> usize {
 
 #[test]
 fn service_with_shared_map_passes() {
-    assert_eq!(count_in_shared_map(100), count_in_shared_map(0) + 100);
+    // The runs without restarts, then the first service and the restarts for each distance.
+    assert_eq!(count_in_shared_map(100), 14 + 6 + (101 + 34 + 12 + 4 + 2 + 1));
 }
 
 #[test]
 fn long_test_has_limited_restarts() {
-    assert_eq!(count_in_shared_map(1700), count_in_shared_map(0) + 1000);
+    assert_eq!(count_in_shared_map(1700), 5 + 7 + (1001 + 189 + 63 + 21 + 7 + 3 + 1));
 }
 
-/// Reports each event that it gets, and does what the topic says. Bodies are numbers, and times are milliseconds.
-#[derive(Default)]
-struct Script(BTreeMap<String, u64>);
+#[derive(Clone, Copy, PartialEq)]
+enum Flaw {
+    None,
+    SingleWrite,
+    SingleRead,
+    UnreadBytes,
+    LiveClosure,
+    QueryClears,
+    SaveClears,
+    SavesOnce,
+    TwoKeys,
+}
 
-impl Service for Script {
+/// One number. An event sets the number, which is idempotent, or publishes it.
+struct Register {
+    flaw: Flaw,
+    value: Arc<AtomicU64>,
+    is_saved: Cell<bool>,
+}
+
+impl Service for Register {
     fn apply(&mut self, event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
-        let StoredEvent { topic, offset, producer, sequence, body, .. } = event;
-        let count = self.0.entry(topic.to_owned()).or_default();
-        *count += 1;
-        outputs.send(Event::new("seen", &format!("{topic} {count} {offset} {producer} {sequence}")))?;
-        let number: u64 = if body.is_empty() { 0 } else { str::from_utf8(body)?.parse()? };
-        let time = Duration::from_millis(number);
-        let time_of_day = UNIX_EPOCH + Duration::from_secs(START_S) + time;
-        match topic {
-            "after" => outputs.send_later(Event::new("due", body), Due::after(time).named(body))?,
-            "at" => outputs.send_later(Event::new("due", body), Due::at(time_of_day).named(body))?,
-            "cancel" => outputs.cancel("due", body)?,
-            "cancel-later" => outputs.send_later(Event::new("cancel", body), Due::after(time))?,
-            "tick" => outputs.send_later(Event::new("tick", body), Due::after(time))?,
-            "expire" => outputs.put_expiring("rows", body, "", time)?,
-            "put" => (0..number).try_for_each(|key| outputs.put("rows", key.to_string(), ""))?,
-            "stamp" => outputs.send(Event::new("stamps", &event.timestamp_unix_ns.to_string()))?,
-            _ => {}
+        match event.topic {
+            "set" => self.value.store(7, Relaxed),
+            _ if self.flaw == Flaw::TwoKeys => {
+                outputs.send(Event::new("keys", &format!("{:?}", HashSet::from([1, 2]))))?
+            }
+            _ => outputs.send(Event::new("values", &self.value.load(Relaxed).to_string()))?,
         }
         Ok(())
     }
 
-    /// The answer is longer than the request.
     fn query(&self, request: &[u8]) -> Vec<u8> {
-        [request, format!("{:?}", self.0).as_bytes()].concat()
+        let answer = self.value.load(Relaxed).to_string();
+        if self.flaw == Flaw::QueryClears {
+            self.value.store(0, Relaxed);
+        }
+        if request == b"ping" { Vec::new() } else { answer.into_bytes() }
     }
 
     fn save(&self) -> WriteState {
-        let copy = self.0.clone();
-        Box::new(move |out| Ok(serde_json::to_writer(out, &copy)?))
+        let flaw = self.flaw;
+        let live = Arc::clone(&self.value);
+        let copy = match flaw {
+            Flaw::SaveClears => live.swap(0, Relaxed),
+            Flaw::SavesOnce if self.is_saved.replace(true) => 0,
+            _ => live.load(Relaxed),
+        };
+        Box::new(move |out| match flaw {
+            Flaw::SingleWrite => out.write(&copy.to_be_bytes()).map(drop),
+            Flaw::UnreadBytes => out.write_all(&copy.to_be_bytes().repeat(2)),
+            Flaw::LiveClosure => out.write_all(&live.load(Relaxed).to_be_bytes()),
+            _ => out.write_all(&copy.to_be_bytes()),
+        })
     }
 
     fn load(&mut self, state: &mut dyn Read) -> Result<(), Box<dyn Error>> {
-        self.0 = serde_json::from_reader(state)?;
+        let mut bytes = [0; 8];
+        if self.flaw == Flaw::SingleRead {
+            assert_ne!(state.read(&mut bytes)?, 0);
+        } else {
+            state.read_exact(&mut bytes)?;
+        }
+        self.value.store(u64::from_be_bytes(bytes), Relaxed);
         Ok(())
     }
 }
 
-fn run_script<T>(test: impl FnOnce(&mut ServiceTest<Script>) -> T) -> T {
-    ServiceTest::run("script", Script::default, test)
+/// A call that ends with `?` is a query.
+fn run_register(flaw: Flaw, calls: &str) {
+    let create = || Register { flaw, value: Arc::default(), is_saved: Cell::new(false) };
+    ServiceTest::run("register", create, |register| {
+        for call in calls.split_whitespace() {
+            match call.strip_suffix('?') {
+                Some(request) => drop(register.query(request)),
+                None => drop(register.publish(Event::new(call, ""))),
+            }
+        }
+    });
+}
+
+#[track_caller]
+fn assert_flaw_found(flaw: Flaw, calls: &str, part: &str) {
+    run_register(Flaw::None, calls);
+    assert_fails(|| run_register(flaw, calls), &[part]);
+}
+
+#[test]
+fn partial_writes_and_reads_are_found() {
+    assert_flaw_found(Flaw::SingleWrite, "set get", "use `write_all`");
+    assert_flaw_found(Flaw::SingleRead, "set get", "use `read_exact`");
+    assert_flaw_found(Flaw::UnreadBytes, "set get", "leaves 8 of 16 bytes unread; check");
+}
+
+#[test]
+fn idempotent_write_hides_no_live_closure() {
+    for reads in 1..30 {
+        assert_flaw_found(Flaw::LiveClosure, &format!("{}set", "get ".repeat(reads)), "copy the state");
+    }
+}
+
+#[test]
+fn query_that_changes_state_is_found() {
+    for calls in ["set ping? get", "set ping? get?", "set get?"] {
+        assert_flaw_found(Flaw::QueryClears, calls, "`query` must not change");
+    }
+}
+
+#[test]
+fn save_that_changes_state_is_found() {
+    assert_flaw_found(Flaw::SaveClears, "set get?", "its closure must not change");
+    assert_flaw_found(Flaw::SavesOnce, "set get?", "its closure must not change");
+}
+
+/// All 25 replays of the event agree once in 30 million tests.
+#[test]
+fn order_of_two_keys_is_found() {
+    (0..20).for_each(|_| assert_flaw_found(Flaw::TwoKeys, "get", "in 'keys'"));
+}
+
+#[test]
+fn empty_test_returns_its_result() {
+    assert_eq!(run_script(|_| 7), 7);
 }
 
 /// The times at which the service gets events, since the start of the test.
@@ -259,80 +333,6 @@ fn service_keeps_its_error_for_too_many_outputs() {
     let text =
         "the outputs for the event at offset 1 exceed 64 events or 1 MiB; publish fewer or smaller events";
     assert!(outputs[0].attributes.contains(&("tercet.error".to_owned(), text.into())), "{outputs:?}");
-}
-
-#[test]
-fn consumer_learns_that_rows_and_timers_count() {
-    let cluster = TestCluster::start(1);
-    let client = client(&cluster);
-    publish(&client, "p", "jobs", &["a"]);
-    let mut consumer = client.consumer("c", StartAt::Earliest, "jobs").expect("a leader");
-    let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
-    (0..BATCH_EVENTS_MAX).try_for_each(|key| outputs.put("rows", key.to_string(), "")).expect("they fit");
-    let error = outputs.cancel("due", "a").expect_err("one too many").to_string();
-    assert!(error.contains("each put, delete, timer and cancel counts"), "{error}");
-}
-
-fn start_node(dir: &std::path::Path, client: &str) -> Node {
-    let text = format!(
-        "cluster = 'test'\nnode_id = 1\ndata_dir = '{}/node'\n[[nodes]]\nid = 1\nclient = '{client}'\npeer = '{}'\n",
-        dir.display(),
-        unused_address()
-    );
-    let mut settings = Settings::from_toml(&text).expect("valid settings");
-    settings.log.durability = Durability::Memory;
-    let node =
-        Node::builder(settings).format_if_new().service("script", Script::default).start().expect("a node");
-    assert!(node.wait_until_ready(LIMIT));
-    node
-}
-
-fn assert_same(real: StoredEvent<'_>, tested: &ServiceOutput) {
-    assert_eq!((real.offset, real.topic, real.body), (tested.offset, &*tested.topic, &*tested.body));
-    let attributes = tested.attributes.iter().map(|(name, value)| (name.as_str(), value.as_slice()));
-    assert_eq!(real.attributes().collect::<Vec<_>>(), attributes.collect::<Vec<_>>());
-}
-
-/// Each input waits for the outputs and short timers of the input before it. So even the offsets must be equal.
-#[test]
-fn real_node_has_the_same_outputs() {
-    const INPUTS: [(&str, &str); 10] = [
-        ("put", "2"),
-        ("after", "1"),
-        ("after", "9000000"),
-        ("after", "soon"),
-        ("at", "0"),
-        ("cancel", "9000000"),
-        ("expire", "0"),
-        ("put", "64"),
-        ("seen", ""),
-        ("other", "7"),
-    ];
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let address = unused_address();
-    let _node = start_node(dir.path(), &address);
-    let cluster = Cluster::new(&address).expect("an address");
-    let mut publisher = cluster.publisher("service-test").expect("a leader");
-    let mut log = cluster.subscribe(StartAt::Earliest, "").expect("a node");
-    run_script(|script| {
-        for (number, (topic, body)) in (0..1000).zip(INPUTS.iter().cycle()) {
-            let id = (number % 950).to_string();
-            let attributes = [("tercet.id", id.as_bytes())];
-            let event = Event::new(topic, body).with_attributes(&attributes);
-            let ack = publisher.publish(event).expect("a leader");
-            let mut outputs = script.publish(event);
-            assert_eq!(outputs.is_empty(), ack.is_duplicate);
-            outputs.extend(script.advance(Duration::from_millis(1)));
-            while !outputs.is_empty() {
-                let real = log.next(LIMIT).expect("a node").expect("an output");
-                if real.producer == "script" {
-                    assert_same(real, &outputs.remove(0));
-                }
-            }
-        }
-        let answer = cluster.service("script").and_then(|mut service| service.query("", None));
-        assert_eq!(answer.expect("an answer"), script.query(""));
-    });
 }
 
 #[test]

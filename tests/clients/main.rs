@@ -100,6 +100,7 @@ mod python_programs;
 mod reads;
 mod requests;
 mod rust;
+mod service_tests;
 mod services;
 mod time;
 mod transactions;

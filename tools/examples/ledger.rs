@@ -22,7 +22,7 @@ impl Service for Ledger {
         if event.topic != "transfers" {
             return Ok(());
         }
-        // First check the event. After an error, it becomes a dead letter, but changes would stay.
+        // Check the event before changing a balance, because an error does not undo such changes.
         let words: Vec<&str> = str::from_utf8(event.body)?.split_whitespace().collect();
         let [from, to, amount] = words[..] else { return Err("expected: FROM TO AMOUNT".into()) };
         let amount = i64::from(amount.parse::<u32>()?);

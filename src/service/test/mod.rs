@@ -8,6 +8,7 @@
 
 mod log;
 mod replay;
+mod short;
 
 use std::fmt;
 use std::sync::Arc;
@@ -84,11 +85,13 @@ impl ServiceOutput {
 impl<S: Service> ServiceTest<S> {
     /// Calls `test` once, and returns its result. `name` and `create` are those of [`NodeBuilder::service`](crate::NodeBuilder::service).
     ///
-    /// Then it repeats all events and queries twice: on a new service, and with a restart from a snapshot at each of them. With more
-    /// than 1,000 events, it restarts at 1,000 evenly spaced ones, and likewise for queries. Only one service exists at a time.
+    /// Then it repeats all events and queries on new services: unchanged, with fewer and more queries, and with a restart from a
+    /// snapshot at each of them. With more than 1,000 events, it restarts at 1,000 evenly spaced ones, and likewise for queries. Only
+    /// one service exists at a time.
     ///
     /// # Panics
-    /// A repetition has another output or answer, `save` or `load` fails, the service panics, or the name is not allowed.
+    /// A repetition has another output or answer, `save` or `load` fails, `load` leaves bytes unread, the service panics, or the
+    /// name is not allowed.
     #[track_caller]
     pub fn run<T>(name: &str, create: impl Fn() -> S, test: impl FnOnce(&mut Self) -> T) -> T {
         if let Err(error) = check_service_name(name) {

@@ -1,20 +1,31 @@
 //! Repeats the record of a test on new services, and names the cause of a difference.
 //!
 //! Two correct snapshots of one state can differ, for example in the order of a `HashMap`. So this compares only outputs and answers.
-//! A difference doesn't show its cause. The cause follows from the mildest kind of [`Restarts`] that still has a difference.
+//! A difference doesn't show its cause. The cause follows from the mildest run that still has a difference.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::log::LoggedEvent;
+use super::short::{ShortReader, ShortWriter};
 use crate::base::ids::Sequence;
 use crate::entry::{DEAD_LETTER_SUFFIX, EventView, checked_events};
-use crate::service::{Adapter, Service};
+use crate::service::{Adapter, Service, WriteState};
 
 /// Each restart costs the size of the state. Events and queries each have this limit.
 const RESTARTS_MAX: usize = 1000;
-/// A small `HashMap` often has the same order by chance. So this many more runs must agree before snapshots get the blame.
-const CONFIRMING_RUNS: usize = 20;
+/// A small `HashMap` often has the same order by chance, so one run shows little.
+const PLAIN_RUNS: usize = 20;
+/// Long tests get fewer runs of one kind, with about this many steps together.
+const REPEATED_STEPS: usize = 1000;
+/// The distance between restarts grows by this factor from run to run.
+const DISTANCE_FACTOR: usize = 3;
 const SHOWN_BYTES_MAX: usize = 200;
+
+const NOT_DETERMINISTIC: &str = "the service is not deterministic: look for a clock, a random number, an address, the order of a \
+                                 `HashMap`, or state that `create` doesn't reset";
+const QUERY_CHANGES_STATE: &str = "`query` must not change the state, because only one node runs it";
+const SAVE_CHANGES_STATE: &str =
+    "`save` and its closure must not change the state, because only one node runs them";
 
 /// A call of the service, with its result in the first run.
 pub(super) enum Step {
@@ -59,26 +70,62 @@ impl Step {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// Each kind adds one thing that a node can do to the kind before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Restarts {
-    None,
-    /// The closure of `save` runs at once.
-    WriteAtOnce,
-    /// The closure runs after the next event, as it can in a node.
+    Plain,
+    ShortWrites,
+    ShortReads,
+    /// The service has taken another snapshot before.
+    SecondSave,
+    /// The closure of `save` runs after later events.
     WriteLate,
 }
 
 impl Restarts {
     const fn advice(self) -> &'static str {
         match self {
-            Self::None => {
-                "the service is not deterministic: look for a clock, a random number, an address, the order of a `HashMap`, or state \
-                 that `create` doesn't reset"
+            Self::Plain => "check `save` and `load`",
+            Self::ShortWrites => "`write` can take only a part of the bytes; use `write_all` in `save`",
+            Self::ShortReads => {
+                "`read` can return only a part of the bytes; use `read_exact` or `read_to_end` in `load`"
             }
-            Self::WriteAtOnce => "check `save` and `load`",
+            Self::SecondSave => SAVE_CHANGES_STATE,
             Self::WriteLate => {
                 "the closure of `save` reads state that later events change; copy the state before the closure"
             }
+        }
+    }
+
+    fn write(self, closure: WriteState, offset: u64) -> Result<Vec<u8>, String> {
+        let mut state = Vec::new();
+        catch_panic(|| {
+            let written = if self >= Self::ShortWrites {
+                closure(&mut ShortWriter(&mut state))
+            } else {
+                closure(&mut state)
+            };
+            written.map_err(|error| format!("fails: {error}"))
+        })
+        .map_err(|failure| {
+            format!("at offset {offset}, the closure of `save` {failure}; {}", self.advice())
+        })?;
+        Ok(state)
+    }
+
+    fn load(self, service: &mut impl Service, state: &[u8]) -> Result<(), String> {
+        let mut reader = ShortReader { unread: state };
+        catch_panic(|| {
+            let loaded = if self >= Self::ShortReads {
+                service.load(&mut reader)
+            } else {
+                service.load(&mut reader.unread)
+            };
+            loaded.map_err(|error| format!("fails: {error}"))
+        })?;
+        match reader.unread.len() {
+            0 => Ok(()),
+            unread => Err(format!("leaves {unread} of {} bytes unread", state.len())),
         }
     }
 }
@@ -91,16 +138,98 @@ pub(super) struct Replay<'a, S> {
 impl<S: Service> Replay<'_, S> {
     /// The error is one line for the user.
     pub fn check(&self) -> Result<(), String> {
-        self.run(Restarts::None)?;
-        let Err(failure) = self.run(Restarts::WriteLate) else { return Ok(()) };
-        for _ in 0..CONFIRMING_RUNS {
-            self.run(Restarts::None)?;
+        let runs = REPEATED_STEPS.div_ceil(self.steps.len().max(1)).min(PLAIN_RUNS);
+        self.check_determinism(runs)?;
+        let checked = self.check_queries(runs).and_then(|()| self.check_snapshots());
+        if checked.is_err() {
+            // The first runs may have agreed by chance.
+            self.check_determinism(PLAIN_RUNS)?;
         }
-        self.run(Restarts::WriteAtOnce)?;
+        checked
+    }
+
+    fn check_determinism(&self, runs: usize) -> Result<(), String> {
+        (0..runs)
+            .try_for_each(|_| self.run_with_queries(0, 1))
+            .map_err(|difference| format!("in a second run, {difference}; {NOT_DETERMINISTIC}"))
+    }
+
+    /// A change by a query may show only in later answers. So some runs leave out only the earlier queries.
+    fn check_queries(&self, runs: usize) -> Result<(), String> {
+        let count = self.steps.iter().filter(|step| !step.is_event()).count();
+        let partly = (1..count).rev().step_by(count.div_ceil(runs).max(1));
+        for skipped in partly.chain([count]) {
+            self.run_with_queries(skipped, 1).map_err(|difference| {
+                format!("without earlier queries, {difference}; {QUERY_CHANGES_STATE}")
+            })?;
+        }
+        self.run_with_queries(0, 2)
+            .map_err(|difference| format!("with each query twice, {difference}; {QUERY_CHANGES_STATE}"))
+    }
+
+    /// Leaves out the first `skipped` queries, and asks each other query `times` times.
+    fn run_with_queries(&self, mut skipped: usize, times: usize) -> Result<(), String> {
+        let mut adapter = (self.create)();
+        for step in self.steps {
+            match step {
+                Step::Event { .. } => step.repeat(&mut adapter)?,
+                Step::Query { .. } if skipped > 0 => skipped -= 1,
+                Step::Query { .. } => (0..times).try_for_each(|_| step.repeat(&mut adapter))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn check_snapshots(&self) -> Result<(), String> {
+        self.run_with_saves()?;
+        self.check_restarts(1)?;
+        let mut distance = 1;
+        while distance < self.steps.len() {
+            distance *= DISTANCE_FACTOR;
+            if self.steps.len() / distance <= RESTARTS_MAX / DISTANCE_FACTOR {
+                self.check_restarts(distance)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// For each step, whether a snapshot comes before it.
+    fn choose_steps(&self, distance: usize) -> Vec<bool> {
+        if distance > 1 {
+            return (0..self.steps.len()).map(|number| number.is_multiple_of(distance)).collect();
+        }
+        let event_count = self.steps.iter().filter(|step| step.is_event()).count();
+        let mut events = choose_evenly(event_count);
+        let mut queries = choose_evenly(self.steps.len() - event_count);
+        self.steps
+            .iter()
+            .filter_map(|step| if step.is_event() { events.next() } else { queries.next() })
+            .collect()
+    }
+
+    /// The service continues after each snapshot, as on the node that takes it.
+    fn run_with_saves(&self) -> Result<(), String> {
+        let mut adapter = (self.create)();
+        for (step, is_chosen) in self.steps.iter().zip(self.choose_steps(1)) {
+            if is_chosen {
+                Restarts::Plain.write(adapter.service.save(), step.offset_before())?;
+            }
+            step.repeat(&mut adapter)
+                .map_err(|difference| format!("after a snapshot, {difference}; {SAVE_CHANGES_STATE}"))?;
+        }
+        Ok(())
+    }
+
+    fn check_restarts(&self, distance: usize) -> Result<(), String> {
+        let Err(failure) = self.run_with_restarts(Restarts::WriteLate, distance) else { return Ok(()) };
+        for milder in [Restarts::Plain, Restarts::ShortWrites, Restarts::ShortReads, Restarts::SecondSave] {
+            self.run_with_restarts(milder, distance)?;
+        }
         Err(failure)
     }
 
-    fn run(&self, restarts: Restarts) -> Result<(), String> {
+    /// `distance` is the number of steps between two restarts, and between `save` and a late closure.
+    fn run_with_restarts(&self, restarts: Restarts, distance: usize) -> Result<(), String> {
         let explain = |snapshot: Option<u64>, difference: String| match snapshot {
             Some(offset) => format!(
                 "after a restart from a snapshot at offset {offset}, {difference}; {}",
@@ -108,34 +237,30 @@ impl<S: Service> Replay<'_, S> {
             ),
             None => format!("in a second run, {difference}; {}", restarts.advice()),
         };
-        let event_count = self.steps.iter().filter(|step| step.is_event()).count();
-        let mut events = choose_evenly(event_count);
-        let mut queries = choose_evenly(self.steps.len() - event_count);
+        let is_chosen = self.choose_steps(distance);
         let mut adapter = (self.create)();
         let mut snapshot = None;
-        for step in self.steps {
-            let is_chosen = if step.is_event() { events.next() } else { queries.next() };
-            if restarts != Restarts::None && is_chosen == Some(true) {
+        for (number, step) in self.steps.iter().enumerate() {
+            if is_chosen[number] {
                 let offset = step.offset_before();
-                let write = adapter.service.save();
-                if restarts == Restarts::WriteLate && step.is_event() {
-                    step.repeat(&mut adapter).map_err(|difference| explain(snapshot, difference))?;
+                if restarts >= Restarts::SecondSave {
+                    Restarts::Plain.write(adapter.service.save(), offset)?;
                 }
-                let mut state = Vec::new();
-                catch_panic(|| write(&mut state).map_err(|error| format!("fails: {error}"))).map_err(
-                    |failure| {
-                        format!("at offset {offset}, the closure of `save` {failure}; {}", restarts.advice())
-                    },
-                )?;
+                let closure = adapter.service.save();
+                if restarts == Restarts::WriteLate {
+                    for later in self.steps[number..].iter().take(distance) {
+                        later.repeat(&mut adapter).map_err(|difference| explain(snapshot, difference))?;
+                    }
+                }
+                let state = restarts.write(closure, offset)?;
 
                 // An assignment would drop the old service only after `create`.
                 drop(adapter);
                 adapter = (self.create)();
                 snapshot = Some(offset);
-                catch_panic(|| {
-                    adapter.service.load(&mut &state[..]).map_err(|error| format!("fails: {error}"))
-                })
-                .map_err(|failure| explain(snapshot, format!("`load` {failure}")))?;
+                restarts
+                    .load(&mut adapter.service, &state)
+                    .map_err(|failure| explain(snapshot, format!("`load` {failure}")))?;
             }
             step.repeat(&mut adapter).map_err(|difference| explain(snapshot, difference))?;
         }
