@@ -29,8 +29,9 @@ impl Venue {
         }
         let client = Cluster::new(&nodes.servers()).expect("addresses").with_timeout(LIMIT);
         let publisher = client.publisher("trader").expect("a leader");
-        let results =
-            client.subscribe_to(StartAt::Earliest, &["results", "matcher.dead-letter"]).expect("a node");
+        let results = client
+            .subscribe_to(StartAt::Earliest, &["matcher.results", "matcher.dead-letter"])
+            .expect("a node");
         Self { client, publisher, results, nodes }
     }
 
@@ -74,15 +75,23 @@ impl Venue {
     #[track_caller]
     fn expect_resting(&mut self, orders: &[u64]) {
         for order in orders {
-            assert_eq!(self.next_result(), json!({"order": order, "fills": [], "expired": [], "open": 1}));
+            assert_eq!(self.next_result(), json!({"order": order, "fills": [], "open": 1}));
         }
     }
 
-    /// The rows and the timers.
-    fn state(&self) -> [Vec<(Vec<u8>, u64)>; 2] {
-        ["books", "tercet.later.book.due"].map(|name| {
+    /// The rows and the timers, without the offset of the last event.
+    fn state(&self) -> [Vec<(Vec<u8>, Value)>; 2] {
+        ["matcher.books", "tercet.later.matcher.due"].map(|name| {
             let rows = self.client.table(name).and_then(|mut table| table.list("")).expect("a leader");
-            rows.into_iter().map(|Row { key, offset, .. }| (key, offset)).collect()
+            rows.into_iter()
+                .map(|Row { key, value, offset, .. }| {
+                    if key != b"ACME" {
+                        return (key, json!(offset));
+                    }
+                    let head: Value = serde_json::from_slice(&value).expect("JSON");
+                    (key, json!([head["buy"], head["sell"]]))
+                })
+                .collect()
         })
     }
 
@@ -99,40 +108,6 @@ impl Venue {
 }
 
 #[test]
-fn order_over_the_outputs_changes_nothing() {
-    const REASON: &str = "too many price levels; split the order";
-    let levels = BATCH_EVENTS_MAX - 2;
-    let mut venue = Venue::open(1);
-    let _matcher = venue.start("matcher.py");
-    let makers = venue.send_orders((1..=2 * levels).map(|price| format!("sell 1 at {price} for 9999")));
-    venue.expect_resting(&makers);
-    venue.expect_refusal("buy 999 at 999 for 9999", REASON);
-    venue.expect_refusal(&format!("buy {} at 999 for 9999", levels + 1), REASON);
-    // The rest of an order needs a level and a timer.
-    venue.expect_refusal(&format!("buy 999 at {} for 9999", levels - 1), REASON);
-    assert_eq!(venue.count_fills(&format!("buy 999 at {} for 9999", levels - 2)), levels - 2);
-    assert_eq!(venue.count_fills(&format!("buy {levels} at 999 for 9999")), levels);
-}
-
-#[test]
-fn order_over_the_bytes_changes_nothing() {
-    let mut venue = Venue::open(1);
-    // Placing this many orders would take too long. Each level is as large as a row may be.
-    let mut books = venue.client.table("books").expect("a name");
-    let maker = |order| format!(r#"{{"order": {order}, "open": 1, "until_ns": 9000000000000000000}}"#);
-    for price in 1..=6 {
-        let makers: Vec<_> = (0..3968).map(|number| maker(100_000 * price + number)).collect();
-        books.put(format!("ACME|sell|{price}"), format!("[{}]", makers.join(", "))).expect("a leader");
-    }
-    books.put("ACME", r#"{"offset": 0, "buy": [], "sell": [1, 2, 3, 4, 5, 6]}"#).expect("a leader");
-    let _matcher = venue.start("matcher.py");
-    venue.expect_refusal("sell 1 at 1 for 9999", "the book is full at this price; try again later");
-    venue.expect_refusal("buy 23000 at 6 for 9999", "too many fills; split the order");
-    assert_eq!(venue.ask("book.cancel", "sell 6 600000"), json!({"cancelled": 600_000}));
-    assert_eq!(venue.count_fills("buy 19840 at 6 for 9999"), 19_840);
-}
-
-#[test]
 fn orders_trade_once() {
     let mut venue = Venue::open(1);
     let matcher = venue.start("matcher.py");
@@ -143,15 +118,15 @@ fn orders_trade_once() {
     let best_bid = json!([{"maker": 6, "price": 102, "quantity": 1}]);
     assert_eq!(venue.ask("book.order", "sell 1 at 99 for 600")["fills"], best_bid);
     assert_eq!(venue.ask("book.cancel", "buy 102 6"), json!({"cancelled": 6}));
+    assert_eq!(venue.ask("book.cancel", "buy 102 6")["not_cancelled"], 6);
 
     let before = venue.state();
     drop(matcher);
     venue.client.reset_consumer("matcher", StartAt::Earliest).expect("a leader");
     let _matcher = venue.start("matcher.py");
-    (0..5).for_each(|_| venue.expect_letter("the book is newer"));
+    (0..6).for_each(|_| venue.expect_letter("the book is newer"));
     run(&["consumer", "retry", "matcher", "--servers", &venue.nodes.servers()]).expect_code(0);
-    (0..4).for_each(|_| venue.expect_letter("must not trade later"));
-    assert_eq!(venue.next_result()["not_cancelled"], 6);
+    (0..6).for_each(|_| venue.expect_letter("could act twice"));
 
     for _ in venue.send_orders([&b""[..], b"buy 0 at 1 for 1", b"buy 1 at -1 for 1", b"\xff"]) {
         venue.expect_letter("expected: buy|sell");
@@ -162,7 +137,9 @@ fn orders_trade_once() {
 }
 
 mod deep {
-    use super::{UNIX_EPOCH, Value, Venue, fs, json, wait_for};
+    use super::{
+        BATCH_EVENTS_MAX, Event, KEY, PAGE, StartAt, UNIX_EPOCH, Value, Venue, code_block, fs, json, wait_for,
+    };
 
     /// Dies when it has computed all outputs of a buy order.
     const DYING: &str = "
@@ -206,10 +183,7 @@ matcher.main()
             by_priority.sort_unstable();
             let to_fill = |(price, maker)| json!({"maker": maker, "price": price, "quantity": 1});
             let fills: Vec<Value> = by_priority.into_iter().map(to_fill).collect();
-            assert_eq!(
-                venue.next_result(),
-                json!({"order": taker, "fills": fills, "expired": [], "open": 0})
-            );
+            assert_eq!(venue.next_result(), json!({"order": taker, "fills": fills, "open": 0}));
             let [rows, _] = venue.state();
             assert_eq!(rows.len(), 1, "no level is left");
         }
@@ -218,17 +192,88 @@ matcher.main()
     }
 
     #[test]
-    fn expired_order_never_fills() {
+    fn order_over_the_outputs_changes_nothing() {
+        const REASON: &str = "too many price levels; split the order";
+        let levels = BATCH_EVENTS_MAX - 2;
         let mut venue = Venue::open(1);
-        let seller = venue.send_orders(["sell 1 at 5 for 1"])[0];
+        let _matcher = venue.start("matcher.py");
+        let makers = venue.send_orders((1..=2 * levels).map(|price| format!("sell 1 at {price} for 9999")));
+        venue.expect_resting(&makers);
+        venue.expect_refusal("buy 999 at 999 for 9999", REASON);
+        venue.expect_refusal(&format!("buy {} at 999 for 9999", levels + 1), REASON);
+        // The rest of an order needs a level and a timer.
+        venue.expect_refusal(&format!("buy 999 at {} for 9999", levels - 1), REASON);
+        assert_eq!(venue.count_fills(&format!("buy 999 at {} for 9999", levels - 2)), levels - 2);
+        assert_eq!(venue.count_fills(&format!("buy {levels} at 999 for 9999")), levels);
+    }
+
+    #[test]
+    fn order_over_the_bytes_changes_nothing() {
+        let mut venue = Venue::open(1);
+        // Placing this many orders would take too long. Each level is as large as a row may be.
+        let mut books = venue.client.table("matcher.books").expect("a name");
+        let maker = |order| format!(r#"{{"order": {order}, "open": 1, "until_ns": 9000000000000000000}}"#);
+        for price in 1..=6 {
+            let makers: Vec<_> = (0..3968).map(|number| maker(100_000 * price + number)).collect();
+            books.put(format!("ACME|sell|{price}"), format!("[{}]", makers.join(", "))).expect("a leader");
+        }
+        books.put("ACME", r#"{"offset": 0, "buy": [], "sell": [1, 2, 3, 4, 5, 6]}"#).expect("a leader");
+        let _matcher = venue.start("matcher.py");
+        venue.expect_refusal("sell 1 at 1 for 9999", "the book is full at this price; try again later");
+        venue.expect_refusal("buy 23000 at 6 for 9999", "too many fills; split the order");
+        assert_eq!(venue.ask("book.cancel", "sell 6 600000"), json!({"cancelled": 600_000}));
+        assert_eq!(venue.count_fills("buy 19840 at 6 for 9999"), 19_840);
+    }
+
+    #[test]
+    fn refusal_has_one_result() {
+        let mut venue = Venue::open(1);
+        let matcher = venue.start("matcher.py");
+        let makers =
+            venue.send_orders((1..=BATCH_EVENTS_MAX).map(|price| format!("sell 1 at {price} for 9999")));
+        venue.expect_resting(&makers);
+        venue.expect_refusal("buy 999 at 999 for 9999", "too many price levels; split the order");
+        drop(matcher);
+        venue.client.reset_consumer("matcher", StartAt::Earliest).expect("a leader");
+        let _matcher = venue.start("matcher.py");
+        (0..=makers.len()).for_each(|_| venue.expect_letter("the book is newer"));
+    }
+
+    #[test]
+    fn replay_leaves_the_live_matcher_alone() {
+        let mut venue = Venue::open(1);
+        let _matcher = venue.start("matcher.py");
+        assert_eq!(venue.count_fills("sell 5 at 1 for 9999"), 0);
+        assert_eq!(venue.count_fills("buy 1 at 1 for 9999"), 1);
+        let state = venue.state();
+        let results = venue.nodes.read(0, "matcher.results");
+        let copy = code_block(PAGE, "matcher.py").replace(r#"NAME = "matcher""#, r#"NAME = "replay""#);
+        fs::write(venue.nodes.path("replay.py"), copy).expect("a writable directory");
+        let _replay = venue.start("replay.py");
+        wait_for("the same results", || (venue.nodes.read(0, "replay.results") == results).then_some(()));
+        assert_eq!(venue.nodes.read(0, "matcher.results"), results);
+        assert_eq!(venue.state(), state);
+    }
+
+    #[test]
+    fn expired_orders_wait_for_their_timers() {
+        let mut venue = Venue::open(1);
+        let expired =
+            venue.send_orders((1..=BATCH_EVENTS_MAX).map(|price| format!("sell 1 at {price} for 1")));
         let now_ms = || UNIX_EPOCH.elapsed().expect("a clock").as_millis();
         let end_ms = now_ms() + 1000;
-        wait_for("the end of its lifetime", || (now_ms() > end_ms).then_some(()));
-        let buyer = venue.send_orders(["buy 1 at 5 for 1"])[0];
+        wait_for("the end of their lifetime", || (now_ms() > end_ms).then_some(()));
+        let valid = venue.send_orders(["sell 1 at 99 for 9999", "buy 1 at 99 for 9999"]);
+        let cancel = format!("sell 1 {}", expired[0]);
+        venue.publisher.publish(Event::new("book.cancel", &cancel).with_attributes(KEY)).expect("a leader");
         let _matcher = venue.start("matcher.py");
-        venue.expect_resting(&[seller]);
-        assert_eq!(venue.next_result(), json!({"order": buyer, "fills": [], "expired": [seller], "open": 1}));
-        // The seller's timer fires first, and has no result.
-        assert_eq!(venue.next_result(), json!({"expired": [buyer]}));
+        venue.expect_resting(&expired);
+        venue.expect_resting(&valid[..1]);
+        assert_eq!(venue.next_result()["fills"], json!([{"maker": valid[0], "price": 99, "quantity": 1}]));
+        assert_eq!(venue.next_result()["not_cancelled"], expired[0]);
+        let mut reported: Vec<_> =
+            expired.iter().map(|_| venue.next_result()["expired"][0].as_u64().expect("an order")).collect();
+        reported.sort_unstable();
+        assert_eq!(reported, expired);
     }
 }
