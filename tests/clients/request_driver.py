@@ -22,10 +22,10 @@ def call(line: str) -> None:
     result = "Timeout"
     while result == "Timeout":
         try:
-            result = caller.request(id, body.encode()).decode()
+            result = caller.request(id if "@" in id else id + os.environ["EXPIRY"], body.encode()).decode()
         except TimeoutError:
             pass
-        except (tercet.Error, recipe.Failed, recipe.IdReused, recipe.Forgotten) as error:
+        except (ValueError, tercet.Error, recipe.Failed, recipe.IdReused, recipe.Forgotten) as error:
             result = f"{type(error).__name__}({error})"
         os.write(results, f"{id} {result}\n".encode())
 

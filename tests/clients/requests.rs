@@ -7,7 +7,6 @@
 #[path = "../../tools/examples/request_reply.rs"]
 mod recipe;
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
@@ -16,13 +15,15 @@ use std::time::Duration;
 
 use tercet::{Cluster, StartAt};
 
-use crate::cluster::{Running, TestCluster, run, spawn_program, wait_for};
+use crate::cluster::{Running, TestCluster, spawn_program, wait_for};
 use crate::files::{code_block, root};
 use crate::python::program;
 
 const PAGE: &str = "docs/REQUEST_AND_REPLY.md";
 const ROLE: &str = "TERCET_TEST_ROLE";
 const TIMEOUT: &str = "Timeout";
+/// The drivers add it to each id without an expiry.
+const EXPIRY: &str = "@4294967295";
 const PATIENT_MS: u64 = 600_000;
 
 #[derive(Clone, Copy)]
@@ -57,9 +58,10 @@ fn drive(cluster: &Cluster) {
     let read_line = || std::io::stdin().lines().next().map(|line| line.expect("a text"));
     let call = |line: String| {
         let (id, body) = line.split_once(' ').expect("two fields");
+        let whole_id = if id.contains('@') { id.to_owned() } else { format!("{id}{EXPIRY}") };
         let mut result = TIMEOUT.to_owned();
         while result == TIMEOUT {
-            result = match caller.request(id, body.as_bytes()) {
+            result = match caller.request(&whole_id, body.as_bytes()) {
                 Ok(reply) => String::from_utf8(reply).expect("a text"),
                 Err(recipe::CallError::Failed(reason)) => format!("Failed({reason})"),
                 Err(error) => format!("{error:?}"),
@@ -109,7 +111,7 @@ impl Driver {
             Language::Rust => rust_program("caller"),
         };
         command.env("TERCET_SERVERS", nodes.servers()).env("PYTHONPATH", nodes.path(""));
-        command.env("RESULTS", &file).env("TIMEOUT_MS", timeout_ms.to_string());
+        command.env("EXPIRY", EXPIRY).env("RESULTS", &file).env("TIMEOUT_MS", timeout_ms.to_string());
         Self { process: spawn_program(&mut command), file, sent: 0 }
     }
 
@@ -148,27 +150,22 @@ impl Driver {
     }
 }
 
-/// Checks that the log has one request and one answer for each id, and that the callers have returned exactly these answers.
+/// Checks that the log has one answer for each id, and that the callers have returned exactly these answers.
 fn assert_logged(nodes: &TestCluster, mut results: Vec<String>, count: usize) {
     let client = Cluster::new(&nodes.servers()).expect("addresses");
-    let mut events = client.subscribe(StartAt::Earliest, "").expect("a node");
+    let mut events = client.subscribe(StartAt::Earliest, "replies").expect("a node");
     events.end_before(client.last_offset().expect("a leader").expect("events") + 1);
-    let mut open = BTreeMap::new();
     let mut logged = Vec::new();
     while let Some(event) = events.next(Duration::MAX).expect("a node") {
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        let attributes: BTreeMap<_, _> =
-            event.attributes().map(|(name, value)| (name, text(value))).collect();
-        let mut take_id = |name| open.remove(&attributes[name]).expect("one answer for each request");
-        match event.topic {
-            "replies" => logged.push(format!("{} {}", take_id("request"), text(event.body))),
-            "desk.dead-letter" => {
-                logged.push(format!("{} Failed({})", take_id("tercet.offset"), attributes["tercet.error"]))
-            }
-            _ => drop(open.insert(event.offset.to_string(), attributes["tercet.id"].clone())),
-        }
+        let (_, key) = event.attributes().find(|(name, _)| *name == "key").expect("a row");
+        let id = String::from_utf8_lossy(key).replace(EXPIRY, "");
+        let row = String::from_utf8_lossy(event.body);
+        let (length, rest) = row.split_once(':').expect("a request");
+        logged.push(match rest[length.parse().expect("a number")..].split_at(1) {
+            ("+", reply) => format!("{id} {reply}"),
+            (_, reason) => format!("{id} Failed({reason})"),
+        });
     }
-    assert!(open.is_empty(), "no answer: {open:?}");
     logged.sort();
     results.sort();
     results.dedup();
@@ -195,14 +192,20 @@ fn check_recipe(language: Language) {
 
     patient.expect("o17 21", "IdReused");
     patient.expect(" 21", "bad id");
-    run(&["consumer", "retry", "desk", "--servers", &nodes.servers()]).expect_code(0);
-    let letters =
-        ["subscribe", "--servers", &nodes.servers(), "--topic", "desk.dead-letter", "--count", "2", "--json"];
-    assert!(run(&letters).expect_code(0).text().contains("the caller was told"));
+    for id in ["a|b", "a@", "a@+5", "a@4294967296"] {
+        patient.expect(&format!("{id} 1"), "bad id");
+    }
+    for (id, quantity) in ["-5", "+5", "1_0", "5\t", "1000000000"].iter().enumerate() {
+        patient.expect(&format!("q{id} {quantity}"), "expected a quantity");
+    }
+    patient.expect(&format!("large {}", "1".repeat(65_537)), "over 64 KiB");
+    patient.expect("old@1 1", "Forgotten");
     patient.process.wait().expect_code(0);
 
     let mut order = program(&nodes.path("order.py"));
-    let printed = spawn_program(order.args(["o17", "20"]).env("TERCET_SERVERS", nodes.servers())).wait();
+    let printed =
+        spawn_program(order.args([&format!("o17{EXPIRY}"), "20"]).env("TERCET_SERVERS", nodes.servers()))
+            .wait();
     assert_eq!(format!("o17 {}", printed.expect_code(0).text().trim()), reply);
 }
 
@@ -211,19 +214,110 @@ fn python_caller_gets_each_answer() {
     check_recipe(Language::Python);
 }
 
-#[test]
-fn rust_caller_gets_each_answer() {
-    check_recipe(Language::Rust);
-}
-
 mod deep {
+    use std::time::UNIX_EPOCH;
+
+    use tercet::Event;
+
     use super::{
-        Driver, Language, PATIENT_MS, TestCluster, assert_logged, start_desk, wait_for, write_programs,
+        Cluster, Driver, EXPIRY, Language, PATIENT_MS, StartAt, TestCluster, assert_logged, check_recipe, fs,
+        program, spawn_program, start_desk, wait_for, write_programs,
     };
+    use crate::cluster::{LIMIT, run};
 
     const LANGUAGES: [Language; 2] = [Language::Python, Language::Rust];
     const ROUNDS: usize = 20;
     const PER_ROUND: usize = 500;
+
+    #[test]
+    fn rust_caller_gets_each_answer() {
+        check_recipe(Language::Rust);
+    }
+
+    /// Publishes without a caller's checks.
+    fn publish(client: &Cluster, topic: &str, id: &str) -> u64 {
+        let mut publisher = client.anonymous_publisher().expect("a leader");
+        let ack = publisher.publish(Event::new(topic, "1").with_attributes(&[("key", id.as_bytes())]));
+        ack.expect("a leader").offset.expect("a recent event")
+    }
+
+    /// Returns the error of the event's dead letter. The earlier events of this id are then handled.
+    fn publish_rejected(client: &Cluster, topic: &str, id: &str) -> String {
+        let offset = publish(client, topic, id);
+        let mut letters = client.subscribe(StartAt::Offset(offset), "desk.dead-letter").expect("a node");
+        loop {
+            let letter = letters.next(LIMIT).expect("a node").expect("a dead letter");
+            let text = |wanted| {
+                let (_, value) = letter.attributes().find(|(name, _)| *name == wanted).expect("an attribute");
+                String::from_utf8_lossy(value).into_owned()
+            };
+            if text("tercet.offset") == offset.to_string() {
+                return text("tercet.error");
+            }
+        }
+    }
+
+    #[test]
+    fn no_command_executes_an_id_twice() {
+        for language in LANGUAGES {
+            let nodes = TestCluster::start(1);
+            write_programs(&nodes);
+            let client = Cluster::new(&nodes.servers()).expect("addresses");
+            let mut desk = start_desk(&nodes, language);
+            let mut caller = Driver::start(&nodes, language, PATIENT_MS);
+            let results = vec![caller.expect("a 1", "accepted"), caller.expect("b x", "Failed")];
+            for command in [&["reset", "--to", "earliest"][..], &["delete"], &["retry"]] {
+                drop(desk);
+                run(&[&["consumer"], command, &["desk", "--servers", &nodes.servers()]].concat())
+                    .expect_code(0);
+                desk = start_desk(&nodes, language);
+                for id in ["a", "b"].map(|name| format!("{name}{EXPIRY}")) {
+                    publish(&client, "requests", &id);
+                    assert!(publish_rejected(&client, "desk.forget", &id).contains("has not expired"));
+                }
+                assert_logged(&nodes, results.clone(), 2);
+            }
+            let mut replies = client.table("replies").expect("a name");
+            replies.delete(format!("a{EXPIRY}")).expect("a leader");
+            caller.expect("a 1", "Forgotten");
+        }
+    }
+
+    #[test]
+    fn removed_id_is_not_executed_again() {
+        for language in LANGUAGES {
+            let nodes = TestCluster::start(1);
+            write_programs(&nodes);
+            let client = Cluster::new(&nodes.servers()).expect("addresses");
+            let table = |name| client.table(name).expect("a name");
+            table("desk.done").put("old@1", "").expect("a leader");
+            table("replies").put("old@1", "1:1+accepted").expect("a leader");
+            let _desk = start_desk(&nodes, language);
+            let mut caller = Driver::start(&nodes, language, PATIENT_MS);
+            caller.expect("old@1 1", "accepted");
+            // The timer would take a day.
+            publish(&client, "desk.forget", "old@1");
+            assert!(publish_rejected(&client, "requests", "old@1").contains("has expired"));
+            caller.expect("old@1 1", "Forgotten");
+            caller.expect("new 1", "accepted");
+            for name in ["desk.done", "replies", "tercet.later.desk.forget"] {
+                assert_eq!(table(name).list("").expect("a leader").len(), 1, "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn unexpected_error_is_no_refusal() {
+        let nodes = TestCluster::start(1);
+        write_programs(&nodes);
+        let broken = "import desk\ndesk.execute = lambda id, body: 1 / 0\ndesk.main()";
+        fs::write(nodes.path("broken.py"), broken).expect("a writable directory");
+        let _desk = spawn_program(program(&nodes.path("broken.py")).env("TERCET_SERVERS", nodes.servers()));
+        let id = format!("a@{}", UNIX_EPOCH.elapsed().expect("a clock").as_secs() + 3);
+        let client = Cluster::new(&nodes.servers()).expect("addresses");
+        assert!(publish_rejected(&client, "requests", &id).contains("has expired"));
+        Driver::start(&nodes, Language::Rust, PATIENT_MS).expect(&format!("{id} 1"), "Forgotten");
+    }
 
     /// In each round, one caller sends the requests, and the caller in the other language repeats all of them.
     #[test]
@@ -266,6 +360,7 @@ mod deep {
         let mut nodes = TestCluster::start(1);
         write_programs(&nodes);
         let _desk = start_desk(&nodes, Language::Rust);
+        let mut results = Vec::new();
         for (id, language) in ["a", "b"].into_iter().zip(LANGUAGES) {
             let mut caller = Driver::start(&nodes, language, 500);
             caller.expect("first 1", "accepted 1");
@@ -274,35 +369,38 @@ mod deep {
             caller.wait_timeout(id);
             nodes.nodes[0].start();
             assert!(caller.wait_all()[1].contains("accepted 2"));
+            results.extend(caller.wait_all());
         }
-        assert_eq!(nodes.read(0, "requests"), b"1\n2\n2\n");
+        assert_logged(&nodes, results, 3);
     }
 
     #[test]
-    fn deleted_request_is_an_error() {
+    fn reply_outlasts_retention() {
         let nodes = TestCluster::start_with(1, |settings| {
             settings.log.retention_bytes = Some(8 << 20);
             settings.log.retention_slack_bytes = Some(0);
         });
         write_programs(&nodes);
         let _desk = start_desk(&nodes, Language::Rust);
-        Driver::start(&nodes, Language::Rust, PATIENT_MS).expect("o17 20", "accepted");
+        let reply = Driver::start(&nodes, Language::Rust, PATIENT_MS).expect("o17 20", "accepted");
         nodes.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
         nodes.wait_deleted(2);
         for language in LANGUAGES {
-            Driver::start(&nodes, language, PATIENT_MS).expect("o17 20", "is no longer kept");
+            Driver::start(&nodes, language, PATIENT_MS).expect("o17 20", &reply);
         }
     }
 
-    /// In another cluster, the same offset is another request.
+    /// Another cluster doesn't know which ids were executed.
     #[test]
     fn replaced_cluster_ends_waiting_calls() {
         let mut nodes = TestCluster::start(1);
         write_programs(&nodes);
         let mut callers = LANGUAGES.map(|language| Driver::start(&nodes, language, 2000));
         callers[0].send("a 1");
-        callers[1].send("b 1");
-        wait_for("both requests", || (nodes.read(0, "requests") == b"1\n1\n").then_some(()));
+        callers[1].send("b 2");
+        wait_for("both requests", || {
+            b"12".iter().all(|body| nodes.read(0, "requests").contains(body)).then_some(())
+        });
         nodes.format_again();
         for result in callers.iter().flat_map(Driver::wait_all) {
             assert!(result.contains("another cluster"), "{result}");

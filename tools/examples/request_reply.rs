@@ -7,34 +7,94 @@ use std::error::Error;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread::{self, ThreadId};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tercet::{Cluster, Event, Outputs, Reject, SharedPublisher, StartAt, StoredEvent, Subscriber};
+use tercet::{
+    Cluster, Due, Event, Outputs, Reject, SharedPublisher, StartAt, StoredEvent, Subscriber, Table,
+};
 
 const REQUESTS: &str = "requests";
 const REPLIES: &str = "replies";
-const DEAD_LETTERS: &str = "desk.dead-letter";
+const DONE: &str = "desk.done";
+const FORGET: &str = "desk.forget";
+/// Rows outlast their id by this time, because clocks differ.
+const MARGIN: Duration = Duration::from_secs(86_400);
 
-fn attribute<'a>(event: &StoredEvent<'a>, wanted: &str) -> Option<&'a [u8]> {
-    event.attributes().find_map(|(name, value)| (name == wanted).then_some(value))
+fn key_of<'a>(event: &StoredEvent<'a>) -> &'a [u8] {
+    event.attributes().find_map(|(name, value)| (name == "key").then_some(value)).unwrap_or_default()
 }
 
-fn handle(request: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
-    if attribute(&request, "tercet.dead_letter").is_some() {
-        return Err(Reject::new("the caller was told that this request failed; send a new one").into());
+/// `parse` alone would also accept a sign.
+fn parse_digits(text: &str, digits_max: usize) -> Option<u32> {
+    let is_plain = text.len() <= digits_max && text.bytes().all(|byte| byte.is_ascii_digit());
+    text.parse().ok().filter(|_| is_plain)
+}
+
+/// Returns the expiry.
+fn check_request(id: &str, body: &[u8]) -> Result<SystemTime, &'static str> {
+    const BAD_ID: &str = "bad id: use NAME@UNIX_SECONDS, with 1 to 200 of A-Z a-z 0-9 _ . / - as the name";
+    let (name, expiry) = id.split_once('@').ok_or(BAD_ID)?;
+    let expiry = parse_digits(expiry, 10).ok_or(BAD_ID)?;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_./-".contains(&byte);
+    if !(1..=200).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        return Err(BAD_ID);
     }
-    let Ok(quantity) = String::from_utf8_lossy(request.body).parse::<u32>() else {
+    if body.len() > 65_536 {
+        return Err("the request has over 64 KiB; send less");
+    }
+    Ok(UNIX_EPOCH + Duration::from_secs(expiry.into()))
+}
+
+/// The row of a reply begins with these bytes, so that a caller notices a reused id.
+fn quote_request(body: &[u8]) -> Vec<u8> {
+    [format!("{}:", body.len()).as_bytes(), body].concat()
+}
+
+/// Your work. [`Reject`] refuses the request for good. After another error, the worker retries.
+fn execute(_id: &str, body: &[u8]) -> Result<String, Box<dyn Error>> {
+    let Some(quantity) = parse_digits(&String::from_utf8_lossy(body), 9) else {
         return Err(Reject::new("expected a quantity").into());
     };
-    let reply = format!("accepted {quantity} at {}", UNIX_EPOCH.elapsed()?.as_nanos());
-    let offset = request.offset.to_string();
-    outputs.send(Event::new(REPLIES, &reply).with_attributes(&[("request", offset.as_bytes())]))?;
+    Ok(format!("accepted {quantity} at {}", UNIX_EPOCH.elapsed()?.as_nanos()))
+}
+
+fn handle(event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
+    let id = &*String::from_utf8_lossy(key_of(&event));
+    let expiry = check_request(id, event.body).map_err(Reject::new)?;
+    // After a reset of the consumer, only this machine's clock shows that an old request has expired.
+    let now = SystemTime::now().max(UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns));
+    if event.topic == FORGET {
+        if now < expiry {
+            return Err(Reject::new("the id has not expired, so its rows stay; retry later").into());
+        }
+        outputs.delete(DONE, id)?;
+        outputs.delete(REPLIES, id)?;
+        return Ok(());
+    }
+    if outputs.get(DONE, id)?.is_some() {
+        return Ok(());
+    }
+    let Ok(time_left) = expiry.duration_since(now) else {
+        return Err(Reject::new("the id has expired; look for the result in your own records").into());
+    };
+
+    let outcome = match execute(id, event.body) {
+        Ok(reply) => format!("+{reply}"),
+        Err(refusal) if refusal.is::<Reject>() => format!("-{refusal}"),
+        Err(error) => return Err(error),
+    };
+    outputs.put(DONE, id, "")?;
+    outputs.put(REPLIES, id, [quote_request(event.body), outcome.into_bytes()].concat())?;
+    let key = [("key", id.as_bytes())];
+    outputs.send_later(Event::new(FORGET, "").with_attributes(&key), Due::after(time_left + MARGIN))?;
     Ok(())
 }
 
 /// Answers requests. Any number of copies can run.
 pub fn run_desk(cluster: Cluster) -> Result<(), tercet::Error> {
-    cluster.with_retry_forever(true).shared_consumer("desk", StartAt::Earliest, REQUESTS)?.run(handle)
+    let done = cluster.with_retry_forever(true).table(DONE)?;
+    // The expiry limits the attempts.
+    done.shared_consumer("desk", StartAt::Earliest, &[REQUESTS, FORGET])?.with_attempts(0).run(handle)
 }
 
 /// Why a request has no reply.
@@ -42,12 +102,14 @@ pub fn run_desk(cluster: Cluster) -> Result<(), tercet::Error> {
 pub enum CallError {
     /// The request may still be executed. Repeat it with the same id.
     Timeout,
-    /// The request is a dead letter, with this error.
+    /// The worker has refused the request, for this reason.
     Failed(String),
     /// The id belongs to a request with another body.
     IdReused,
-    /// The request was stored earlier, but the cluster can't find it.
+    /// The id has expired, or its reply was deleted. The request may have been executed.
     Forgotten,
+    /// Nothing was sent, for this reason.
+    BadRequest(&'static str),
     /// The request may be executed or not.
     Cluster(tercet::Error),
 }
@@ -58,34 +120,18 @@ impl From<tercet::Error> for CallError {
     }
 }
 
-#[derive(Clone)]
-struct Reply {
-    /// The offset of the request.
-    request: u64,
-    result: Result<Vec<u8>, CallError>,
-}
-
-impl Reply {
-    /// `None`: the event answers no request.
-    fn parse(event: &StoredEvent<'_>) -> Option<Self> {
-        let text = |name| attribute(event, name).map(String::from_utf8_lossy);
-        match event.topic {
-            REPLIES => {
-                Some(Self { request: text("request")?.parse().ok()?, result: Ok(event.body.to_vec()) })
-            }
-            DEAD_LETTERS => Some(Self {
-                request: text("tercet.offset")?.parse().ok()?,
-                result: Err(CallError::Failed(text("tercet.error")?.into_owned())),
-            }),
-            _ => None,
-        }
+fn parse_reply(row: &[u8], body: &[u8]) -> Result<Vec<u8>, CallError> {
+    match row.strip_prefix(quote_request(body).as_slice()) {
+        Some([b'+', reply @ ..]) => Ok(reply.to_vec()),
+        Some([b'-', reason @ ..]) => Err(CallError::Failed(String::from_utf8_lossy(reason).into_owned())),
+        _ if row.is_empty() => Err(CallError::Forgotten),
+        _ => Err(CallError::IdReused),
     }
 }
 
 struct Call {
-    /// A reply can overtake the acknowledgement. So a call gets all replies until it knows its offset.
-    request: Option<u64>,
-    inbox: Sender<Reply>,
+    id: String,
+    inbox: Sender<Vec<u8>>,
 }
 
 #[derive(Default)]
@@ -98,6 +144,8 @@ struct Waiting {
 /// Sends the requests of any number of threads, and reads their replies with one subscriber.
 pub struct Caller {
     cluster: Cluster,
+    /// While one table is open, the tables of all calls share their connections.
+    _open_table: Table,
     publisher: SharedPublisher,
     timeout: Duration,
     waiting: Arc<Mutex<Waiting>>,
@@ -108,62 +156,40 @@ impl Caller {
     pub fn open(cluster: Cluster, timeout: Duration) -> Result<Self, tercet::Error> {
         let cluster = cluster.with_timeout(timeout).with_retry_forever(false);
         let publisher = cluster.anonymous_publisher()?.into_shared();
-        let replies = cluster.subscribe_to(StartAt::Latest, &[REPLIES, DEAD_LETTERS])?;
+        let done = cluster.table(DONE)?;
+        let replies = cluster.subscribe(StartAt::Latest, REPLIES)?;
         let waiting = Arc::default();
         let shared = Arc::downgrade(&waiting);
         thread::spawn(move || read_replies(replies, &shared));
-        Ok(Self { cluster, publisher, timeout, waiting })
+        Ok(Self { cluster, _open_table: done, publisher, timeout, waiting })
     }
 
     /// Returns the reply. A repetition with the same id returns the same reply.
     pub fn request(&self, id: &str, body: &[u8]) -> Result<Vec<u8>, CallError> {
         let (inbox, replies) = channel();
-        self.lock().calls.insert(thread::current().id(), Call { request: None, inbox });
-        let result = self.publish_and_wait(id, body, &replies);
+        // The call listens before it reads the tables, so it can't miss the reply.
+        self.lock().calls.insert(thread::current().id(), Call { id: id.to_owned(), inbox });
+        let row = self.fetch_reply(id, body, &replies);
         self.lock().calls.remove(&thread::current().id());
-        result
+        parse_reply(&row?, body)
     }
 
-    fn publish_and_wait(
-        &self,
-        id: &str,
-        body: &[u8],
-        replies: &Receiver<Reply>,
-    ) -> Result<Vec<u8>, CallError> {
-        let deadline = Instant::now() + self.timeout;
+    /// Returns no bytes for a deleted row.
+    fn fetch_reply(&self, id: &str, body: &[u8], replies: &Receiver<Vec<u8>>) -> Result<Vec<u8>, CallError> {
+        let start = Instant::now();
+        let expiry = check_request(id, body).map_err(CallError::BadRequest)?;
         self.check_subscriber()?;
-        let attributes = [("tercet.id", id.as_bytes())];
-        let ack = self.publisher.publish(Event::new(REQUESTS, body).with_attributes(&attributes))?;
-        let offset = ack.offset.ok_or(CallError::Forgotten)?;
-        self.lock().calls.entry(thread::current().id()).and_modify(|call| call.request = Some(offset));
-        if ack.is_duplicate {
-            return self.read_stored_reply(offset, body, deadline);
+        if self.cluster.table(DONE)?.get(id)?.is_some() {
+            return Ok(self.cluster.table(REPLIES)?.get(id)?.map(|row| row.value).unwrap_or_default());
         }
-        while let Ok(reply) = replies.recv_timeout(time_left(deadline)?) {
-            if reply.request == offset {
-                return reply.result;
-            }
-        }
-        self.check_subscriber()?;
-        Err(CallError::Timeout)
-    }
-
-    /// The common subscriber may have passed the reply, so this reads the log from the request on.
-    fn read_stored_reply(&self, offset: u64, body: &[u8], deadline: Instant) -> Result<Vec<u8>, CallError> {
-        let mut events =
-            self.cluster.subscribe_to(StartAt::Offset(offset), &[REQUESTS, REPLIES, DEAD_LETTERS])?;
-        let original = events.next(time_left(deadline)?)?.ok_or(CallError::Timeout)?;
-        if original.offset != offset {
+        if expiry <= SystemTime::now() {
             return Err(CallError::Forgotten);
         }
-        if original.body != body {
-            return Err(CallError::IdReused);
+        self.publisher.publish(Event::new(REQUESTS, body).with_attributes(&[("key", id.as_bytes())]))?;
+        if let Ok(row) = replies.recv_timeout(self.timeout.saturating_sub(start.elapsed())) {
+            return Ok(row);
         }
-        while let Some(event) = events.next(time_left(deadline)?)? {
-            if let Some(reply) = Reply::parse(&event).filter(|reply| reply.request == offset) {
-                return reply.result;
-            }
-        }
+        self.check_subscriber()?;
         Err(CallError::Timeout)
     }
 
@@ -176,22 +202,16 @@ impl Caller {
     }
 }
 
-fn time_left(deadline: Instant) -> Result<Duration, CallError> {
-    deadline.checked_duration_since(Instant::now()).ok_or(CallError::Timeout)
-}
-
 /// Passes replies to their calls, until the caller is dropped.
 fn read_replies(mut replies: Subscriber, waiting: &Weak<Mutex<Waiting>>) {
     loop {
         let next = replies.next(Duration::from_secs(1));
         let Some(waiting) = waiting.upgrade() else { return };
         let mut waiting = waiting.lock().expect("no thread panics with the lock");
-        match next.map(|event| event.as_ref().and_then(Reply::parse)) {
+        match next {
             Ok(Some(reply)) => {
-                for call in waiting.calls.values() {
-                    if call.request.is_none_or(|request| request == reply.request) {
-                        call.inbox.send(reply.clone()).expect("a call keeps its inbox while it waits");
-                    }
+                for call in waiting.calls.values().filter(|call| call.id.as_bytes() == key_of(&reply)) {
+                    call.inbox.send(reply.body.to_vec()).expect("a call keeps its inbox while it waits");
                 }
             }
             Ok(None) => {}
@@ -218,7 +238,8 @@ fn main() -> Result<(), Box<dyn Error>> {
                 Err(CallError::Timeout) => return Err("no reply yet; repeat with the same id".into()),
                 Err(CallError::Failed(reason)) => return Err(reason.into()),
                 Err(CallError::IdReused) => return Err("another request has this id; use a new id".into()),
-                Err(CallError::Forgotten) => return Err("stored too long ago; don't repeat it".into()),
+                Err(CallError::Forgotten) => return Err("expired or deleted; check your own records".into()),
+                Err(CallError::BadRequest(reason)) => return Err(reason.into()),
                 Err(CallError::Cluster(error)) => return Err(error.into()),
             }
         }
