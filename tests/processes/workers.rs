@@ -277,6 +277,16 @@ fn deleted_consumer_stays_deleted() {
 }
 
 #[test]
+fn leader_warns_of_a_changed_filter() {
+    let (cluster, client) = start(1);
+    for filter in ["jobs", "jobs", "mails"] {
+        client.consumer("mailer", StartAt::Earliest, filter).expect("a leader");
+    }
+    cluster.nodes[0].wait_log("with the topics 'mails' instead of 'jobs'");
+    assert_eq!(cluster.nodes[0].stderr().matches("with the topics").count(), 1);
+}
+
+#[test]
 fn commands_treat_the_partitions_as_one() {
     let (cluster, client) = start(1);
     let servers = cluster.servers();

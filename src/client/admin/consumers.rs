@@ -283,7 +283,7 @@ impl Cluster {
     /// Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new consumer.
     ///
     /// # Errors
-    /// No consumer has this name, or there is no leader in time.
+    /// No consumer has this name, or there is no leader in time. In the second case, the consumer may be deleted or not.
     pub fn delete_consumer(&self, name: &str) -> Result<ConsumerStatus, Error> {
         check_name(name)?;
         // If both requests fail, the deletion has the more useful error. So this result is returned last.

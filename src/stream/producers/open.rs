@@ -32,7 +32,7 @@ pub enum OpenError {
     )]
     TooMany { limit: u32 },
     #[error(
-        "{limit} producer names are stored, the maximum (`producers.names_max`); delete old ones with \
+        "at most {limit} producer names can be stored (`producers.names_max`); delete old ones with \
          `tercet producer delete` or `tercet consumer delete`. A shared consumer needs 64 names"
     )]
     TooManyNames { limit: u32 },
