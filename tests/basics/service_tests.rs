@@ -1,6 +1,6 @@
 //! `ServiceTest` finds wrong services, and accepts right ones. `tests/clients/service_tests.rs` compares it with a real node.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::{HashMap, HashSet};
 use std::error::Error;
 use std::io::Read;
@@ -161,6 +161,8 @@ enum Flaw {
     QueryClears,
     SaveClears,
     SavesOnce,
+    StaleCopy,
+    LoadsOnlyZero,
     TwoKeys,
 }
 
@@ -169,6 +171,7 @@ struct Register {
     flaw: Flaw,
     value: Arc<AtomicU64>,
     is_saved: Cell<bool>,
+    first_copy: OnceCell<u64>,
 }
 
 impl Service for Register {
@@ -197,6 +200,7 @@ impl Service for Register {
         let copy = match flaw {
             Flaw::SaveClears => live.swap(0, Relaxed),
             Flaw::SavesOnce if self.is_saved.replace(true) => 0,
+            Flaw::StaleCopy => *self.first_copy.get_or_init(|| live.load(Relaxed)),
             _ => live.load(Relaxed),
         };
         Box::new(move |out| match flaw {
@@ -214,6 +218,9 @@ impl Service for Register {
         } else {
             state.read_exact(&mut bytes)?;
         }
+        if self.flaw == Flaw::LoadsOnlyZero && bytes != [0; 8] {
+            return Err("not zero".into());
+        }
         self.value.store(u64::from_be_bytes(bytes), Relaxed);
         Ok(())
     }
@@ -221,7 +228,8 @@ impl Service for Register {
 
 /// A call that ends with `?` is a query.
 fn run_register(flaw: Flaw, calls: &str) {
-    let create = || Register { flaw, value: Arc::default(), is_saved: Cell::new(false) };
+    let create =
+        || Register { flaw, value: Arc::default(), is_saved: Cell::new(false), first_copy: OnceCell::new() };
     ServiceTest::run("register", create, |register| {
         for call in calls.split_whitespace() {
             match call.strip_suffix('?') {
@@ -243,6 +251,12 @@ fn partial_writes_and_reads_are_found() {
     assert_flaw_found(Flaw::SingleWrite, "set get", "use `write_all`");
     assert_flaw_found(Flaw::SingleRead, "set get", "use `read_exact`");
     assert_flaw_found(Flaw::UnreadBytes, "set get", "leaves 8 of 16 bytes unread; check");
+}
+
+#[test]
+fn later_and_last_snapshots_are_loaded() {
+    assert_flaw_found(Flaw::StaleCopy, "set get", "reuse outdated bytes");
+    assert_flaw_found(Flaw::LoadsOnlyZero, "set", "`load` fails: not zero");
 }
 
 #[test]

@@ -102,6 +102,9 @@ impl<S: Service> ServiceTest<S> {
         let mut first =
             Self { adapter: create(), log: Log::default(), next_output: Sequence(1), steps: Vec::new() };
         let result = test(&mut first);
+        if !matches!(first.steps.last(), Some(Step::Query { .. })) {
+            first.steps.push(Step::End { last_offset: first.log.last_offset() });
+        }
         // `create` may empty a state that all instances share.
         drop(first.adapter);
         let replay = Replay { create: &create, steps: &first.steps };

@@ -29,8 +29,20 @@ const SAVE_CHANGES_STATE: &str =
 
 /// A call of the service, with its result in the first run.
 pub(super) enum Step {
-    Event { event: LoggedEvent, next_output: Sequence, outputs: Vec<u8> },
-    Query { last_offset: u64, request: Vec<u8>, answer: Vec<u8> },
+    Event {
+        event: LoggedEvent,
+        next_output: Sequence,
+        outputs: Vec<u8>,
+    },
+    Query {
+        last_offset: u64,
+        request: Vec<u8>,
+        answer: Vec<u8>,
+    },
+    /// It calls nothing. Each step gets a restart before it, so this one takes the last event's state through a snapshot.
+    End {
+        last_offset: u64,
+    },
 }
 
 impl Step {
@@ -41,7 +53,7 @@ impl Step {
     fn offset_before(&self) -> u64 {
         match self {
             Self::Event { event, .. } => event.stored().offset - 1,
-            Self::Query { last_offset, .. } => *last_offset,
+            Self::Query { last_offset, .. } | Self::End { last_offset } => *last_offset,
         }
     }
 
@@ -52,6 +64,7 @@ impl Step {
                 format!("the event {} of '{}' at offset {}", quote(event.body), event.topic, event.offset)
             }
             Self::Query { request, .. } => format!("the query {}", quote(request)),
+            Self::End { .. } => "the end".to_owned(),
         }
     }
 
@@ -65,6 +78,7 @@ impl Step {
                 found if found == *answer => Ok(()),
                 found => Err(format!("returns {}", contrast(&found, answer))),
             },
+            Self::End { .. } => Ok(()),
         });
         compared.map_err(|difference| format!("{} {difference}", self.describe()))
     }
@@ -90,7 +104,9 @@ impl Restarts {
             Self::ShortReads => {
                 "`read` can return only a part of the bytes; use `read_exact` or `read_to_end` in `load`"
             }
-            Self::SecondSave => SAVE_CHANGES_STATE,
+            Self::SecondSave => {
+                "a second snapshot is wrong; `save` and its closure must not change the state, or reuse outdated bytes"
+            }
             Self::WriteLate => {
                 "the closure of `save` reads state that later events change; copy the state before the closure"
             }
@@ -156,7 +172,7 @@ impl<S: Service> Replay<'_, S> {
 
     /// A change by a query may show only in later answers. So some runs leave out only the earlier queries.
     fn check_queries(&self, runs: usize) -> Result<(), String> {
-        let count = self.steps.iter().filter(|step| !step.is_event()).count();
+        let count = self.steps.iter().filter(|step| matches!(step, Step::Query { .. })).count();
         let partly = (1..count).rev().step_by(count.div_ceil(runs).max(1));
         for skipped in partly.chain([count]) {
             self.run_with_queries(skipped, 1).map_err(|difference| {
@@ -172,7 +188,7 @@ impl<S: Service> Replay<'_, S> {
         let mut adapter = (self.create)();
         for step in self.steps {
             match step {
-                Step::Event { .. } => step.repeat(&mut adapter)?,
+                Step::Event { .. } | Step::End { .. } => step.repeat(&mut adapter)?,
                 Step::Query { .. } if skipped > 0 => skipped -= 1,
                 Step::Query { .. } => (0..times).try_for_each(|_| step.repeat(&mut adapter))?,
             }
@@ -243,9 +259,6 @@ impl<S: Service> Replay<'_, S> {
         for (number, step) in self.steps.iter().enumerate() {
             if is_chosen[number] {
                 let offset = step.offset_before();
-                if restarts >= Restarts::SecondSave {
-                    Restarts::Plain.write(adapter.service.save(), offset)?;
-                }
                 let closure = adapter.service.save();
                 if restarts == Restarts::WriteLate {
                     for later in self.steps[number..].iter().take(distance) {
@@ -261,6 +274,10 @@ impl<S: Service> Replay<'_, S> {
                 restarts
                     .load(&mut adapter.service, &state)
                     .map_err(|failure| explain(snapshot, format!("`load` {failure}")))?;
+            }
+            // The step comes between two snapshots, so the second one shows if `save` reuses old bytes.
+            if restarts >= Restarts::SecondSave && is_chosen.get(number + 1) == Some(&true) {
+                Restarts::Plain.write(adapter.service.save(), step.offset_before())?;
             }
             step.repeat(&mut adapter).map_err(|difference| explain(snapshot, difference))?;
         }
