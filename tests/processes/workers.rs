@@ -279,11 +279,22 @@ fn deleted_consumer_stays_deleted() {
 #[test]
 fn leader_warns_of_a_changed_filter() {
     let (cluster, client) = start(1);
-    for filter in ["jobs", "jobs", "mails"] {
-        client.consumer("mailer", StartAt::Earliest, filter).expect("a leader");
+    publish(&client, 0..3);
+    let long = ["a", "b", "c", "d"].map(|letter| letter.repeat(250));
+    let long = long.each_ref().map(String::as_str);
+    drop(client.shared_consumer("mailer", StartAt::Latest, "jobs").expect("a leader"));
+    client.reset_consumer("mailer*7", StartAt::Offset(2)).expect("a leader");
+    for filters in [&["jobs", "mails"][..], &["mails"], &long, &["jobs"]] {
+        client.shared_consumer_of("mailer", StartAt::Earliest, filters).expect("a leader");
     }
-    cluster.nodes[0].wait_log("with the topics 'mails' instead of 'jobs'");
-    assert_eq!(cluster.nodes[0].stderr().matches("with the topics").count(), 1);
+    cluster.nodes[0].wait_log("its earlier topics are not stored");
+    let log = cluster.nodes[0].stderr();
+    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("with the topics")));
+    assert_eq!(warnings.len(), 3, "{log}");
+    assert!(
+        warnings[0].contains("'mails' instead of 'jobs mails'") && warnings[0].contains("--to 2"),
+        "{log}"
+    );
 }
 
 #[test]

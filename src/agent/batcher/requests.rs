@@ -224,6 +224,9 @@ impl<C: Clock> Batcher<C> {
     fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset, filter: &str, table: &str) {
         // An older cluster version can't store filters. The consumer then opens without a stored filter.
         let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE;
+        if can_store && !filter.is_empty() && self.cx.raft.is_leader() {
+            self.publishing.warn_of_dropped_topics(name, filter);
+        }
         let filter = &if can_store { join_filter(filter, table) } else { String::new() };
         let obstacle = match table {
             "" => self.members.obstacle_to("consumers", CONSUMERS_SINCE, &self.peers, &self.cx),

@@ -30,32 +30,7 @@ impl<C: Clock> Publishing<C> {
         // On any other node, `open_producer` replies that it is not the leader.
         match self.check_consumer(open, cx).err().filter(|_| accepts_events(cx)) {
             Some(Refusal { code, text }) => cx.refuse(reply_to, code, &text),
-            None => {
-                if accepts_events(cx) {
-                    self.warn_of_other_filter(open);
-                }
-                self.open_producer(reply_to, open, cx);
-            }
-        }
-    }
-
-    /// Programs that run at the same time warn of different filters themselves. Only the leader sees it if they follow each other.
-    fn warn_of_other_filter(&self, open: OpenProducer<'_>) {
-        // A program that works alone opens all partitions, so the first one is enough.
-        let is_first = split_partition(open.name).is_none_or(|parts| parts.partition == 0);
-        if let Some(known) = self.producers.find(open.name).filter(|_| is_first)
-            && let Some(state) = known.consumer
-            && let Some(stored) = self.producers.filter_of(known.id)
-            && let Some(new) = open.filter.lines().next().filter(|new| !new.is_empty() && *new != stored)
-        {
-            tracing::warn!(
-                "a program continues consumer '{}' at offset {} with the topics '{}' instead of '{}', and skips all other events; if \
-                 that is a mistake, stop the program, and reset the consumer",
-                consumer_of(open.name),
-                state.position,
-                new.escape_debug(),
-                stored.escape_debug()
-            );
+            None => self.open_producer(reply_to, open, cx),
         }
     }
 

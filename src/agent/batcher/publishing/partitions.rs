@@ -1,4 +1,4 @@
-//! Creates and deletes all partitions of a consumer in one step.
+//! Treats all partitions of a consumer as one: creates and deletes them in one step, and reports a change of their topics.
 //!
 //! Several workers can create a shared consumer at the same time, each with another start. If each one stored the start of its own
 //! partitions, some partitions would skip events that others handle. So a worker opens nothing before the leader has stored a start
@@ -14,8 +14,8 @@ use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{
-    OpenProducer, PARTITIONS, Passing, encode_delete_producer, encode_open_producer, partition_name,
-    validate_name,
+    OpenProducer, PARTITIONS, Passing, consumer_of, encode_delete_producer, encode_open_producer,
+    partition_name, split_partition, validate_name,
 };
 use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
 use crate::stream::{ConsumerState, KnownProducer};
@@ -136,6 +136,34 @@ impl<C: Clock> Publishing<C> {
             Some(index) => self.waiters.add(index, reply_to.connection, request),
             None => cx.reply(BatcherReply::NotLeader { connection: reply_to.connection }),
         }
+    }
+
+    /// Warns if a program opens this name with a filter that may lack topics of the stored one.
+    ///
+    /// Programs that run at the same time warn of different filters themselves. Only the leader sees it if they follow each other.
+    pub fn warn_of_dropped_topics(&self, name: &str, filter: &str) {
+        // A program that works alone opens all partitions, so the first one is enough.
+        let is_first = split_partition(name).is_none_or(|parts| parts.partition == 0);
+        let Some(known) = self.producers.find(name).filter(|_| is_first && filter != "*") else { return };
+        let stored = self.producers.filter_of(known.id);
+        let is_included = |part: &str| filter.split(' ').any(|new| new == part);
+        if stored.is_some_and(|stored| stored.split(' ').all(is_included)) {
+            return;
+        }
+
+        let consumer = consumer_of(name);
+        let names = partition_names(consumer).chain([name.to_owned()]);
+        let states = names.filter_map(|name| placed_state(&self.producers.find(&name)?));
+        let Some(lowest) = states.map(|state| state.position).min() else { return };
+        let earlier = match stored {
+            Some(stored) => format!("instead of '{}'", stored.escape_debug()),
+            None => "(its earlier topics are not stored, so they may differ)".to_owned(),
+        };
+        tracing::warn!(
+            "a program continues consumer '{consumer}' with the topics '{}' {earlier}. If it lacks a topic by mistake, first run it \
+             once with the right topics, and then `tercet consumer reset {consumer} --to {lowest}`",
+            filter.escape_debug()
+        );
     }
 
     /// Deletes a consumer, or all partitions of a shared consumer. The reply has the last of them.
