@@ -256,6 +256,20 @@ matcher.main()
     }
 
     #[test]
+    fn new_matcher_refuses_deleted_orders() {
+        let nodes = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(8 << 20));
+        let client = Cluster::new(&nodes.servers()).expect("addresses").with_timeout(LIMIT);
+        let order = Event::new("book.order", "sell 5 at 1 for 9999").with_attributes(KEY);
+        client.publisher("trader").and_then(|mut trader| trader.publish(order)).expect("a leader");
+        nodes.publish([&[b'x'; 1_000_000][..], b"\n"].concat().repeat(35));
+        nodes.wait_deleted(2);
+        let file = nodes.path("matcher.py");
+        fs::write(&file, code_block(PAGE, "matcher.py")).expect("a writable directory");
+        let output = spawn_program(program(&file).env("TERCET_SERVERS", nodes.servers())).wait();
+        assert!(output.expect_code(1).stderr.contains("NotFound"));
+    }
+
+    #[test]
     fn expired_orders_wait_for_their_timers() {
         let mut venue = Venue::open(1);
         let expired =

@@ -300,9 +300,10 @@ mod deep {
             assert!(publish_rejected(&client, "requests", "old@1").contains("has expired"));
             caller.expect("old@1 1", "Forgotten");
             caller.expect("new 1", "accepted");
-            for name in ["desk.done", "replies", "tercet.later.desk.forget"] {
+            for name in ["desk.done", "tercet.later.desk.forget"] {
                 assert_eq!(table(name).list("").expect("a leader").len(), 1, "{name}");
             }
+            assert!(table("replies").list("new").expect("a leader")[0].expiry.is_some());
         }
     }
 
@@ -317,6 +318,18 @@ mod deep {
         let client = Cluster::new(&nodes.servers()).expect("addresses");
         assert!(publish_rejected(&client, "requests", &id).contains("has expired"));
         Driver::start(&nodes, Language::Rust, PATIENT_MS).expect(&format!("{id} 1"), "Forgotten");
+    }
+
+    #[test]
+    fn too_large_reply_ends_its_request() {
+        let nodes = TestCluster::start(1);
+        write_programs(&nodes);
+        let large = "import desk\ndesk.execute = lambda id, body: bytes(1_100_000)\ndesk.main()";
+        fs::write(nodes.path("large.py"), large).expect("a writable directory");
+        let _desk = spawn_program(program(&nodes.path("large.py")).env("TERCET_SERVERS", nodes.servers()));
+        for language in LANGUAGES {
+            Driver::start(&nodes, language, PATIENT_MS).expect("o17 1", "Forgotten");
+        }
     }
 
     /// In each round, one caller sends the requests, and the caller in the other language repeats all of them.

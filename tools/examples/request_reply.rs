@@ -19,6 +19,7 @@ const DONE: &str = "desk.done";
 const FORGET: &str = "desk.forget";
 /// Rows outlast their id by this time, because clocks differ.
 const MARGIN: Duration = Duration::from_secs(86_400);
+const REPLY_BYTES_MAX: usize = 1_000_000;
 
 fn key_of<'a>(event: &StoredEvent<'a>) -> &'a [u8] {
     event.attributes().find_map(|(name, value)| (name == "key").then_some(value)).unwrap_or_default()
@@ -65,10 +66,9 @@ fn handle(event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn E
     let now = SystemTime::now().max(UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns));
     if event.topic == FORGET {
         if now < expiry {
-            return Err(Reject::new("the id has not expired, so its rows stay; retry later").into());
+            return Err(Reject::new("the id has not expired, so its row stays; retry later").into());
         }
         outputs.delete(DONE, id)?;
-        outputs.delete(REPLIES, id)?;
         return Ok(());
     }
     if outputs.get(DONE, id)?.is_some() {
@@ -83,8 +83,14 @@ fn handle(event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn E
         Err(refusal) if refusal.is::<Reject>() => format!("-{refusal}"),
         Err(error) => return Err(error),
     };
+    let mut reply = [quote_request(event.body), outcome.into_bytes()].concat();
+    if reply.len() > REPLY_BYTES_MAX {
+        eprintln!("the reply to '{id}' is too large, so its caller gets Forgotten");
+        reply.clear();
+    }
+    outputs.put_expiring(REPLIES, id, reply, time_left + MARGIN)?;
+    // Rows of a state can't expire, so a timer deletes this one.
     outputs.put(DONE, id, "")?;
-    outputs.put(REPLIES, id, [quote_request(event.body), outcome.into_bytes()].concat())?;
     let key = [("key", id.as_bytes())];
     outputs.send_later(Event::new(FORGET, "").with_attributes(&key), Due::after(time_left + MARGIN))?;
     Ok(())
