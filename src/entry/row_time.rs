@@ -5,7 +5,7 @@
 //! and compares times. It fires nothing: `agent/batcher/tables/timers.rs` describes all steps of a timer.
 
 use super::advance::POSITION_ATTRIBUTE;
-use super::attributes::{AttributesView, ID_ATTRIBUTE};
+use super::attributes::{AttributesView, ID_ATTRIBUTE, WRITES_ATTRIBUTE};
 use super::event::{EventParts, EventView, encode_event};
 use super::partition::{KEY_ATTRIBUTE, consumer_of};
 use super::row::{AFTER_ATTRIBUTE, AT_ATTRIBUTE, DueClock, ROW_ATTRIBUTE, RowChange, TimeAttribute};
@@ -128,8 +128,8 @@ pub fn delayed_attributes(of_row: AttributesView<'_>) -> Vec<(&str, &[u8])> {
         // A row has one due time, so both names of a time count as the same attribute.
         let name = if *name == AT_ATTRIBUTE { AFTER_ATTRIBUTE } else { name };
         let is_own = own.iter_mut().any(|first| first.take_if(|first| *first == name).is_some());
-        // An id or a consumer's position belongs to the event that set the timer.
-        !is_own && !matches!(name, ID_ATTRIBUTE | POSITION_ATTRIBUTE)
+        // An id, a transaction's size or a consumer's position belongs to the event that set the timer.
+        !is_own && !matches!(name, ID_ATTRIBUTE | WRITES_ATTRIBUTE | POSITION_ATTRIBUTE)
     };
     of_row.iter().filter(is_kept).collect()
 }

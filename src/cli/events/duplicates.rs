@@ -46,11 +46,13 @@ const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is lon
 /// Longer lines are compared only by their hashes, which need less memory.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
-/// The effect of `--key` and `--rows` on an event.
+/// The effect of `--key`, `--name` and `--rows` on an event.
 #[derive(Clone, Copy)]
 struct Role {
     /// The hash of its key.
     key: Option<u64>,
+    /// The hash of its timer's name, unless that is generated.
+    timer_name: Option<u64>,
     is_row: bool,
 }
 
@@ -109,7 +111,8 @@ impl Line {
     /// Whether the event was stored with other options. A line without a key matches an event with any key.
     fn lacks_role(&self, stored: Role, has_same_body: bool) -> bool {
         let has_other_key = self.role.key.is_some() && self.role.key != stored.key;
-        self.role.is_row != stored.is_row || (has_same_body && has_other_key)
+        let has_other_name = self.role.timer_name.is_some() && self.role.timer_name != stored.timer_name;
+        self.role.is_row != stored.is_row || (has_same_body && (has_other_key || has_other_name))
     }
 
     /// Removes a final CR from `body` if this line has an id, so that files with other line ends compare as equal.
@@ -684,12 +687,13 @@ impl Duplicates {
             ));
         }
         if difference.has_other_role {
+            let option = if self.fields.due.is_some() { "--key or --name" } else { "--key" };
             let (reason, advice) = match difference.id {
                 Some(_) => ("its id is known", "run the command without --id, and with another --producer"),
                 None => ("its sequence is used", "use another --producer, or --first-sequence next"),
             };
             return Failure::usage(format!(
-                "line {number} would be ignored because {reason}, but the event at offset {offset} was stored with another --key, or \
+                "line {number} would be ignored because {reason}, but the event at offset {offset} was stored with another {option}, or \
                  without --rows, or with it. To store the lines again with these options, {advice}"
             ));
         }
@@ -724,13 +728,15 @@ impl Duplicates {
         topic: &'e str,
         attributes: impl Iterator<Item = (&'e str, &'e [u8])>,
     ) -> Role {
-        let mut key = None;
-        let attributes =
-            attributes.filter(|attribute| !is_generated(topic, *attribute)).inspect(|(name, value)| {
-                key = key.or_else(|| (*name == KEY_ATTRIBUTE).then(|| self.hasher.hash_one(value)));
-            });
-        let is_row = RowChange::find(topic, attributes, &[]).is_some();
-        Role { key, is_row }
+        let attributes = Vec::from_iter(attributes);
+        let hash = |(_, value): (&str, &[u8])| self.hasher.hash_one(value);
+        let is_row = RowChange::find(topic, attributes.iter().copied(), &[]).is_some();
+        let mut keys = attributes.into_iter().filter(|(name, _)| *name == KEY_ATTRIBUTE);
+        // The first key of a timer is its name, and the second is the key of its event.
+        let name = target_topic(topic).and_then(|_| keys.next());
+        let is_named = self.fields.due.as_ref().is_some_and(|due| due.name.is_some());
+        let timer_name = name.filter(|name| is_named || !is_generated(topic, *name)).map(hash);
+        Role { key: keys.next().map(hash), timer_name, is_row }
     }
 
     /// Hashes the body of a duplicate by id. A final CR is ignored, because the line may come from a file with other line ends.

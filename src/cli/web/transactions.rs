@@ -23,9 +23,12 @@ pub fn commit(
     publishers: &Publishers,
 ) -> Result<Value, WebError> {
     parameters.finish()?;
-    if ["if-match", "if-none-match"].iter().any(|name| exchange.request.header(name).is_some()) {
+    if ["if-match", "if-none-match", "if-unmodified-since"]
+        .iter()
+        .any(|name| exchange.request.header(name).is_some())
+    {
         return Err(WebError::bad_input(
-            "If-Match and If-None-Match are for one row; use `require` in the body",
+            "If-Match and similar headers can't name a row; use `require` in the body",
         ));
     }
     let header_id = read_idempotency_key(exchange, publishers)?.map(String::into_bytes);

@@ -32,6 +32,8 @@ struct Content {
     topic: String,
     /// A delayed event can have two: the name of its timer, and its own key.
     keys: Vec<Vec<u8>>,
+    /// The write is a timer without a name. Each repetition generates another name, so `keys` has an empty one.
+    is_unnamed: bool,
     /// Says whether the event is a put, a delete, or no row.
     row_mark: Option<Vec<u8>>,
     has_due_time: bool,
@@ -43,17 +45,26 @@ struct Content {
 impl Content {
     fn of_write(event: Event<'_>, timing: Timing<'_>) -> Result<Self, Error> {
         // `apply` turns a delayed event into its timer. The placeholders affect only the due time and a generated name.
-        timing.apply(event, "", u64::MAX, String::new, |it| Ok(Self::new(it.topic, it.attributes, it.body)))
+        timing.apply(event, "", u64::MAX, String::new, |applied| {
+            let is_unnamed = matches!(timing, Timing::Later(due) if due.name.is_none());
+            Ok(Self::new(applied.topic, applied.attributes, applied.body, is_unnamed))
+        })
     }
 
-    fn new(topic: &str, attributes: &[(&str, &[u8])], body: &[u8]) -> Self {
+    fn new(topic: &str, attributes: &[(&str, &[u8])], body: &[u8], is_unnamed: bool) -> Self {
         let values_of = |wanted: &'static str| {
-            let given = attributes.iter().filter(|attribute| !is_generated(topic, **attribute));
-            given.filter(move |(name, _)| *name == wanted).map(|(_, value)| value.to_vec())
+            attributes.iter().filter(move |(name, _)| *name == wanted).map(|(_, value)| value.to_vec())
         };
+        let mut keys = Vec::from_iter(values_of(KEY_ATTRIBUTE));
+        if let Some(name) =
+            keys.first_mut().filter(|name| is_unnamed && is_generated(topic, (KEY_ATTRIBUTE, name)))
+        {
+            name.clear();
+        }
         Self {
             topic: topic.to_owned(),
-            keys: values_of(KEY_ATTRIBUTE).collect(),
+            keys,
+            is_unnamed,
             row_mark: values_of(ROW_ATTRIBUTE).next(),
             has_due_time: attributes.iter().any(|(name, _)| is_time_attribute(name)),
             write_count: values_of(WRITES_ATTRIBUTE).next(),
@@ -125,7 +136,8 @@ fn find_difference(
     for (place, offset) in (0..=last_place).zip(first_offset..) {
         let is_passed = subscriber.position().offset > offset;
         if !is_passed && let Some(event) = subscriber.look_up(offset, READ_TIMEOUT)? {
-            let stored = Content::new(event.topic, &Vec::from_iter(event.attributes()), event.body);
+            let attributes = Vec::from_iter(event.attributes());
+            let stored = Content::new(event.topic, &attributes, event.body, expected[place].is_unnamed);
             if stored.write_count != expected[place].write_count {
                 return Ok(Some(OTHER_COUNT.to_owned()));
             }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use self::compare::{Comparison, compare};
 pub use self::parse::{JSON_BYTES_MAX, parse};
+use super::event::id_prefix;
 use super::rows::{escape, explain_instant_expiry, explain_overdue_event};
 use crate::client::explain_direct_write;
 use crate::entry::RowChange;
@@ -32,6 +33,15 @@ pub struct Stored {
 }
 
 pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Answer, Error> {
+    // A library needs the prefix in its ids. Such an id would get it twice here, and so be another id.
+    let prefix = id_prefix(cluster);
+    if !prefix.is_empty()
+        && transaction.id.as_ref().is_some_and(|id| id.starts_with(prefix.repeat(2).as_bytes()))
+    {
+        return Err(Error::BadName(format!(
+            "bad id: it begins with '{prefix}', which is added for you; leave that out"
+        )));
+    }
     let (committed, owner_warnings) = cluster.transactions().commit_with_warnings(transaction)?;
     let offset = committed.offset;
     let mut stored =

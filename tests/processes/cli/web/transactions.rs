@@ -212,6 +212,27 @@ fn route_ignores_no_flag_or_header() {
 }
 
 #[test]
+fn name_of_a_timer_is_not_its_key() {
+    let doors = Doors::open(TestCluster::start(1));
+    let delayed = |field: &str, value: &str| {
+        with_id(&[json!({ "send": { "topic": "due", "body": "", "after": "1h", field: value } })])
+    };
+    doors.run(&delayed("key", "~a"), &[]).expect_code(0);
+    assert_eq!(doors.repeat(&delayed("key", "~a"), 1), "");
+    doors.refuse(&delayed("key", "~b"), 2, 422, "differs");
+    doors.refuse(&delayed("name", "~a"), 2, 422, "differs");
+
+    let servers = doors.cluster.servers();
+    let publish = |option: &str| {
+        let command = format!("publish --servers {servers} --topic due --after 1h --id id {option}");
+        run_with(&Vec::from_iter(command.split(' ')), b"{\"id\":\"a\"}\n")
+    };
+    publish("--key id").expect_code(0);
+    publish("--key id").expect_code(0);
+    publish("--name a").expect_code(2);
+}
+
+#[test]
 fn both_doors_give_each_warning_once() {
     let doors = Doors::open(TestCluster::start(1));
     let state = client(&doors.cluster).table("totals").expect("a name");
@@ -247,6 +268,7 @@ fn permissions_apply_to_each_part() {
     assert_eq!(doors.run(&input, &[]).expect_code(0).text(), "1\n");
     assert_eq!(doors.repeat(&input, 1), "");
     doors.refuse(&input.replace('2', "9"), 2, 422, "id 'web/o17'");
+    doors.refuse(&input.replace("o17", "web/o17"), 2, 400, "is added for you");
     doors.refuse(&with_id(&[send("a", "1")]), 2, 422, "another number of writes");
     let input = with_id(&[send("inbox", "1"), send("b", "2")]);
     doors.run(&input, &[]).expect_code(0);
