@@ -18,7 +18,7 @@ use crate::entry::{
     partition_name, split_partition, validate_name,
 };
 use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
-use crate::stream::{ConsumerState, KnownProducer};
+use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
 
 /// The committed state of a consumer that has a position.
 fn placed_state(known: &KnownProducer<'_>) -> Option<ConsumerState> {
@@ -146,8 +146,14 @@ impl<C: Clock> Publishing<C> {
         let is_first = split_partition(name).is_none_or(|parts| parts.partition == 0);
         let Some(known) = self.producers.find(name).filter(|_| is_first && filter != "*") else { return };
         let stored = self.producers.filter_of(known.id);
-        let is_included = |part: &str| filter.split(' ').any(|new| new == part);
-        if stored.is_some_and(|stored| stored.split(' ').all(is_included)) {
+        let is_covered = |(stored, new): (TopicFilter, TopicFilter)| {
+            stored.parts().iter().all(|part| new.parts().iter().any(|new| new.covers(part)))
+        };
+        if stored
+            .and_then(TopicFilter::parse_list)
+            .zip(TopicFilter::parse_list(filter))
+            .is_some_and(is_covered)
+        {
             return;
         }
 
@@ -161,7 +167,8 @@ impl<C: Clock> Publishing<C> {
         };
         tracing::warn!(
             "a program continues consumer '{consumer}' with the topics '{}' {earlier}. If it lacks a topic by mistake, first run it \
-             once with the right topics, and then `tercet consumer reset {consumer} --to {lowest}`",
+             once with the right topics, and then `tercet consumer reset {consumer} --to {lowest}`. If this is that run, use the offset of \
+             the earlier warning",
             filter.escape_debug()
         );
     }
