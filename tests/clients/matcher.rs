@@ -240,17 +240,17 @@ matcher.main()
     }
 
     #[test]
-    fn replay_leaves_the_live_matcher_alone() {
+    fn another_name_leaves_the_matcher_alone() {
         let mut venue = Venue::open(1);
         let _matcher = venue.start("matcher.py");
         assert_eq!(venue.count_fills("sell 5 at 1 for 9999"), 0);
         assert_eq!(venue.count_fills("buy 1 at 1 for 9999"), 1);
         let state = venue.state();
         let results = venue.nodes.read(0, "matcher.results");
-        let copy = code_block(PAGE, "matcher.py").replace(r#"NAME = "matcher""#, r#"NAME = "replay""#);
-        fs::write(venue.nodes.path("replay.py"), copy).expect("a writable directory");
-        let _replay = venue.start("replay.py");
-        wait_for("the same results", || (venue.nodes.read(0, "replay.results") == results).then_some(()));
+        let copy = code_block(PAGE, "matcher.py").replace(r#"NAME = "matcher""#, r#"NAME = "other""#);
+        fs::write(venue.nodes.path("other.py"), copy).expect("a writable directory");
+        let _other = venue.start("other.py");
+        wait_for("the same results", || (venue.nodes.read(0, "other.results") == results).then_some(()));
         assert_eq!(venue.nodes.read(0, "matcher.results"), results);
         assert_eq!(venue.state(), state);
     }

@@ -108,7 +108,8 @@ impl Restarts {
                 "a second snapshot is wrong; `save` and its closure must not change the state, or reuse outdated bytes"
             }
             Self::WriteLate => {
-                "the closure of `save` reads state that later events change; copy the state before the closure"
+                "the closure of `save` reads state that later events change; copy the state before the closure. If it has a copy, \
+                 check `load`"
             }
         }
     }
