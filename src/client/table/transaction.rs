@@ -300,6 +300,9 @@ impl Transactions {
             // An earlier transaction without a result may have no table in common with this one, but must not follow it.
             self.0.settle_all()?;
             self.0.write(&tables, |publisher| {
+                if !transaction.conditions.is_empty() {
+                    self.0.check_same_cluster()?;
+                }
                 let committed = publisher.publish_together(events, &transaction.conditions)?;
                 let warnings = tables.iter().filter_map(|table| publisher.owner_warning(table));
                 Ok(committed.map(|committed| (committed, warnings.collect())))

@@ -11,7 +11,7 @@ use tercet::base::limits::{
 };
 use tercet::{Cluster, Committed, Due, Error, Event, StartAt, Table, Transaction};
 
-use crate::cluster::{LIMIT, TestCluster, unused_address, wait_for};
+use crate::cluster::{LIMIT, TestCluster, run, unused_address, wait_for};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -222,6 +222,29 @@ fn plain_events_and_transactions_share_ids() {
     assert_eq!(commit_with("b"), Ok((2, false)));
     assert_eq!(publish("b").offset, Some(2));
     assert_eq!(last_offset(&client), 3);
+}
+
+#[test]
+fn version_from_before_a_restore_is_refused() {
+    let mut cluster = TestCluster::start(1);
+    let put = |cluster: &TestCluster, value| open(&connect(cluster), "t").put("k", value).expect("a leader");
+    put(&cluster, "100");
+    let backup = cluster.path("backup").display().to_string();
+    run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
+    put(&cluster, "1000");
+    let old = connect(&cluster);
+    let version = version_of(&mut open(&old, "t"), "k");
+    cluster.restore(&backup);
+    assert_eq!(Some(put(&cluster, "5")), version);
+
+    let withdraw = |write: &mut Transaction| {
+        write.require("t", "k", version);
+        write.put("t", "k", "0");
+    };
+    assert_error(commit(&old, withdraw), "the cluster was restored");
+    let new = connect(&cluster);
+    assert_eq!(version_of(&mut open(&new, "t"), "k"), version);
+    commit(&new, withdraw).expect("a leader");
 }
 
 #[test]
