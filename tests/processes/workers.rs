@@ -260,8 +260,12 @@ fn workers_that_start_together_agree_on_the_start() {
 #[test]
 fn deleted_consumer_stays_deleted() {
     let (_cluster, client) = start(1);
-    for open in [Cluster::consumer, Cluster::shared_consumer] {
-        // Both programs create the consumer at the same time.
+    let kinds = [Cluster::consumer, Cluster::shared_consumer];
+    for (open, is_known) in kinds.into_iter().flat_map(|open| [(open, true), (open, false)]) {
+        // Otherwise both programs create the consumer at the same time.
+        if is_known {
+            open(&client, "mailer", StartAt::Earliest, "jobs").expect("a leader");
+        }
         let workers = std::thread::scope(|scope| {
             let threads =
                 [(); 2].map(|()| scope.spawn(|| open(&client, "mailer", StartAt::Earliest, "jobs")));

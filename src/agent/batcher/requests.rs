@@ -225,7 +225,7 @@ impl<C: Clock> Batcher<C> {
         // An older cluster version can't store filters. The consumer then opens without a stored filter.
         let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE;
         if can_store && !filter.is_empty() && self.cx.raft.is_leader() {
-            self.publishing.warn_of_dropped_topics(name, filter);
+            self.publishing.warn_of_dropped_topics(name, filter, self.cx.now_ns);
         }
         let filter = &if can_store { join_filter(filter, table) } else { String::new() };
         let obstacle = match table {

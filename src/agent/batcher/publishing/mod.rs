@@ -125,6 +125,8 @@ pub struct Publishing<C> {
     waiters: Waiters,
     /// The last program of each consumer, to decide whether its end counts as a failed attempt.
     programs: Programs,
+    /// When this node has recently warned of dropped topics, by the hash of consumer and filter.
+    topics_warned_ns: BTreeMap<u64, u64>,
     /// The queries that wait until a quorum has confirmed this leader.
     queries: Queries,
     /// The transactions and compare-and-set requests that wait for the tables.
@@ -165,6 +167,7 @@ impl<C: Clock> Publishing<C> {
             opened: Vec::new(),
             waiters: Waiters::new(applied.index),
             programs: Programs::default(),
+            topics_warned_ns: BTreeMap::new(),
             queries: Queries::default(),
             conditions: Conditions::default(),
             states: States::default(),

@@ -7,18 +7,24 @@
 //! Each partition gets an entry of its own, so a failover can keep only the first ones. The next request then copies their start.
 //! For that reason, a deletion must leave no partitions either: a worker would copy their old positions.
 
-use super::producers::consumer_row;
+use std::collections::btree_map::Entry;
+
+use super::producers::{check_name, consumer_row};
 use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
-use crate::base::clock::Clock;
+use crate::base::checksum::hash64;
+use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{
     OpenProducer, PARTITIONS, Passing, consumer_of, encode_delete_producer, encode_open_producer,
-    partition_name, split_partition, validate_name,
+    partition_name,
 };
 use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
 use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
+
+/// The shortest time between two warnings about one consumer and filter.
+const WARNING_INTERVAL_NS: u64 = 10 * NS_PER_S;
 
 /// The committed state of a consumer that has a position.
 fn placed_state(known: &KnownProducer<'_>) -> Option<ConsumerState> {
@@ -50,8 +56,7 @@ impl<C: Clock> Publishing<C> {
             true => partition_names(start.name).collect(),
             false => vec![start.name.to_owned()],
         };
-        if names.iter().any(|name| validate_name(name).is_err()) {
-            let text = "it is empty, too long or contains a control character";
+        if let Err(text) = names.iter().try_for_each(|name| check_name(name)) {
             return cx.refuse(reply_to, RequestErrorCode::BadProducerName, text);
         }
 
@@ -141,10 +146,8 @@ impl<C: Clock> Publishing<C> {
     /// Warns if a program opens this name with a filter that may lack topics of the stored one.
     ///
     /// Programs that run at the same time warn of different filters themselves. Only the leader sees it if they follow each other.
-    pub fn warn_of_dropped_topics(&self, name: &str, filter: &str) {
-        // A program that works alone opens all partitions, so the first one is enough.
-        let is_first = split_partition(name).is_none_or(|parts| parts.partition == 0);
-        let Some(known) = self.producers.find(name).filter(|_| is_first && filter != "*") else { return };
+    pub fn warn_of_dropped_topics(&mut self, name: &str, filter: &str, now_ns: u64) {
+        let Some(known) = self.producers.find(name).filter(|_| filter != "*") else { return };
         let stored = self.producers.filter_of(known.id);
         let is_covered = |(stored, new): (TopicFilter, TopicFilter)| {
             stored.parts().iter().all(|part| new.parts().iter().any(|new| new.covers(part)))
@@ -161,6 +164,11 @@ impl<C: Clock> Publishing<C> {
         let names = partition_names(consumer).chain([name.to_owned()]);
         let states = names.filter_map(|name| placed_state(&self.producers.find(&name)?));
         let Some(lowest) = states.map(|state| state.position).min() else { return };
+        // A worker opens its partitions one by one, and needs only one warning.
+        let subject = hash64(hash64(0, consumer.as_bytes()), filter.as_bytes());
+        self.topics_warned_ns.retain(|_, warned_ns| now_ns < *warned_ns + WARNING_INTERVAL_NS);
+        let Entry::Vacant(unwarned) = self.topics_warned_ns.entry(subject) else { return };
+        unwarned.insert(now_ns);
         let earlier = match stored {
             Some(stored) => format!("instead of '{}'", stored.escape_debug()),
             None => "(its earlier topics are not stored, so they may differ)".to_owned(),

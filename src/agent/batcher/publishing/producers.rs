@@ -36,15 +36,18 @@ struct WrongKind {
     text: &'static str,
 }
 
+/// Checks that a client may open this name.
+pub(super) fn check_name(name: &str) -> Result<(), &'static str> {
+    if name == crate::entry::TIMERS_PRODUCER {
+        return Err("it belongs to the cluster's timers; choose another name");
+    }
+    validate_name(name).map_err(|_| "it is empty, too long or contains a control character")
+}
+
 impl<C: Clock> Publishing<C> {
     pub fn open_producer(&mut self, reply_to: ReplyTo, open: OpenProducer<'_>, cx: &mut Context) {
         let ReplyTo { connection, request_id } = reply_to;
-        if validate_name(open.name).is_err() {
-            let text = "it is empty, too long or contains a control character";
-            return cx.refuse(reply_to, RequestErrorCode::BadProducerName, text);
-        }
-        if open.name == crate::entry::TIMERS_PRODUCER {
-            let text = "it belongs to the cluster's timers; choose another name";
+        if let Err(text) = check_name(open.name) {
             return cx.refuse(reply_to, RequestErrorCode::BadProducerName, text);
         }
         if !accepts_events(cx) {

@@ -29,7 +29,7 @@ const WAIT_NS_MAX: u64 = NS_PER_S;
 struct Request {
     frame: PublishFrame,
     conditions: Arc<[Condition]>,
-    /// The hash of each condition's table and key. A collision is harmless: it only makes the leader ask the tables again.
+    /// The hash of each condition's table and key. A collision is harmless: it only makes the leader repeat its question.
     hashes: Vec<u64>,
     /// The result of `count_changes` at the time of its question.
     changes: u64,

@@ -316,7 +316,7 @@ impl Services {
         work
     }
 
-    /// Asks for the version of a row. False: try again later.
+    /// Asks whether the conditions hold. False: try again later.
     pub fn ask_verdict(&mut self, number: u64, offset: Offset, question: Question, cx: &Context) -> bool {
         self.ask(Asker::Condition(number), offset, question, cx)
     }

@@ -3,7 +3,7 @@
 use tercet::agent::batcher::BatcherLimits;
 use tercet::agent::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, PublishFrame};
 use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use tercet::entry::{EntryKind, EventParts, POSITION_ATTRIBUTE, Passing, encode_event};
+use tercet::entry::{EntryKind, EventParts, POSITION_ATTRIBUTE, Passing, TIMERS_PRODUCER, encode_event};
 use tercet::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
 };
@@ -93,20 +93,34 @@ fn second_deletion_waits_for_the_first() {
     assert_eq!(bench.answers().len(), 2);
 }
 
-#[test]
-fn start_replaces_no_uncommitted_position() {
-    let (mut bench, term) = leader();
-    let opened = open(&mut bench, term, 0);
-    bench.push(request(opened.producer_id, opened.epoch, (1, 0, 1)));
-    let create = ClientMessage::PlaceConsumer {
+const fn create_at_offset_2(name: &str) -> ClientMessage<'_> {
+    ClientMessage::PlaceConsumer {
         request_id: 1,
-        name: "c",
+        name,
         position: Offset(2),
         passing: Passing::NONE,
         is_new: true,
         is_shared: false,
         filter: "*",
-    };
+    }
+}
+
+#[test]
+fn no_consumer_gets_the_name_of_the_timers() {
+    let (mut bench, _) = leader();
+    bench.ask(&create_at_offset_2(TIMERS_PRODUCER));
+    assert!(matches!(
+        bench.answers()[..],
+        [ServerMessage::RequestError { code: RequestErrorCode::BadProducerName, .. }]
+    ));
+}
+
+#[test]
+fn start_replaces_no_uncommitted_position() {
+    let (mut bench, term) = leader();
+    let opened = open(&mut bench, term, 0);
+    bench.push(request(opened.producer_id, opened.epoch, (1, 0, 1)));
+    let create = create_at_offset_2("c");
     bench.ask(&create);
     assert!(is_not_ready(&mut bench));
     bench.settle(term);
