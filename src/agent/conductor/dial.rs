@@ -145,7 +145,8 @@ impl Dial {
 
     /// The source of the open inbound stream, if this node dials another IP address. A clone looks like that while its original is frozen.
     fn other_source(&self) -> Option<IpAddr> {
-        self.inbound.as_ref()?.ip.filter(|ip| self.dialled_ip != Some(*ip))
+        let dialled = self.dialled_ip?;
+        self.inbound.as_ref()?.ip.filter(|ip| *ip != dialled)
     }
 
     /// The IP address of the process that has answered. The peer's host name may resolve to another address by now.
