@@ -12,6 +12,8 @@ use crate::base::ids::Offset;
 pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 /// The offset of the original event, in decimal digits. If the original is itself a dead letter, the attribute occurs twice.
 pub const LETTER_OFFSET_ATTRIBUTE: &str = "tercet.offset";
+/// In a dead letter: why the consumer or the service has given up the event.
+pub const LETTER_ERROR_ATTRIBUTE: &str = "tercet.error";
 
 /// A copy from `consumer retry` doesn't name its original event, so assume the first offset of all.
 const UNKNOWN_ORIGINAL: Offset = Offset(1);

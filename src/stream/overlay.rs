@@ -272,7 +272,6 @@ impl Overlay {
         committed: Option<&Producer>,
     ) {
         let pending = self.get_or_insert(id, committed);
-        // Only a reset names a position. Zero means that the consumer continues at its stored position.
         pending.is_reset = open.is_reset();
         pending.epoch = Epoch(pending.epoch.0.saturating_add(1));
         pending.last_active_ns = log_time_ns;

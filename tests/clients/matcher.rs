@@ -138,7 +138,8 @@ fn orders_trade_once() {
 
 mod deep {
     use super::{
-        BATCH_EVENTS_MAX, Event, KEY, PAGE, StartAt, UNIX_EPOCH, Value, Venue, code_block, fs, json, wait_for,
+        BATCH_EVENTS_MAX, Cluster, Event, KEY, LIMIT, PAGE, StartAt, TestCluster, UNIX_EPOCH, Value, Venue,
+        code_block, fs, json, program, spawn_program, wait_for,
     };
 
     /// Dies when it has computed all outputs of a buy order.

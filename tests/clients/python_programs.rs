@@ -32,7 +32,7 @@ fn edges_of_python() {
 
 /// Runs the programs of the page with one cluster.
 struct Page {
-    /// The gate checks the types of the programs there.
+    /// CI checks the types of the programs there.
     dir: PathBuf,
     nodes: TestCluster,
     client: Cluster,

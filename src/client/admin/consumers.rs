@@ -443,7 +443,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Deletes this name. From release 0.5 on, a leader also takes the name of a shared consumer. False: nothing has this name.
+    /// Deletes this name, or all partitions of this shared consumer. False: the leader has found no such name.
     pub(in super::super) fn delete_consumer(&mut self, name: &str) -> Result<bool, Error> {
         let request = |request_id, _| ClientMessage::DeleteConsumer { request_id, name };
         let judge = |answer: &ServerMessage<'_>| match answer {

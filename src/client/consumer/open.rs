@@ -306,7 +306,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
         is_new: start == Some(wanted.read.from),
     };
     consumer.standby = standby?;
-    // Another program can have got the name first.
+    // Another program may have opened the name first.
     consumer.is_new &= is_shared || consumer.position() == Some(position.offset);
     consumer.engine.start_thread();
     Ok(consumer)

@@ -17,8 +17,8 @@ use crate::client::subscriber::StoredEvent;
 use crate::client::system::System;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
-    DEAD_LETTER_SUFFIX, EventParts, EventView, KEY_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, RowChange,
-    checked_events, encode_event, next_checked,
+    DEAD_LETTER_SUFFIX, EventParts, EventView, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
+    LETTER_OFFSET_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
 };
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
@@ -354,7 +354,7 @@ impl Outputs {
             let own = [
                 ("tercet.topic", event.topic.as_bytes()),
                 (LETTER_OFFSET_ATTRIBUTE, offset.as_bytes()),
-                ("tercet.error", &text.as_bytes()[..text.floor_char_boundary(ERROR_BYTES_MAX)]),
+                (LETTER_ERROR_ATTRIBUTE, &text.as_bytes()[..text.floor_char_boundary(ERROR_BYTES_MAX)]),
             ];
             let added = self.add(
                 letter.with_priority(event.priority).with_attributes(&[&own[..], &kept].concat()),

@@ -97,7 +97,7 @@ pub struct TableStatus {
 ///
 /// All calls wait for at most the cluster's [timeout](Cluster::with_timeout). If a write fails with
 /// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not. The next `get`, `list`, `watch` or write of
-/// this table first ends that doubt: from then on, the failed write is stored, or never will be.
+/// this table first fences the failed write: from then on, it is stored, or never will be.
 pub struct Table {
     pool: Arc<TablePool>,
     name: String,

@@ -7,7 +7,7 @@
 //! write of that table first opens the producer again, which fences the old write. A transaction first fences all such writes.
 //!
 //! A new client accepts any cluster at its addresses, and a restored cluster uses old versions again for other rows. So the pool also
-//! notes which cluster it has met first.
+//! notes which cluster it has connected to first.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -41,7 +41,7 @@ struct History {
     /// The cluster's id for the first reader, and for the first publisher. Only their first halves are equal.
     reader_id: Option<ClusterId>,
     publisher_id: Option<ClusterId>,
-    /// The clients have met two clusters.
+    /// The clients have connected to two clusters.
     is_replaced: bool,
 }
 

@@ -365,7 +365,9 @@ wire_messages! {
             passing: Passing,
             /// It creates the consumer, and changes none that has a position. Otherwise it resets one that exists.
             is_new: bool,
+            /// With `is_new`: it creates all 64 partitions.
             is_shared: bool,
+            /// With `is_new`: the filter to store.
             filter: &'a str as name(FILTER_BYTES_MAX),
         },
         /// Like `AddMember`, and the learner is a standby node. Requires the feature `FEATURE_CLUSTER_VERSION_8`.

@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::log::LoggedEvent;
 use super::short::{ShortReader, ShortWriter};
 use crate::base::ids::Sequence;
-use crate::entry::{DEAD_LETTER_SUFFIX, EventView, checked_events};
+use crate::entry::{DEAD_LETTER_SUFFIX, EventView, LETTER_ERROR_ATTRIBUTE, checked_events};
 use crate::service::{Adapter, Service, WriteState};
 
 /// Each restart costs the size of the state. Events and queries each have this limit.
@@ -313,7 +313,7 @@ fn compare_outputs(found: &[u8], expected: &[u8]) -> Result<(), String> {
 }
 
 fn error_of<'a>(output: &EventView<'a>) -> Option<&'a [u8]> {
-    output.attributes.get("tercet.error").filter(|_| output.topic.ends_with(DEAD_LETTER_SUFFIX))
+    output.attributes.get(LETTER_ERROR_ATTRIBUTE).filter(|_| output.topic.ends_with(DEAD_LETTER_SUFFIX))
 }
 
 fn describe_output(output: Option<EventView<'_>>) -> String {

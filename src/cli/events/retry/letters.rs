@@ -12,7 +12,8 @@ use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, key_of_timer, target_topic, validate_topic,
+    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, WRITES_ATTRIBUTE,
+    key_of_timer, target_topic, validate_topic,
 };
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 
@@ -21,7 +22,6 @@ const TOPIC: &str = "tercet.topic";
 /// The attribute with the offset of the original event.
 const OFFSET: &str = "tercet.offset";
 /// The attribute that says why the consumer gave the event up.
-const ERROR: &str = "tercet.error";
 /// The position of the consumer that published the letter.
 const POSITION: &str = "tercet.position";
 
@@ -220,13 +220,14 @@ pub(super) fn send(publisher: &mut Publisher, letter: &StoredEvent<'_>) -> Resul
 /// The attributes of the event, without those that its dead letter has added. If the event is a dead letter too, it has some of the
 /// same names, after the added ones.
 fn event_attributes<'a>(letter: &StoredEvent<'a>) -> impl Iterator<Item = (&'a str, &'a [u8])> {
-    let mut added = vec![TOPIC, OFFSET, ERROR];
+    let mut added = vec![TOPIC, OFFSET, LETTER_ERROR_ATTRIBUTE];
     letter.attributes().filter(move |(name, _)| {
         // Only the first attribute with each of these names was added by the letter.
         let left = added.len();
         added.retain(|own| own != name);
         // With its id, the event would be a duplicate of itself.
-        added.len() == left && ![POSITION, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE].contains(name)
+        added.len() == left
+            && ![POSITION, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, WRITES_ATTRIBUTE].contains(name)
     })
 }
 
