@@ -299,6 +299,10 @@ fn leader_warns_of_a_changed_filter() {
         warnings[0].contains("'mails' instead of 'jobs mails'") && warnings[0].contains("--to 2"),
         "{log}"
     );
+
+    client.reset_consumer("mailer", StartAt::Offset(1)).expect("a leader");
+    client.shared_consumer("mailer", StartAt::Earliest, "mails").expect("a leader");
+    cluster.nodes[0].wait_log("--to 1`");
 }
 
 #[test]

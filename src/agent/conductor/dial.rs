@@ -146,7 +146,9 @@ impl Dial {
     /// The source of the open inbound stream, if this node dials another IP address. A clone looks like that while its original is frozen.
     fn other_source(&self) -> Option<IpAddr> {
         let dialled = self.dialled_ip?;
-        self.inbound.as_ref()?.ip.filter(|ip| *ip != dialled)
+        // `check_source` reports a second address of a process that has answered before.
+        let inbound = self.inbound.as_ref().filter(|inbound| self.answered != Some(inbound.process))?;
+        inbound.ip.filter(|ip| *ip != dialled)
     }
 
     /// The IP address of the process that has answered. The peer's host name may resolve to another address by now.

@@ -30,6 +30,7 @@ pub use queries::Query;
 pub use waiters::WaitingRequest;
 
 use self::expiries::ExpiryQuery;
+use self::partitions::TopicsWarning;
 use self::pipeline::Pipeline;
 use self::positions::OpenPositions;
 use self::programs::Programs;
@@ -125,8 +126,8 @@ pub struct Publishing<C> {
     waiters: Waiters,
     /// The last program of each consumer, to decide whether its end counts as a failed attempt.
     programs: Programs,
-    /// When this node has recently warned of dropped topics, by the hash of consumer and filter.
-    topics_warned_ns: BTreeMap<u64, u64>,
+    /// By the hash of consumer and filter.
+    topics_warnings: BTreeMap<u64, TopicsWarning>,
     /// The queries that wait until a quorum has confirmed this leader.
     queries: Queries,
     /// The transactions and compare-and-set requests that wait for the tables.
@@ -167,7 +168,7 @@ impl<C: Clock> Publishing<C> {
             opened: Vec::new(),
             waiters: Waiters::new(applied.index),
             programs: Programs::default(),
-            topics_warned_ns: BTreeMap::new(),
+            topics_warnings: BTreeMap::new(),
             queries: Queries::default(),
             conditions: Conditions::default(),
             states: States::default(),

@@ -7,8 +7,6 @@
 //! Each partition gets an entry of its own, so a failover can keep only the first ones. The next request then copies their start.
 //! For that reason, a deletion must leave no partitions either: a worker would copy their old positions.
 
-use std::collections::btree_map::Entry;
-
 use super::producers::{check_name, consumer_row};
 use super::{Publishing, WaitingRequest, accepts_events};
 use crate::agent::batcher::context::{Context, Refusal};
@@ -25,6 +23,13 @@ use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
 
 /// The shortest time between two warnings about one consumer and filter.
 const WARNING_INTERVAL_NS: u64 = 10 * NS_PER_S;
+
+/// A recent warning that a consumer may have dropped a topic.
+pub(super) struct TopicsWarning {
+    /// The offset for the reset that it has advised.
+    position: Offset,
+    logged_ns: u64,
+}
 
 /// The committed state of a consumer that has a position.
 fn placed_state(known: &KnownProducer<'_>) -> Option<ConsumerState> {
@@ -164,18 +169,20 @@ impl<C: Clock> Publishing<C> {
         let names = partition_names(consumer).chain([name.to_owned()]);
         let states = names.filter_map(|name| placed_state(&self.producers.find(&name)?));
         let Some(lowest) = states.map(|state| state.position).min() else { return };
-        // A worker opens its partitions one by one, and needs only one warning.
+        // A worker opens its partitions one by one, and needs only one warning. After a reset, that warning's offset can be too high.
         let subject = hash64(hash64(0, consumer.as_bytes()), filter.as_bytes());
-        self.topics_warned_ns.retain(|_, warned_ns| now_ns < *warned_ns + WARNING_INTERVAL_NS);
-        let Entry::Vacant(unwarned) = self.topics_warned_ns.entry(subject) else { return };
-        unwarned.insert(now_ns);
+        self.topics_warnings.retain(|_, warning| now_ns < warning.logged_ns + WARNING_INTERVAL_NS);
+        if self.topics_warnings.get(&subject).is_some_and(|warning| warning.position <= lowest) {
+            return;
+        }
+        self.topics_warnings.insert(subject, TopicsWarning { position: lowest, logged_ns: now_ns });
         let earlier = match stored {
             Some(stored) => format!("instead of '{}'", stored.escape_debug()),
             None => "(its earlier topics are not stored, so they may differ)".to_owned(),
         };
         tracing::warn!(
             "a program continues consumer '{consumer}' with the topics '{}' {earlier}. If it lacks a topic by mistake, first run it \
-             once with the right topics, and then `tercet consumer reset {consumer} --to {lowest}`. If this is that run, use the offset of \
+             once with the right topics, and then `tercet consumer reset '{consumer}' --to {lowest}`. If this is that run, use the offset of \
              the earlier warning",
             filter.escape_debug()
         );
