@@ -172,8 +172,8 @@ impl Tables {
         let value = body.as_ref().map(|(bytes, _share)| Value { bytes: bytes.as_slice(), expiry });
         let (Written { offset, is_new }, warning) = self.lend(name, is_put, |table| {
             let written = write(table, key, value, &conditions)?;
-            // The write has left this warning if the table is the state of a consumer.
-            let warning = table.owner_warning.take();
+            let warnings = std::mem::take(&mut table.warnings);
+            let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
             Ok((written, warning))
         })?;
         // The value's memory returns to the budget before the answer is sent, which a slow client can delay.

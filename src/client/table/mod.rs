@@ -103,8 +103,8 @@ pub struct Table {
     name: String,
     /// The size limit that a read requests for one page. With `u32::MAX`, only the node's limit applies.
     page_bytes: u32,
-    /// After a write: the warning if this table is the state of a consumer.
-    pub(crate) owner_warning: Option<String>,
+    /// The warnings about the last write, for a client of HTTP. The library has already logged them.
+    pub(crate) warnings: Vec<String>,
 }
 
 pub(crate) fn check_table_name(name: &str) -> Result<(), Error> {
@@ -177,7 +177,7 @@ impl Cluster {
 
 impl Table {
     const fn new(pool: Arc<TablePool>, name: String) -> Self {
-        Self { pool, name, page_bytes: u32::MAX, owner_warning: None }
+        Self { pool, name, page_bytes: u32::MAX, warnings: Vec::new() }
     }
 
     /// Its name.
@@ -306,7 +306,9 @@ impl Table {
             })?;
             Ok((stored, publisher.owner_warning(change.table)))
         })?;
-        self.owner_warning = owner_warning;
+        // A compare-and-set keeps its released results, so it only warns.
+        let replacement = if_offset.and_then(|_| self.pool.explain_replacement()).map(str::to_owned);
+        self.warnings = owner_warning.into_iter().chain(replacement).collect();
         stored.ok_or_else(|| Error::Conflict { text: self.explain_conflict(key, if_offset) })
     }
 

@@ -177,12 +177,9 @@ impl TablePool {
         warn(format_args!("warning: {REPLACED}"));
     }
 
-    /// An error if the program may have read its rows from another cluster than the one that it writes to.
-    pub fn check_same_cluster(&self) -> Result<(), Error> {
-        match self.lock_history().is_replaced {
-            true => Err(Error::BadName(format!("cannot check the conditions: {REPLACED}"))),
-            false => Ok(()),
-        }
+    /// A text if the program may have read its rows from another cluster than the one that it writes to.
+    pub fn explain_replacement(&self) -> Option<&'static str> {
+        self.lock_history().is_replaced.then_some(REPLACED)
     }
 
     /// Fences the writes of this table that had no result. Otherwise one could arrive late, and undo a newer write.

@@ -300,8 +300,10 @@ impl Transactions {
             // An earlier transaction without a result may have no table in common with this one, but must not follow it.
             self.0.settle_all()?;
             self.0.write(&tables, |publisher| {
-                if !transaction.conditions.is_empty() {
-                    self.0.check_same_cluster()?;
+                if let Some(reason) =
+                    self.0.explain_replacement().filter(|_| !transaction.conditions.is_empty())
+                {
+                    return Err(Error::BadName(format!("cannot check the conditions: {reason}")));
                 }
                 let committed = publisher.publish_together(events, &transaction.conditions)?;
                 let warnings = tables.iter().filter_map(|table| publisher.owner_warning(table));

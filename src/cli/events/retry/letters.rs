@@ -21,7 +21,6 @@ use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, Start
 const TOPIC: &str = "tercet.topic";
 /// The attribute with the offset of the original event.
 const OFFSET: &str = "tercet.offset";
-/// The attribute that says why the consumer gave the event up.
 /// The position of the consumer that published the letter.
 const POSITION: &str = "tercet.position";
 

@@ -233,6 +233,23 @@ fn name_of_a_timer_is_not_its_key() {
 }
 
 #[test]
+fn restored_cluster_is_reported_for_each_condition() {
+    let mut doors = Doors::open(TestCluster::start(1));
+    assert_eq!(printed(&doors.cluster, "put t k 100"), "1\n");
+    assert_eq!(doors.web.get("/v1/tables/t/k").0, 200);
+    let backup = doors.cluster.path("backup").display().to_string();
+    run(&["backup", "--servers", &doors.cluster.servers(), "--output", &backup]).expect_code(0);
+    doors.cluster.restore(&backup);
+    doors.cluster.leader();
+
+    let input = json!({ "require": [{ "table": "t", "key": "k", "offset": 1 }], "events": [send("t", "")] });
+    let (status, answer) = doors.web.post(PATH, input.to_string());
+    assert!(status == 400 && answer.to_string().contains("was restored"), "{answer}");
+    let (status, answer) = read(doors.web.send("PUT", "/v1/tables/t/k", &[("If-Match", "\"1\"")], b"new"));
+    assert!(status == 200 && answer.contains("was restored"), "{answer}");
+}
+
+#[test]
 fn both_doors_give_each_warning_once() {
     let doors = Doors::open(TestCluster::start(1));
     let state = client(&doors.cluster).table("totals").expect("a name");
