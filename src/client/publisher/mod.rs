@@ -37,7 +37,7 @@ use super::due_time::{Due, Timing};
 use super::error::Error;
 use super::links::Waker;
 use super::wait::{Client, sealed::Wait};
-use crate::base::ids::{ClusterId, Sequence};
+use crate::base::ids::Sequence;
 use crate::entry::validate_name;
 
 pub(super) fn check_name(name: &str) -> Result<(), Error> {
@@ -330,10 +330,6 @@ impl Publisher {
     pub(crate) fn has_written_nothing(&self) -> bool {
         let Ok(engine) = self.handle.lock() else { return false };
         engine.queue.requests.may_reopen && matches!(engine.queue.fatal(), Some(Error::Refused { .. }))
-    }
-
-    pub(super) fn cluster_id(&self) -> Option<ClusterId> {
-        self.handle.lock().ok()?.queue.links.cluster_id()
     }
 
     /// After a row: the warning if its table is the state of a consumer.

@@ -5,18 +5,13 @@
 //!
 //! A write without a result can still reach the leader, and undo a newer write. So the pool remembers its producer. The next current read or
 //! write of that table first opens the producer again, which fences the old write. A transaction first fences all such writes.
-//!
-//! A new client accepts any cluster at its addresses, and a restored cluster uses old versions again for other rows. So the pool also
-//! notes which cluster it has connected to first.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::read::RowReader;
-use crate::base::ids::ClusterId;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::error::warn::warn;
 use crate::client::publisher::Publisher;
 use crate::client::system::process::{Process, lock_unless_forked};
 
@@ -24,32 +19,20 @@ use crate::client::system::process::{Process, lock_unless_forked};
 const IDLE_MAX: usize = 64;
 /// The lower limit while no call runs. Nothing would close idle clients later, and a node accepts only a limited number of connections.
 const RESTING_MAX: usize = 4;
-const REPLACED: &str = "the cluster was restored or replaced while this program ran, so the offsets of rows that it has read can \
-                        belong to other rows; restart the program";
 
 pub(super) struct TablePool {
     pub cluster: Cluster,
     process: Process,
     readers: Idle<RowReader>,
     publishers: Idle<NamedPublisher>,
-    history: Arc<Mutex<History>>,
+    unsettled: Arc<Mutex<Vec<UnsettledWrite>>>,
 }
 
-#[derive(Default)]
-struct History {
-    unsettled: Vec<UnsettledWrite>,
-    /// The cluster's id for the first reader, and for the first publisher. Only their first halves are equal.
-    reader_id: Option<ClusterId>,
-    publisher_id: Option<ClusterId>,
-    /// The clients have connected to two clusters.
-    is_replaced: bool,
-}
-
-/// The cluster keeps this, so that the history outlives the pool's last handle.
+/// The cluster keeps this, so that the writes without a result outlive the pool's last handle.
 struct LastPool {
     pool: Weak<TablePool>,
     process: Process,
-    history: Arc<Mutex<History>>,
+    unsettled: Arc<Mutex<Vec<UnsettledWrite>>>,
 }
 
 struct NamedPublisher {
@@ -101,16 +84,16 @@ impl TablePool {
         if let Some(pool) = last.and_then(|last| last.pool.upgrade()) {
             return pool;
         }
-        let history = last.map_or_else(Arc::default, |last| Arc::clone(&last.history));
+        let unsettled = last.map_or_else(Arc::default, |last| Arc::clone(&last.unsettled));
         let pool = Arc::new(Self {
             cluster: cluster.clone(),
             process: Process::current(),
             readers: Idle::new(),
             publishers: Idle::new(),
-            history: Arc::clone(&history),
+            unsettled: Arc::clone(&unsettled),
         });
         if let Some(shared) = &mut shared {
-            let last = LastPool { pool: Arc::downgrade(&pool), process: Process::current(), history };
+            let last = LastPool { pool: Arc::downgrade(&pool), process: Process::current(), unsettled };
             **shared = Some(Box::new(last));
         }
         pool
@@ -119,14 +102,8 @@ impl TablePool {
     pub fn read<T>(&self, read: impl FnOnce(&mut RowReader) -> Result<T, Error>) -> Result<T, Error> {
         self.process.check()?;
         self.readers.lend(|idle| {
-            let is_new = idle.is_none();
             let mut reader = idle.take().map_or_else(|| RowReader::new(&self.cluster), Ok)?;
-            let result = read(&mut reader)?;
-            if is_new {
-                self.note_cluster(reader.cluster_id(), |history| &mut history.reader_id);
-            }
-            *idle = Some(reader);
-            Ok(result)
+            read(&mut reader).inspect(|_| *idle = Some(reader))
         })
     }
 
@@ -146,7 +123,7 @@ impl TablePool {
                     Err(Error::IdentityExpired { .. }) if was_idle => {}
                     Err(error @ Error::UnknownResult { .. }) => {
                         let unsettled = UnsettledWrite { tables: tables.to_vec(), producer: named.producer };
-                        self.lock_history().unsettled.push(unsettled);
+                        self.lock_unsettled().push(unsettled);
                         return Err(error);
                     }
                     written => return written.inspect(|_| *idle = Some(named)),
@@ -158,28 +135,7 @@ impl TablePool {
     fn open_publisher(&self) -> Result<NamedPublisher, Error> {
         let producer = self.cluster.random_producer_name();
         let publisher = self.cluster.open_for_tables(&producer)?;
-        self.note_cluster(publisher.cluster_id(), |history| &mut history.publisher_id);
         Ok(NamedPublisher { producer, publisher })
-    }
-
-    /// Compares a new client's cluster with that of the first clients, and warns once of a difference.
-    fn note_cluster(&self, id: Option<ClusterId>, first: fn(&mut History) -> &mut Option<ClusterId>) {
-        let Some(id) = id else { return };
-        let mut history = self.lock_history();
-        let is_same = *first(&mut history).get_or_insert(id) == id;
-        let has_same_origin =
-            history.reader_id.iter().chain(&history.publisher_id).all(|known| known.has_same_origin(id));
-        if history.is_replaced || (is_same && has_same_origin) {
-            return;
-        }
-        history.is_replaced = true;
-        drop(history);
-        warn(format_args!("warning: {REPLACED}"));
-    }
-
-    /// A text if the program may have read its rows from another cluster than the one that it writes to.
-    pub fn explain_replacement(&self) -> Option<&'static str> {
-        self.lock_history().is_replaced.then_some(REPLACED)
     }
 
     /// Fences the writes of this table that had no result. Otherwise one could arrive late, and undo a newer write.
@@ -194,17 +150,16 @@ impl TablePool {
     fn settle_if(&self, is_wanted: impl Fn(&UnsettledWrite) -> bool) -> Result<(), Error> {
         self.process.check()?;
         loop {
-            let Some(write) = self.lock_history().unsettled.iter().find(|write| is_wanted(write)).cloned()
-            else {
+            let Some(write) = self.lock_unsettled().iter().find(|write| is_wanted(write)).cloned() else {
                 return Ok(());
             };
             // Opening the producer is the fence. The new publisher is not needed.
             self.cluster.open_for_tables(&write.producer)?;
-            self.lock_history().unsettled.retain(|other| *other != write);
+            self.lock_unsettled().retain(|other| *other != write);
         }
     }
 
-    fn lock_history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_unsettled(&self) -> MutexGuard<'_, Vec<UnsettledWrite>> {
+        self.unsettled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::{Row, check_key};
-use crate::base::ids::{ClusterId, Offset};
+use crate::base::ids::Offset;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::due_time::DueTime;
@@ -89,10 +89,6 @@ impl Pages {
 impl RowReader {
     pub fn new(cluster: &Cluster) -> Result<Self, Error> {
         Ok(Self { admin: Admin::new(cluster)? })
-    }
-
-    pub const fn cluster_id(&self) -> Option<ClusterId> {
-        self.admin.cluster_id()
     }
 
     /// The row, and the last event that the answer includes. That is at least `offset`, or all that was acknowledged before.

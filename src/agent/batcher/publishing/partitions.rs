@@ -170,7 +170,9 @@ impl<C: Clock> Publishing<C> {
         let states = names.filter_map(|name| placed_state(&self.producers.find(&name)?));
         let Some(lowest) = states.map(|state| state.position).min() else { return };
         // A worker opens its partitions one by one, and needs only one warning. After a reset, that warning's offset can be too high.
-        let subject = hash64(hash64(0, consumer.as_bytes()), filter.as_bytes());
+        let subject = [consumer, filter, stored.unwrap_or("")]
+            .iter()
+            .fold(0, |hash, text| hash64(hash, text.as_bytes()));
         self.topics_warnings.retain(|_, warning| now_ns < warning.logged_ns + WARNING_INTERVAL_NS);
         if self.topics_warnings.get(&subject).is_some_and(|warning| warning.position <= lowest) {
             return;
