@@ -320,6 +320,23 @@ mod deep {
         Driver::start(&nodes, Language::Rust, PATIENT_MS).expect(&format!("{id} 1"), "Forgotten");
     }
 
+    /// The read of the state ends after the expiry.
+    const SLOW_READ: &str = r#"
+import time, unittest.mock, desk, tercet
+expiry = int(time.time()) + 2
+event = unittest.mock.Mock(key=b"a@%d" % expiry, body=b"1", topic="requests", written_ns=0)
+outputs = unittest.mock.Mock(get=lambda *_: time.sleep(2))
+unittest.TestCase().assertRaisesRegex(tercet.Reject, "has expired", desk.handle, event, outputs)
+"#;
+
+    #[test]
+    fn request_can_expire_during_an_outage() {
+        let nodes = TestCluster::start(1);
+        write_programs(&nodes);
+        fs::write(nodes.path("slow.py"), SLOW_READ).expect("a writable directory");
+        spawn_program(&mut program(&nodes.path("slow.py"))).wait().expect_code(0);
+    }
+
     #[test]
     fn too_large_reply_ends_its_request() {
         let nodes = TestCluster::start(1);

@@ -62,6 +62,8 @@ fn execute(_id: &str, body: &[u8]) -> Result<String, Box<dyn Error>> {
 fn handle(event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn Error>> {
     let id = &*String::from_utf8_lossy(key_of(&event));
     let expiry = check_request(id, event.body).map_err(Reject::new)?;
+    // This call can wait through an outage, so the clock is read after it.
+    let is_done = outputs.get(DONE, id)?.is_some();
     // After a reset of the consumer, only this machine's clock shows that an old request has expired.
     let now = SystemTime::now().max(UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns));
     if event.topic == FORGET {
@@ -71,7 +73,7 @@ fn handle(event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn E
         outputs.delete(DONE, id)?;
         return Ok(());
     }
-    if outputs.get(DONE, id)?.is_some() {
+    if is_done {
         return Ok(());
     }
     let Ok(time_left) = expiry.duration_since(now) else {
