@@ -770,7 +770,7 @@ impl Duplicates {
 }
 
 /// Whether the attribute is the generated name of an unnamed timer. Each run generates another name.
-pub(super) fn is_generated(topic: &str, (name, value): (&str, &[u8])) -> bool {
+fn is_generated(topic: &str, (name, value): (&str, &[u8])) -> bool {
     name == KEY_ATTRIBUTE && value.starts_with(UNNAMED_PREFIX.as_bytes()) && target_topic(topic).is_some()
 }
 

@@ -10,7 +10,8 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use crate::cli::events::duplicates::{READ_TIMEOUT, is_generated};
+use crate::cli::events::duplicates::READ_TIMEOUT;
+use crate::client::UNNAMED_PREFIX;
 use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, WRITES_ATTRIBUTE, is_time_attribute};
 use crate::{Cluster, Error, Event, StartAt, Timing};
 
@@ -56,9 +57,7 @@ impl Content {
             attributes.iter().filter(move |(name, _)| *name == wanted).map(|(_, value)| value.to_vec())
         };
         let mut keys = Vec::from_iter(values_of(KEY_ATTRIBUTE));
-        if let Some(name) =
-            keys.first_mut().filter(|name| is_unnamed && is_generated(topic, (KEY_ATTRIBUTE, name)))
-        {
+        if let Some(name) = keys.first_mut().filter(|name| is_unnamed && is_generated(name)) {
             name.clear();
         }
         Self {
@@ -71,6 +70,12 @@ impl Content {
             body: body.to_vec(),
         }
     }
+}
+
+/// A user's name can have the prefix too, but a generated name also ends with a time in 16 hexadecimal digits.
+fn is_generated(name: &[u8]) -> bool {
+    let time = name.rsplit(|byte| *byte == b'-').next().unwrap_or_default();
+    name.starts_with(UNNAMED_PREFIX.as_bytes()) && time.len() == 16 && time.iter().all(u8::is_ascii_hexdigit)
 }
 
 /// `first_offset` is the offset of the stored event with the id. The error is for a write that is not valid.

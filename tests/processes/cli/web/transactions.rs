@@ -221,6 +221,8 @@ fn name_of_a_timer_is_not_its_key() {
     assert_eq!(doors.repeat(&delayed("key", "~a"), 1), "");
     doors.refuse(&delayed("key", "~b"), 2, 422, "differs");
     doors.refuse(&delayed("name", "~a"), 2, 422, "differs");
+    doors.run(&delayed("name", "~a").replace("o17", "o18"), &[]).expect_code(0);
+    doors.refuse(&delayed("body", "").replace("o17", "o18"), 2, 422, "differs");
 
     let servers = doors.cluster.servers();
     let publish = |option: &str| {
