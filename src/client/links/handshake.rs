@@ -14,7 +14,9 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::ClusterId;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
-use crate::protocol::client::{ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Leader};
+use crate::protocol::client::{
+    ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Leader, Purpose,
+};
 use crate::protocol::frame::{
     ProtocolError, ProtocolOffer, REQUEST_SHARED_MEMORY, REQUEST_STARTS, RefuseCode, kind, negotiate,
 };
@@ -118,8 +120,19 @@ impl Links {
             {
                 return Ok(Some(reason));
             }
+            self.addresses.note_used_cluster(accept.cluster_id, self.stream_id_of(link, accept));
         }
         self.use_connection(link, accept, handler)
+    }
+
+    /// The cluster's id for publishers and subscribers. A control connection gets it only in `starts`, which an older node doesn't send.
+    fn stream_id_of(&self, link: LinkRef, accept: &ClientHelloAccept<'_>) -> Option<ClusterId> {
+        match self.policy.purpose {
+            Purpose::Control => {
+                Some(self.links[link.slot].starts.cluster_id).filter(|id| *id != ClusterId(0))
+            }
+            Purpose::Publisher | Purpose::Subscriber => Some(accept.cluster_id),
+        }
     }
 
     /// A node of the right cluster has accepted the connection. `Some`: the reason to close it.

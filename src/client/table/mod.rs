@@ -307,7 +307,7 @@ impl Table {
             Ok((stored, publisher.owner_warning(change.table)))
         })?;
         // A compare-and-set keeps its released results, so it only warns.
-        let replacement = if_offset.and_then(|_| self.pool.explain_replacement()).map(str::to_owned);
+        let replacement = if_offset.and_then(|_| self.pool.report_replacement()).map(str::to_owned);
         self.warnings = owner_warning.into_iter().chain(replacement).collect();
         stored.ok_or_else(|| Error::Conflict { text: self.explain_conflict(key, if_offset) })
     }

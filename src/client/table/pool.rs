@@ -6,12 +6,13 @@
 //! A write without a result can still reach the leader, and undo a newer write. So the pool remembers its producer. The next current read or
 //! write of that table first opens the producer again, which fences the old write. A transaction first fences all such writes.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::read::RowReader;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::error::warn::warn;
 use crate::client::publisher::Publisher;
 use crate::client::system::process::{Process, lock_unless_forked};
 
@@ -19,12 +20,15 @@ use crate::client::system::process::{Process, lock_unless_forked};
 const IDLE_MAX: usize = 64;
 /// The lower limit while no call runs. Nothing would close idle clients later, and a node accepts only a limited number of connections.
 const RESTING_MAX: usize = 4;
+const REPLACED: &str = "the cluster was restored or replaced while this program ran, so the offsets of rows that it has read can \
+                        belong to other rows; restart the program";
 
 pub(super) struct TablePool {
     pub cluster: Cluster,
     process: Process,
     readers: Idle<RowReader>,
     publishers: Idle<NamedPublisher>,
+    has_warned_of_replacement: AtomicBool,
     unsettled: Arc<Mutex<Vec<UnsettledWrite>>>,
 }
 
@@ -90,6 +94,7 @@ impl TablePool {
             process: Process::current(),
             readers: Idle::new(),
             publishers: Idle::new(),
+            has_warned_of_replacement: AtomicBool::new(false),
             unsettled: Arc::clone(&unsettled),
         });
         if let Some(shared) = &mut shared {
@@ -136,6 +141,17 @@ impl TablePool {
         let producer = self.cluster.random_producer_name();
         let publisher = self.cluster.open_for_tables(&producer)?;
         Ok(NamedPublisher { producer, publisher })
+    }
+
+    /// A text if the program may have read its rows from another cluster than the one that it writes to. The first call also logs it.
+    pub fn report_replacement(&self) -> Option<&'static str> {
+        if !self.cluster.addresses.is_cluster_replaced() {
+            return None;
+        }
+        if !self.has_warned_of_replacement.swap(true, Ordering::Relaxed) {
+            warn(format_args!("warning: {REPLACED}"));
+        }
+        Some(REPLACED)
     }
 
     /// Fences the writes of this table that had no result. Otherwise one could arrive late, and undo a newer write.

@@ -301,7 +301,7 @@ impl Transactions {
             self.0.settle_all()?;
             self.0.write(&tables, |publisher| {
                 if let Some(reason) =
-                    self.0.explain_replacement().filter(|_| !transaction.conditions.is_empty())
+                    self.0.report_replacement().filter(|_| !transaction.conditions.is_empty())
                 {
                     return Err(Error::BadName(format!("cannot check the conditions: {reason}")));
                 }

@@ -234,6 +234,8 @@ fn version_from_before_a_restore_is_refused() {
     put(&cluster, "1000");
     let old = connect(&cluster);
     let version = version_of(&mut open(&old, "t"), "k");
+    let subscribed = connect(&cluster);
+    assert_eq!(read_log(&subscribed).len(), 2);
     cluster.restore(&backup);
     assert_eq!(Some(put(&cluster, "5")), version);
 
@@ -242,9 +244,15 @@ fn version_from_before_a_restore_is_refused() {
         write.put("t", "k", "0");
     };
     assert_error(commit(&old, withdraw), "the cluster was restored");
+    assert_error(commit(&subscribed, withdraw), "the cluster was restored");
     let new = connect(&cluster);
     assert_eq!(version_of(&mut open(&new, "t"), "k"), version);
     commit(&new, withdraw).expect("a leader");
+
+    let reader = connect(&cluster);
+    version_of(&mut open(&reader, "t"), "k");
+    cluster.format_again();
+    assert_error(commit(&reader, withdraw), "restored or replaced");
 }
 
 #[test]
