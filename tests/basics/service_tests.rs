@@ -162,6 +162,7 @@ enum Flaw {
     SaveClears,
     SavesOnce,
     StaleCopy,
+    WritesBack,
     LoadsOnlyZero,
     TwoKeys,
 }
@@ -207,6 +208,10 @@ impl Service for Register {
             Flaw::SingleWrite => out.write(&copy.to_be_bytes()).map(drop),
             Flaw::UnreadBytes => out.write_all(&copy.to_be_bytes().repeat(2)),
             Flaw::LiveClosure => out.write_all(&live.load(Relaxed).to_be_bytes()),
+            Flaw::WritesBack => {
+                live.store(copy, Relaxed);
+                out.write_all(&copy.to_be_bytes())
+            }
             _ => out.write_all(&copy.to_be_bytes()),
         })
     }
@@ -276,6 +281,7 @@ fn query_that_changes_state_is_found() {
 #[test]
 fn save_that_changes_state_is_found() {
     assert_flaw_found(Flaw::SaveClears, "set get?", "its closure must not change");
+    assert_flaw_found(Flaw::WritesBack, "set get?", "its closure must not change");
     assert_flaw_found(Flaw::SavesOnce, "set get?", "its closure must not change");
 }
 

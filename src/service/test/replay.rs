@@ -228,11 +228,13 @@ impl<S: Service> Replay<'_, S> {
     fn run_with_saves(&self) -> Result<(), String> {
         let mut adapter = (self.create)();
         for (step, is_chosen) in self.steps.iter().zip(self.choose_steps(1)) {
-            if is_chosen {
-                Restarts::Plain.write(adapter.service.save(), step.offset_before())?;
-            }
+            let closure = is_chosen.then(|| adapter.service.save());
             step.repeat(&mut adapter)
                 .map_err(|difference| format!("after a snapshot, {difference}; {SAVE_CHANGES_STATE}"))?;
+            // A late closure that writes its copy back would undo this step.
+            if let Some(closure) = closure {
+                Restarts::Plain.write(closure, step.offset_before())?;
+            }
         }
         Ok(())
     }
