@@ -20,13 +20,12 @@ const CONSUMER: u8 = 2;
 const SERVICE: u8 = 3;
 const FILTERED_CONSUMER: u8 = 4;
 const PASSING_CONSUMER: u8 = 5;
-const NEW_CONSUMER: u8 = 6;
 
 layout! {
     pub(super) struct OpenProducerHeader {
         name_bytes: u8, from 1;
-        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service; 4: consumer with its filter; 5: consumer that is reset, and passes missing events; 6: new consumer with its start.
-        kind: u8, to NEW_CONSUMER, reserved 6;
+        /// 0: publisher; 1: anonymous publisher, whose name is used only once; 2: consumer; 3: service; 4: consumer with its filter; 5: consumer that passes missing events.
+        kind: u8, to PASSING_CONSUMER, reserved 6;
     }
 }
 
@@ -44,11 +43,9 @@ pub struct OpenProducer<'a> {
     pub is_anonymous: bool,
     /// For a consumer: its new position. Zero: it continues at the stored one. Only from cluster version 3 on.
     pub consumer: Option<Offset>,
-    /// The position is the start of a consumer that has none, and no reset. Only from cluster version 9 on.
-    pub is_start: bool,
-    /// For a consumer that starts or continues: its filter, as in a request. Empty: not known. Only from cluster version 6 on.
+    /// For a consumer that continues: its filter, as in a request. Empty: not known. Only from cluster version 6 on.
     pub filter: &'a str,
-    /// For a consumer that is created or reset with a position: the missing events that it passes. Only from cluster version 9 on.
+    /// For a consumer that is reset: the missing events that it passes. Only from cluster version 9 on.
     pub passing: Passing,
     /// For a service: where it begins. Only from cluster version 4 on.
     pub service: Option<LogStart>,
@@ -57,15 +54,7 @@ pub struct OpenProducer<'a> {
 impl<'a> From<&'a str> for OpenProducer<'a> {
     /// Opens a publisher that is not anonymous.
     fn from(name: &'a str) -> Self {
-        Self {
-            name,
-            is_anonymous: false,
-            consumer: None,
-            is_start: false,
-            filter: "",
-            passing: Passing::NONE,
-            service: None,
-        }
+        Self { name, is_anonymous: false, consumer: None, filter: "", passing: Passing::NONE, service: None }
     }
 }
 
@@ -75,31 +64,20 @@ impl<'a> OpenProducer<'a> {
         self.consumer.is_some() || self.service.is_some()
     }
 
-    /// Whether the entry replaces the position of a consumer.
-    pub fn is_reset(&self) -> bool {
-        self.consumer > Some(Offset::ZERO) && !self.is_start
-    }
-
     pub(super) fn decode_body(body: &'a [u8]) -> Result<Self, EntryError> {
         let mut reader = ByteReader::new(body);
         let OpenProducerHeader { name_bytes, kind } = OpenProducerHeader::parse(&mut reader)?;
         let name = decode_name(reader.take(usize::from(name_bytes))?)?;
         let consumer = match kind {
-            CONSUMER | PASSING_CONSUMER | NEW_CONSUMER => Some(Offset(reader.u64()?)),
+            CONSUMER | PASSING_CONSUMER => Some(Offset(reader.u64()?)),
             // This kind stores no position: the consumer continues where it was.
             FILTERED_CONSUMER => Some(Offset::ZERO),
             _ => None,
         };
-        let is_start = kind == NEW_CONSUMER;
-        let has_passing = is_start || kind == PASSING_CONSUMER;
-        let passing = if has_passing { Passing::parse(&mut reader)? } else { Passing::NONE };
-        let has_filter = kind == FILTERED_CONSUMER || (is_start && reader.left() != 0);
-        let filter = if has_filter { read_filter(&mut reader)? } else { "" };
-        if has_passing && consumer == Some(Offset::ZERO) {
-            return Err(EntryError::Malformed("a consumer is placed without a position"));
-        }
-        if kind == PASSING_CONSUMER && passing.is_none() {
-            return Err(EntryError::Malformed("a consumer passes nothing"));
+        let filter = if kind == FILTERED_CONSUMER { read_filter(&mut reader)? } else { "" };
+        let passing = if kind == PASSING_CONSUMER { Passing::parse(&mut reader)? } else { Passing::NONE };
+        if kind == PASSING_CONSUMER && (consumer == Some(Offset::ZERO) || passing.is_none()) {
+            return Err(EntryError::Malformed("a consumer passes nothing, or has no position"));
         }
         let service = if kind == SERVICE { Some(LogStart::parse(&mut reader)?) } else { None };
         if reader.left() != 0 {
@@ -108,7 +86,7 @@ impl<'a> OpenProducer<'a> {
         if consumer.is_some_and(|position| position.0 > COUNTER_MAX) {
             return Err(EntryError::OutOfRange("position"));
         }
-        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, is_start, filter, passing, service })
+        Ok(Self { name, is_anonymous: kind == ANONYMOUS, consumer, filter, passing, service })
     }
 }
 
@@ -129,10 +107,8 @@ pub fn read_filter<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, EntryErro
 
 pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
     // The length of a filter has 2 bytes, and a position has 8.
-    let filter_bytes = if open.filter.is_empty() { 0 } else { 2 + open.filter.len() };
     let rest = match (open.consumer, open.service) {
-        (Some(_), _) if open.is_start => 8 + Passing::BYTES + filter_bytes,
-        (Some(_), _) if !open.filter.is_empty() => filter_bytes,
+        (Some(_), _) if !open.filter.is_empty() => 2 + open.filter.len(),
         (Some(_), _) if !open.passing.is_none() => 8 + Passing::BYTES,
         (Some(_), _) => 8,
         (None, Some(_)) => LogStart::BYTES,
@@ -145,7 +121,6 @@ pub(super) const fn body_bytes(open: OpenProducer<'_>) -> usize {
 pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
     assert!(open.name.len() <= 255, "the name must be valid");
     let kind = match open.consumer {
-        Some(_) if open.is_start => NEW_CONSUMER,
         Some(_) if !open.filter.is_empty() => FILTERED_CONSUMER,
         Some(_) if !open.passing.is_none() => PASSING_CONSUMER,
         Some(_) => CONSUMER,
@@ -159,11 +134,8 @@ pub(super) fn encode_body(out: &mut Vec<u8>, open: OpenProducer<'_>) {
         put_filter(out, open.filter);
     } else if let Some(position) = open.consumer {
         out.put_u64(position.0);
-        if kind != CONSUMER {
+        if kind == PASSING_CONSUMER {
             out.put(&open.passing.encode());
-        }
-        if !open.filter.is_empty() {
-            put_filter(out, open.filter);
         }
     } else if let Some(start) = open.service {
         out.put(&start.encode());

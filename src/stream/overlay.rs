@@ -272,7 +272,8 @@ impl Overlay {
         committed: Option<&Producer>,
     ) {
         let pending = self.get_or_insert(id, committed);
-        pending.is_reset = open.is_reset();
+        // Only a reset names a position. Zero means that the consumer continues at its stored position.
+        pending.is_reset = open.consumer > Some(Offset::ZERO);
         pending.epoch = Epoch(pending.epoch.0.saturating_add(1));
         pending.last_active_ns = log_time_ns;
         pending.last_index = index;

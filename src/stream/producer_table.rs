@@ -80,23 +80,14 @@ impl ConsumerState {
         Self { position: start.offset, service: Some(saved), ..Self::default() }
     }
 
-    /// Opens the consumer again. It keeps its stored position, unless the entry has one.
-    fn open(&mut self, open: OpenProducer<'_>) {
-        self.is_reset = open.is_reset();
-        if let Some(position @ Offset(1..)) = open.consumer {
+    /// Opens the consumer again. A `position` above zero resets the consumer; zero keeps its stored position.
+    fn open(&mut self, position: Offset, passing: Passing) {
+        self.is_reset = position > Offset::ZERO;
+        if self.is_reset {
             self.position = position;
             self.attempts = 0;
-            self.passing = open.passing;
+            self.passing = passing;
         }
-    }
-
-    /// A new consumer has no position, unless the entry has its start.
-    fn of_new(open: OpenProducer<'_>) -> Self {
-        let mut state = Self::default();
-        if open.is_start {
-            state.open(open);
-        }
-        state
     }
 
     /// Within an epoch, a position never moves back: a late copy of an older request changes nothing.
@@ -518,7 +509,7 @@ impl ProducerTable {
                     producer.epoch = Epoch(producer.epoch.0.saturating_add(1));
                     producer.is_anonymous &= open.is_anonymous;
                     if let Some(consumer) = &mut producer.consumer {
-                        consumer.open(open);
+                        consumer.open(open.consumer.unwrap_or_default(), open.passing);
                         // A reset carries no filter, so the stored filter stays.
                         if !consumer.is_reset {
                             producer.set_filter(open.filter);
@@ -540,7 +531,7 @@ impl ProducerTable {
         let mut producer = Producer::new(open.name, Epoch(1), Sequence(1), now_ns);
         if self.log_state.remembers_names() {
             producer.is_anonymous = open.is_anonymous;
-            let consumer = open.consumer.map(|_| ConsumerState::of_new(open));
+            let consumer = open.consumer.map(|_| ConsumerState::default());
             producer.consumer = consumer.or(open.service.map(ConsumerState::of_service));
             producer.set_filter(open.filter);
         }

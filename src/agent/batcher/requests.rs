@@ -159,7 +159,7 @@ impl<C: Clock> Batcher<C> {
             }
             ClientMessage::PlaceConsumer { name, position, passing, is_new, is_shared, filter, .. } => {
                 let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
-                self.place_consumer(to, OpenProducer { is_start: is_new, ..open }, is_shared);
+                self.place_consumer(to, open, is_new, is_shared);
             }
             ClientMessage::OpenWithFilter { name, filter, .. } => {
                 self.open_consumer(to, name, Offset::ZERO, filter, "");

@@ -117,7 +117,7 @@ impl Code {
 impl Refusal {
     pub fn of_transactions() -> Self {
         Code::TransactionalIdAuthorizationFailed
-            .because("Tercet has no transactions; remove transactional.id")
+            .because("the gateway has no Kafka transactions; remove transactional.id")
     }
 
     pub fn of_read_only() -> Self {

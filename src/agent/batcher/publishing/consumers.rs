@@ -41,7 +41,8 @@ impl<C: Clock> Publishing<C> {
         cx: &Context,
     ) -> Result<(), Refusal<RequestErrorCode>> {
         let name = open.name;
-        let is_reset = open.is_reset();
+        // The position zero means that the consumer continues at its stored position.
+        let is_reset = open.consumer > Some(Offset::ZERO);
         let refusal = match self.producers.find(name) {
             Some(known) if known.is_service => {
                 let text = match is_reset {

@@ -4,7 +4,8 @@
 //! partitions, some partitions would skip events that others handle. So a worker opens nothing before the leader has stored a start
 //! for all 64, and the first request decides.
 //!
-//! Each partition gets an entry of its own, so a failover can keep only the first ones. The next request then copies their start.
+//! Each partition is opened and then reset to the start. A new kind of entry would stop `tercet backup` of release 0.4. A failover can
+//! keep only the first of these entries, and the next request then copies their start.
 //! For that reason, a deletion must leave no partitions either: a worker would copy their old positions.
 
 use super::producers::{check_name, consumer_row};
@@ -49,13 +50,9 @@ impl<C: Clock> Publishing<C> {
         is_shared: bool,
         cx: &mut Context,
     ) {
-        assert!(start.is_start, "a creation resets nothing");
+        assert!(start.consumer > Some(Offset::ZERO), "a start has a position");
         if !accepts_events(cx) {
             return cx.reply(BatcherReply::NotLeader { connection: reply_to.connection });
-        }
-        // A checkpoint stores no `rules_index` for a consumer that passes nothing.
-        if start.passing.is_none() {
-            start.passing = Passing::NONE;
         }
         let names = match is_shared {
             true => partition_names(start.name).collect(),
@@ -109,7 +106,7 @@ impl<C: Clock> Publishing<C> {
             && (may_have_sent || self.producers.is_changing(known.id))
     }
 
-    /// Appends an entry for each name, and replies after the commit of the last one. A refusal leaves none of these names.
+    /// Appends two entries for each name, and replies after the commit of the last one. A refusal leaves none of these names.
     fn append_starts(
         &mut self,
         reply_to: ReplyTo,
@@ -117,8 +114,9 @@ impl<C: Clock> Publishing<C> {
         names: &[&str],
         cx: &mut Context,
     ) {
+        let opening = OpenProducer { consumer: Some(Offset::ZERO), passing: Passing::NONE, ..start };
         for name in names {
-            if let Err(Refusal { code, text }) = self.check_consumer(OpenProducer { name, ..start }, cx) {
+            if let Err(Refusal { code, text }) = self.check_consumer(OpenProducer { name, ..opening }, cx) {
                 let is_taken =
                     code == RequestErrorCode::OtherKindOfName && self.producers.find(name).is_some();
                 let place = if is_taken && *name != start.name {
@@ -132,14 +130,17 @@ impl<C: Clock> Publishing<C> {
 
         let mut last_index = None;
         for (done, name) in names.iter().enumerate() {
-            let open = OpenProducer { name, ..start };
+            let open = OpenProducer { name, ..opening };
             if let Err(error) = self.make_space_for(open, cx) {
                 self.append_deletions(&names[..done], cx);
                 return self.refuse_for_space(reply_to, error, cx);
             }
-            last_index = self.append_request(cx, |context| {
-                encode_open_producer(context, open).expect("the name is valid")
-            });
+            let reset = OpenProducer { name, filter: "", ..start };
+            for body in [open, reset] {
+                last_index = self.append_request(cx, |context| {
+                    encode_open_producer(context, body).expect("the name is valid")
+                });
+            }
         }
         let request = WaitingRequest::OpenProducer { request_id: reply_to.request_id, uncounted_attempts: 0 };
         match last_index {

@@ -82,7 +82,7 @@ fn transactions_are_refused() {
     let gateway = Gateway::start(&cluster);
     let refused = gateway.spawn_kcat("-P -t t -X transactional.id=a").wait().expect_code(1);
     assert!(
-        refused.stderr.contains("Tercet has no transactions; remove transactional.id"),
+        refused.stderr.contains("the gateway has no Kafka transactions; remove transactional.id"),
         "{}",
         refused.stderr
     );

@@ -108,10 +108,11 @@ impl<C: Clock> Batcher<C> {
         &mut self,
         reply_to: ReplyTo,
         open: OpenProducer<'_>,
+        is_new: bool,
         is_shared: bool,
     ) {
         let is_valid_reset = !open.passing.is_none() && open.filter.is_empty() && !is_shared;
-        if open.consumer == Some(Offset::ZERO) || !(open.is_start || is_valid_reset) {
+        if open.consumer == Some(Offset::ZERO) || !(is_new || is_valid_reset) {
             let text = "a consumer is placed with a position; a reset needs events to pass, and has one name and no filter";
             return self.cx.refuse(reply_to, RequestErrorCode::BadFilter, text);
         }
@@ -126,7 +127,7 @@ impl<C: Clock> Batcher<C> {
             // `NotReady` would let the client wait for a node that is down. After `NeedsUpgrade`, a new consumer stores its start
             // itself, after all missing events.
             Some(refusal) => self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &refusal.text),
-            None if open.is_start => self.publishing.create_consumer(reply_to, open, is_shared, &mut self.cx),
+            None if is_new => self.publishing.create_consumer(reply_to, open, is_shared, &mut self.cx),
             None => self.publishing.open_consumer(reply_to, open, &mut self.cx),
         }
     }

@@ -9,9 +9,7 @@ use crate::sim::workload::filter_of;
 use crate::sim::workload::{Output, has_outputs, partition_of_input};
 use crate::sim::workload::{is_consumer, is_input};
 use tercet::base::ids::{Epoch, LogIndex, Offset, ProducerId};
-use tercet::entry::{
-    ArchiveRules, Entry, EntryKind, OpenProducer, Passing, consumer_of, partition_of, split_partition,
-};
+use tercet::entry::{ArchiveRules, Entry, EntryKind, OpenProducer, Passing, partition_of, split_partition};
 
 /// The consumer that uses `next`, and its filters.
 pub const READER: &str = "reader";
@@ -81,8 +79,10 @@ struct Log<'a> {
     publishers: BTreeSet<ProducerId>,
     /// The events that need outputs, with their topics.
     inputs: Vec<(Offset, &'a str)>,
-    /// The first entry that has opened each consumer, or one of its partitions.
-    first_openings: BTreeMap<&'a str, OpenProducer<'a>>,
+    /// The first start that the leader has given to a partition of each shared consumer.
+    first_starts: BTreeMap<&'a str, OpenProducer<'a>>,
+    /// The first entry that has opened a partition of each shared consumer.
+    first_indexes: BTreeMap<&'a str, LogIndex>,
     /// The names to which the leader has given a start.
     started: BTreeSet<&'a str>,
     /// Zero before the first trim. After it, a new consumer may start after the first event.
@@ -95,7 +95,7 @@ impl<'a> Log<'a> {
         match entry.header().kind {
             EntryKind::OpenProducer => {
                 let open = entry.open_producer().map_err(|error| error.to_string())?;
-                self.check_start(open)?;
+                self.check_start(open, entry.index())?;
                 // The consumer with a state and the one with `next` have checks of their own.
                 if open.consumer.is_some() && is_consumer(open.name) {
                     let partition = split_partition(open.name).map(|parts| parts.partition);
@@ -106,7 +106,7 @@ impl<'a> Log<'a> {
                     let known = self.consumers.entry(open.name.to_owned()).or_insert(first);
                     known.epoch.0 += 1;
                     known.deleted.extend(deleted);
-                    if open.is_start && self.log_start > Offset::ZERO {
+                    if known.position == Offset::ZERO && self.log_start > Offset::ZERO {
                         known.position = open.consumer.unwrap_or_default();
                     }
                 } else {
@@ -138,19 +138,26 @@ impl<'a> Log<'a> {
         Ok(())
     }
 
-    fn check_start(&mut self, open: OpenProducer<'a>) -> Result<(), String> {
-        let first = *self.first_openings.entry(consumer_of(open.name)).or_insert(open);
-        if !open.is_start {
+    /// No program resets a shared consumer, so each position in such an entry is a start.
+    fn check_start(&mut self, open: OpenProducer<'a>, index: LogIndex) -> Result<(), String> {
+        let Some(consumer) = split_partition(open.name).map(|parts| parts.consumer) else { return Ok(()) };
+        let first_index = *self.first_indexes.entry(consumer).or_insert(index);
+        if open.consumer <= Some(Offset::ZERO) {
             return Ok(());
         }
         if !self.started.insert(open.name) {
             return Err(format!("{} gets a second start", open.name));
         }
-        // Before cluster version 9, the workers store the starts.
-        if first.is_start && (first.consumer != open.consumer || first.passing != open.passing) {
-            return Err(format!("{open:?} has another start than {first:?}"));
+        // Otherwise workers may have stored starts themselves, before cluster version 9.
+        if index == first_index.next() {
+            self.first_starts.insert(consumer, open);
         }
-        Ok(())
+        match self.first_starts.get(consumer) {
+            Some(first) if first.consumer != open.consumer || first.passing != open.passing => {
+                Err(format!("{open:?} has another start than {first:?}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The inputs that a consumer may pass: they have left the log, and no rule kept them when it began.
@@ -210,7 +217,7 @@ pub fn check_reader(log: &[Entry], done: &BTreeSet<Offset>) -> Result<(), String
         if let Some(open) = entry.open_producer().ok().filter(|open| open.name.starts_with(READER)) {
             let partition = split_partition(open.name).map(|parts| parts.partition);
             let id = *partitions.entry(partition).or_insert(ProducerId(entry.index().0));
-            if let Some(start) = open.consumer.filter(|_| open.is_start) {
+            if let Some(start) = open.consumer.filter(|start| *start > Offset::ZERO) {
                 positions.insert(id, (start, start));
             }
         }
