@@ -5,7 +5,7 @@ use std::fs;
 use tercet::base::limits::{BATCH_EVENTS_MAX, CONDITIONS_MAX};
 use tercet::{Cluster, ErrorKind};
 
-use crate::cluster::{LIMIT, TestCluster, spawn_program};
+use crate::cluster::{LIMIT, TestCluster, added_certificate, spawn_program};
 use crate::driver::{Answer, Driver, Start};
 use crate::files::code_block;
 use crate::python::program;
@@ -60,7 +60,10 @@ pub fn transaction_stores_all_or_nothing(start: Start) {
     let event = driver.event("next");
     assert_eq!((event.offset, &event.body[..], event.priority, event.timestamp), (4, &b"\0\xff"[..], 7, 42));
     assert!(event.attributes.contains(&("trace".to_owned(), b"t1".to_vec())), "{event:?}");
-    let client = Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT);
+    let mut client = Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT);
+    if let Some(file) = added_certificate(&cluster.servers()) {
+        client = client.with_tls_cert(file).expect("a certificate");
+    }
     let rows = client.table("accounts").expect("a name").list("").expect("a leader");
     let rows = Vec::from_iter(rows.iter().map(|row| (&row.key[..], &row.value[..], row.expiry.is_some())));
     assert_eq!(rows, [(&b"alice"[..], &b"80"[..], false), (b"\xff", b"\0", true)]);
