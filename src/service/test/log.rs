@@ -114,7 +114,7 @@ impl Log {
     /// Moves the clock to the next due time, but at most to `end_ns`. Returns whether a timer is due.
     pub fn move_to_next_timer(&mut self, end_ns: u64) -> bool {
         let due_ns = self.tables.first_due().iter().map(|due| due.ns).filter(|ns| *ns <= end_ns).min();
-        // A time of day can be in the past.
+        // A time of day can be earlier than the clock.
         self.elapsed_ns += due_ns.unwrap_or(end_ns).saturating_sub(self.now_ns());
         due_ns.is_some()
     }
