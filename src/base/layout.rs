@@ -1,5 +1,5 @@
-//! Describes stored bytes of a fixed size. The struct, its encoder, its decoder and its table in `docs/internals/PROTOCOL.md` follow from one
-//! [`layout!`]. Entry headers and events are not copied when they are read, so they use `zerocopy` instead.
+//! Describes stored bytes of a fixed size. The struct, its encoder, its decoder and its table in `docs/internals/PROTOCOL.md`
+//! follow from one [`layout!`]. Entry headers and events are not copied when they are read, so they use `zerocopy` instead.
 //!
 //! | in a layout | meaning |
 //! |---|---|

@@ -11,13 +11,24 @@
 use super::error::EntryError;
 use super::names::{check_name, checked_text};
 use crate::base::bytes::{ByteReader, ByteWriter};
-use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX};
+use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 
 const FIXED_BYTES: usize = 3;
 /// An event is not stored if another one with the same topic has this id.
 pub const ID_ATTRIBUTE: &str = "tercet.id";
 /// Beside the id of a transaction: the number of its writes, if it has several. Only clients use it, to compare a duplicate.
 pub const WRITES_ATTRIBUTE: &str = "tercet.writes";
+
+/// Checks the length of an event's id.
+///
+/// # Errors
+/// A line for the user.
+pub fn check_id(id: &[u8]) -> Result<(), String> {
+    match id.len() {
+        1..=ID_BYTES_MAX => Ok(()),
+        bytes => Err(format!("bad id: it has {bytes} bytes; use 1 to {ID_BYTES_MAX}")),
+    }
+}
 
 /// The attributes of a decoded event, in the producer's order. A name may occur more than once.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]

@@ -46,7 +46,7 @@ pub use archive::{
     ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, History, KEEP_RULES_MAX, KeepRule,
     Keeping, LOST_SPANS_MAX, NEVER, Passing, REMNANT_NS, STOPS_MAX, Span, Stop, Stored, is_keep_pattern,
 };
-pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE, WRITES_ATTRIBUTE};
+pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE, WRITES_ATTRIBUTE, check_id};
 pub use batch::BatchAccumulator;
 pub use configuration::{
     ARCHIVE_SINCE, CONSUMERS_SINCE, Configuration, FILTERS_SINCE, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE,

@@ -64,7 +64,7 @@ fn handle(event: StoredEvent<'_>, outputs: &mut Outputs) -> Result<(), Box<dyn E
     let expiry = check_request(id, event.body).map_err(Reject::new)?;
     // This call can wait through an outage, so the clock is read after it.
     let is_done = outputs.get(DONE, id)?.is_some();
-    // After a reset of the consumer, only this machine's clock shows that an old request has expired.
+    // The event's time alone is not enough: after a reset of the consumer, an expired request would look valid again.
     let now = SystemTime::now().max(UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns));
     if event.topic == FORGET {
         if now < expiry {

@@ -197,7 +197,7 @@ pub(super) fn check_client(
             // A removed node gets no further entries, so its clients would wait for ever.
             let is_member = settings.committed.iter().any(|member| member.node_id == settings.node_id);
             id_for_clients.filter(|_| is_member).ok_or_else(|| {
-                let text = "this node is no member of its cluster, or not yet, or it runs on a copy; `tercet status` shows why";
+                let text = "this node does not serve clients, which is normal before its first election; if this lasts, `tercet status` shows why";
                 Refusal::new(RefuseCode::NotReady, text.to_owned())
             })?
         }

@@ -27,7 +27,9 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader may search for waiting events. The next call continues there.
 const SEARCH_NS: u64 = 3 * crate::base::clock::NS_PER_S;
 
-/// A consumer that the cluster knows, and how far it is behind. For a shared one, each value but the idle time is that of its worst partition.
+/// A consumer that the cluster knows, and how far it is behind.
+///
+/// For a shared consumer, each value but the idle time is that of its worst partition.
 ///
 /// ```no_run
 /// # use tercet::Cluster;

@@ -15,7 +15,6 @@ use super::event::{AckRange, Event};
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
 use crate::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence};
-use crate::base::limits::ID_BYTES_MAX;
 use crate::client::admin::explain_old_node;
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
@@ -27,7 +26,7 @@ use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
 use crate::client::table::owners::OwnerCheck;
 use crate::entry::{
-    ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, TIMES_SINCE, TRANSACTIONS_SINCE, check_key,
+    ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, TIMES_SINCE, TRANSACTIONS_SINCE, check_id, check_key,
 };
 use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, ServerMessage};
 use crate::protocol::frame::{
@@ -172,9 +171,7 @@ impl Core {
 
     fn push_as_it_is(&mut self, event: &Event<'_>, has_time: bool) -> Result<Sequence, Error> {
         let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
-        if let Some(bytes) = id.map(|(_, id)| id.len()).filter(|bytes| !(1..=ID_BYTES_MAX).contains(bytes)) {
-            return Err(Error::BadName(format!("bad id: it has {bytes} bytes; use 1 to {ID_BYTES_MAX}")));
-        }
+        id.map_or(Ok(()), |(_, id)| check_id(id)).map_err(Error::BadName)?;
         let row = RowChange::find(event.topic, event.attributes.iter().copied(), event.body);
         row.map_or(Ok(()), |row| check_key(row.key)).map_err(Error::BadName)?;
         // The program has copied a row with a due time. The copy must not fire, so it is added with a time that doesn't count.

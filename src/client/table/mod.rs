@@ -5,8 +5,8 @@
 //! node, which keeps the last value of each key. A [`Table`] borrows its connections from `pool.rs` for each call. This file also has the
 //! methods with which publishers put and delete rows, and cancel timers.
 //!
-//! In a condition, `Offset::ZERO` means that the key must have no row. Before a current read or a write, `settle` makes the cluster refuse this
-//! table's earlier writes that had no result and are not stored yet.
+//! In a condition, `Offset::ZERO` means that the key must have no row. Before a current read or a write, `settle` makes the cluster
+//! refuse this table's earlier writes that had no result and are not stored yet.
 
 mod clear;
 mod lock;
@@ -96,8 +96,8 @@ pub struct TableStatus {
 /// ```
 ///
 /// All calls wait for at most the cluster's [timeout](Cluster::with_timeout). If a write fails with
-/// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not. The next `get`, `list`, `watch` or write of
-/// this table first fences the failed write: from then on, it is stored, or never will be.
+/// [`UnknownResult`](Error::UnknownResult), it may be stored or not. After any other error, it is not. The next `get`, `list`,
+/// `watch` or write of this table first fences the failed write: from then on, it is stored, or never will be.
 pub struct Table {
     pool: Arc<TablePool>,
     name: String,

@@ -39,8 +39,8 @@ use crate::protocol::client::Condition;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// It has up to 16 conditions, and 1 to 64 writes with about 1 MiB in total. It writes each row or timer at most once. Building it never fails: [`Transactions::commit`] reports
-/// bad input.
+/// It has up to 16 conditions, and 1 to 64 writes with about 1 MiB in total. It writes each row or timer at most once.
+/// Building it never fails: [`Transactions::commit`] reports bad input.
 #[derive(Clone, Debug, Default)]
 pub struct Transaction {
     pub(crate) id: Option<Vec<u8>>,

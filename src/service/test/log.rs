@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Sequence;
-use crate::base::limits::ID_BYTES_MAX;
 use crate::client::{Error, Event, StoredEvent};
 use crate::entry::{
-    ClockTimes, EventParts, ID_ATTRIBUTE, RowChange, TIMERS_PRODUCER, check_key, checked_events,
+    ClockTimes, EventParts, ID_ATTRIBUTE, RowChange, TIMERS_PRODUCER, check_id, check_key, checked_events,
     encode_event, set_sequences,
 };
 use crate::service::{Place, to_stored};
@@ -76,9 +75,7 @@ impl Log {
             check_key(row.key).map_err(Error::BadName)?;
         }
         let id = attributes.iter().find_map(|(name, value)| (*name == ID_ATTRIBUTE).then_some(*value));
-        if let Some(bytes) = id.map(<[u8]>::len).filter(|bytes| !(1..=ID_BYTES_MAX).contains(bytes)) {
-            return Err(Error::BadName(format!("bad id: it has {bytes} bytes; use 1 to {ID_BYTES_MAX}")));
-        }
+        id.map_or(Ok(()), check_id).map_err(Error::BadName)?;
         let sequence = self.last_sequence.next();
         let timestamp_unix_ns = event.timestamp_unix_ns.unwrap_or(self.now_ns());
         let mut encoded = Vec::new();

@@ -159,8 +159,9 @@ impl<C: Clock> Batcher<C> {
         } else if self.cx.raft.role() == Role::Candidate {
             LossCause::certain("leadership transfer".to_owned())
         } else {
-            let reason =
-                format!("elected by others while node {leader} was heard, probably a leadership transfer");
+            let reason = format!(
+                "the other voters elected a new leader while node {leader} was still running, probably a leadership transfer"
+            );
             LossCause::certain(reason)
         }
     }

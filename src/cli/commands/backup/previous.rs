@@ -299,7 +299,7 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
             "The rules still keep all its kept events".to_owned()
         }
         true => "So far, that has deleted none of its kept events".to_owned(),
-        false => format!("The cluster no longer keeps its {}", removals.events),
+        false => format!("The cluster's rules don't keep its {}", removals.events),
     };
     match removals.shortened.is_empty() {
         true if removals.was_shortened => {

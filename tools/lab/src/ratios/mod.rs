@@ -1,4 +1,6 @@
-//! `tercet-lab ratios` measures what a service, ids, tables, transactions and timers cost. The variants alternate, each on a new cluster of three nodes.
+//! `tercet-lab ratios` measures what a service, ids, tables, transactions and timers cost.
+//!
+//! The variants alternate, each on a new cluster of three nodes.
 
 mod rows;
 mod timers;
