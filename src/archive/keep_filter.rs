@@ -119,11 +119,13 @@ pub struct KeepFilter {
 impl KeepFilter {
     pub fn new(rules: Arc<ArchiveRules>) -> Self {
         let mut keep_filter = Self::default();
-        for erasure in &rules.erasures {
-            let bounds = keep_filter.erased_topics.entry(erasure.topic_crc).or_default();
-            *bounds = bounds.join(ErasureBounds { since: erasure.since, before: erasure.before });
-            keep_filter.selectors.insert(erasure.selector, erasure.before);
+        for of_topic in rules.erasures.chunk_by(|one, next| one.topic_crc == next.topic_crc) {
+            let bounds = keep_filter.erased_topics.entry(of_topic[0].topic_crc).or_default();
+            for erasure in of_topic {
+                *bounds = bounds.join(ErasureBounds { since: erasure.since, before: erasure.before });
+            }
         }
+        keep_filter.selectors.extend(rules.erasures.iter().map(|erasure| (erasure.selector, erasure.before)));
         Self { rules, ..keep_filter }
     }
 
@@ -158,6 +160,11 @@ impl KeepFilter {
     pub fn keeps(&mut self, offset: Offset, event: &EventView<'_>, clean_index: LogIndex) -> bool {
         let TopicPolicy { kept_from, erased } = self.policy_of(event.topic);
         offset >= kept_from && !(erased.includes(offset, clean_index) && self.is_erased(offset, event))
+    }
+
+    /// Like [`is_erased`](Self::is_erased), but needs no hashes for a topic without erasures.
+    pub fn hides(&mut self, offset: Offset, event: &EventView<'_>) -> bool {
+        self.policy_of(event.topic).erased.includes(offset, LogIndex::ZERO) && self.is_erased(offset, event)
     }
 
     /// The row of a timer has the whole delayed event, so it is erased with that event. The delete of that row has only the timer's

@@ -59,6 +59,7 @@ impl<'a> ByteReader<'a> {
     ///
     /// # Errors
     /// [`ShortInput`] when fewer bytes are left.
+    #[inline]
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], ShortInput> {
         let left = self.left();
         if count > left {

@@ -70,11 +70,13 @@ macro_rules! stored_as {
         impl Stored for $type {
             const BYTES: usize = size_of::<$int>();
 
+            #[inline]
             fn write(&self, bytes: &mut [u8]) {
                 let $value = *self;
                 bytes.copy_from_slice(&<$int>::to_le_bytes($to));
             }
 
+            #[inline]
             fn from_bytes(bytes: &[u8]) -> Option<Self> {
                 let $raw = <$int>::from_le_bytes(bytes.try_into().ok()?);
                 $from
@@ -99,10 +101,12 @@ stored_as! {
 impl<const N: usize> Stored for [u8; N] {
     const BYTES: usize = N;
 
+    #[inline]
     fn write(&self, bytes: &mut [u8]) {
         bytes.copy_from_slice(self);
     }
 
+    #[inline]
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok()
     }
@@ -136,40 +140,43 @@ impl Layout {
         *crc = crc32(covered).to_le_bytes();
     }
 
-    /// Checks magic, checksum and version, and returns a reader of the fields. The checksum comes first: a damaged version
-    /// number is damage, not a newer build.
-    #[inline]
-    pub fn open<'a>(&self, bytes: &'a [u8]) -> Result<ByteReader<'a>, LayoutError> {
+    /// Checks magic, checksum and version of a layout that has a magic. The checksum comes first: a damaged version number is damage,
+    /// not a newer build.
+    pub fn check_seal(&self, bytes: &[u8]) -> Result<(), LayoutError> {
         let is_intact = |(covered, crc): (&[u8], &[u8; 4])| *crc == crc32(covered).to_le_bytes();
         let mut reader = ByteReader::new(bytes);
-        if !self.magic.is_empty()
-            && (reader.take(self.magic.len())? != self.magic
-                || !bytes.split_last_chunk().is_some_and(is_intact))
-        {
+        if reader.take(self.magic.len())? != self.magic || !bytes.split_last_chunk().is_some_and(is_intact) {
             return Err(LayoutError::Damaged);
         }
         match self.version.map(|_| reader.u32()).transpose()? {
             Some(found) if self.version != Some(found) => Err(LayoutError::UnknownVersion(found)),
-            _ => Ok(reader),
+            _ => Ok(()),
         }
     }
 }
 
 impl Field {
+    /// Most fields need no [`check`](Self::check). Skipping it matters for long lists, such as the erasures.
     #[inline]
-    pub fn read<T: Stored>(&self, reader: &mut ByteReader<'_>) -> Result<T, LayoutError> {
-        let bytes = reader.take(self.bytes)?;
-        // The field as a little-endian number, for the limits `from` and `to`.
-        let number = bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let is_in_range = (self.least.unwrap_or(0)..=self.most.unwrap_or(u64::MAX)).contains(&number);
-        match T::from_bytes(bytes).filter(|_| is_in_range) {
-            None if self.name == "version" => Err(LayoutError::UnknownVersion(number as u32)),
-            None => Err(LayoutError::OutOfRange(self.name)),
-            Some(_) if reader.take(self.reserved_bytes)?.iter().any(|byte| *byte != 0) => {
-                Err(LayoutError::Reserved)
-            }
-            Some(value) => Ok(value),
+    pub const fn needs_check(&self) -> bool {
+        self.least.is_some() || self.most.is_some() || self.reserved_bytes > 0
+    }
+
+    /// Checks the limits `from` and `to`, and the reserved zeros. `bytes` begins with this field.
+    #[inline]
+    pub fn check(&self, bytes: &[u8]) -> Result<(), LayoutError> {
+        let (value, rest) = bytes.split_at(self.bytes);
+        let number = value.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
+        if !(self.least.unwrap_or(0)..=self.most.unwrap_or(u64::MAX)).contains(&number) {
+            return Err(match self.name {
+                "version" => LayoutError::UnknownVersion(number as u32),
+                name => LayoutError::OutOfRange(name),
+            });
         }
+        if rest[..self.reserved_bytes].iter().any(|byte| *byte != 0) {
+            return Err(LayoutError::Reserved);
+        }
+        Ok(())
     }
 }
 
@@ -202,7 +209,7 @@ macro_rules! layout {
 
             pub fn encode(&self) -> [u8; Self::BYTES] {
                 let mut bytes = [0; Self::BYTES];
-                let mut _at = Self::LAYOUT.start();
+                let mut _at = const { Self::LAYOUT.start() };
                 $(
                     let end = _at + <$type as $crate::base::layout::Stored>::BYTES;
                     $crate::base::layout::Stored::write(&self.$field, &mut bytes[_at..end]);
@@ -216,9 +223,23 @@ macro_rules! layout {
             pub fn parse(
                 reader: &mut $crate::base::bytes::ByteReader<'_>,
             ) -> Result<Self, $crate::base::layout::LayoutError> {
-                let mut reader = Self::LAYOUT.open(reader.take(Self::BYTES)?)?;
+                let bytes = reader.take(Self::BYTES)?;
+                if !Self::LAYOUT.magic.is_empty() {
+                    Self::LAYOUT.check_seal(bytes)?;
+                }
                 let [$($field),*] = Self::LAYOUT.fields else { unreachable!("the layout has these fields") };
-                Ok(Self { $($field: $field.read(&mut reader)?),* })
+                let mut _at = const { Self::LAYOUT.start() };
+                Ok(Self { $($field: {
+                    let end = _at + <$type as $crate::base::layout::Stored>::BYTES;
+                    let Some(value) = $crate::base::layout::Stored::from_bytes(&bytes[_at..end]) else {
+                        return Err($crate::base::layout::LayoutError::OutOfRange($field.name));
+                    };
+                    if $field.needs_check() {
+                        $field.check(&bytes[_at..])?;
+                    }
+                    _at = end $(+ $zeros)?;
+                    value
+                }),* })
             }
         }
     };

@@ -278,7 +278,10 @@ impl ArchiveRules {
             out.put(&rule.keeping.encode());
             put_name(out, &rule.pattern);
         }
-        out.extend(self.erasures.iter().flat_map(Erasure::encode));
+        out.reserve(self.erasures.len() * Erasure::BYTES);
+        for erasure in &self.erasures {
+            out.put(&erasure.encode());
+        }
         out.extend(self.lost.iter().flat_map(Span::encode));
         if let Some(history) = self.history {
             out.put(&history.encode());
@@ -301,7 +304,10 @@ impl ArchiveRules {
             let pattern = read_name(reader)?.to_owned();
             parsed.rules.push(KeepRule { pattern, keeping, raised: LogIndex::ZERO });
         }
-        parsed.erasures = (0..erasure_count).map(|_| Erasure::parse(reader)).collect::<Result<_, _>>()?;
+        parsed.erasures.reserve(usize::from(erasure_count).min(reader.left() / Erasure::BYTES));
+        for _ in 0..erasure_count {
+            parsed.erasures.push(Erasure::parse(reader)?);
+        }
         parsed.lost = (0..lost_count).map(|_| Span::parse(reader)).collect::<Result<_, _>>()?;
         if rule_count & HAS_HISTORY != 0 {
             parsed.history = Some(History::parse(reader)?);
