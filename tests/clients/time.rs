@@ -89,6 +89,9 @@ fn recipes_for_time_work() {
     assert_eq!(take(&client, &["filled", "expired"], 1), ["filled 1"]);
     assert_eq!(take(&client, &["paid", "payer.dead-letter"], 2), ["paid good", "payer.dead-letter bad"]);
     assert_eq!(fs::read_to_string(nodes.path("calls")).expect("a file"), "badgoodbadbadbad");
+    let mut letters = client.subscribe(StartAt::Earliest, "payer.dead-letter").expect("a node");
+    let letter = letters.next(LIMIT).expect("a node").expect("a dead letter");
+    assert!(letter.attributes().any(|attribute| attribute == ("key", b"bad")), "each retry keeps the key");
     assert!(take(&client, &["reports"], 3).is_sorted_by(|one, other| one < other));
 }
 

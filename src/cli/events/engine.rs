@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 
 use super::ack_log::AckLog;
 use super::duplicates::{Difference, Duplicates, quote};
-use super::event::{FieldError, InputEvent, is_printed_event};
+use super::event::{FieldError, Fields, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
 use super::lost_times::{LostTimes, loses_time};
 use super::tally::Tally;
@@ -26,7 +26,7 @@ use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, INTERRUPTED, USAGE};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::entry::{ROW_ATTRIBUTE, RowChange};
+use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
 use crate::{Error, Publisher};
 
 /// Lines to send before the next poll for acknowledgements.
@@ -36,6 +36,8 @@ const WAIT: Duration = Duration::from_millis(250);
 
 const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks the rows whose events retention has deleted, and under \
     another topic it makes no rows. To copy a table, use `tercet table export` and `tercet table import`";
+const COPY_OF_TRANSACTIONS: &str = "the input has writes of transactions, which are copied one by one. If it lacks some of their writes, \
+    add those yourself: repeating a transaction stores nothing once its id is copied";
 const STORED_AS_TEXT: &str = "tercet: the input looks like the output of `subscribe --json`, but each line is stored as text; to \
     publish the events in it, use --input-format json";
 
@@ -64,8 +66,6 @@ pub struct Engine<'a> {
     is_fenced: bool,
     /// The first line still needs its check: the user gets a note if it is an event in JSON that is stored as text.
     notes_format: bool,
-    /// The next event of a table in the input gets a warning. False after that warning.
-    notes_rows: bool,
     /// Counts the copied rows that lose their due times, and has the warnings for them.
     pub lost_times: LostTimes,
     /// The callback of [`Self::run_for_program`].
@@ -114,7 +114,6 @@ impl<'a> Engine<'a> {
         let tally = Tally::default();
         let started = Instant::now();
         Self {
-            notes_rows: duplicates.is_json() && !duplicates.fields.are_rows,
             job,
             publisher,
             input,
@@ -196,10 +195,10 @@ impl<'a> Engine<'a> {
         outcome
     }
 
-    fn warn_of_copied_rows(&mut self) {
-        self.print(&format!("warning: {COPY_OF_ROWS}"));
-        self.notes_rows = false;
-        self.tally.warning = Some(COPY_OF_ROWS.to_owned());
+    fn warn_of_copy(&mut self, warning: &'static str) {
+        if self.tally.copy_warnings.insert(warning) {
+            self.print(&format!("warning: {warning}"));
+        }
     }
 
     fn warn(&mut self, warning: Option<String>) {
@@ -389,13 +388,11 @@ impl<'a> Engine<'a> {
             // A copied row's due time is valid only for its original producer. With `fields.due`, the row gets a new time anyway.
             let is_time_lost =
                 fields.due.is_none() && row.is_some_and(|row| loses_time(&row, self.job.producer));
-            let copies_rows = self.notes_rows && attributes.iter().any(|(name, _)| *name == ROW_ATTRIBUTE);
+            let copy_warnings = list_copy_warnings(&attributes, &fields);
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {
                 self.print(STORED_AS_TEXT);
             }
-            if copies_rows {
-                self.warn_of_copied_rows();
-            }
+            copy_warnings.into_iter().for_each(|warning| self.warn_of_copy(warning));
             let warning = if is_time_lost { self.lost_times.add(number) } else { None };
             self.warn(warning);
             self.input.advance();
@@ -465,4 +462,14 @@ fn parse_line<'a>(
     let event =
         if duplicates.is_json() { InputEvent::parse(topic, line)? } else { InputEvent::plain(topic, line) };
     Ok(event.with_fields(&duplicates.fields))
+}
+
+/// The ways in which the copy of an event with these attributes can differ from its original.
+fn list_copy_warnings(attributes: &[(&str, &[u8])], fields: &Fields) -> Vec<&'static str> {
+    let to_warning = |(name, _): &(&str, &[u8])| match *name {
+        ROW_ATTRIBUTE if !fields.are_rows && !fields.are_exported => Some(COPY_OF_ROWS),
+        WRITES_ATTRIBUTE => Some(COPY_OF_TRANSACTIONS),
+        _ => None,
+    };
+    attributes.iter().filter_map(to_warning).collect()
 }

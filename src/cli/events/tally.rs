@@ -2,7 +2,7 @@
 //!
 //! `table import`, `demo` and `web` use it too. A [`Tally`] changes only itself, and prints nothing.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,8 @@ pub struct Tally {
     pub imported_times: ImportedTimes,
     /// The last warning, for example why a duplicate could not be compared.
     pub warning: Option<String>,
+    /// The warnings about copies of rows and transactions.
+    pub copy_warnings: BTreeSet<&'static str>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.
     pub first_offset: Option<u64>,
     /// An acknowledgement had no offset, so the lowest offset stays unknown.

@@ -155,20 +155,22 @@ pub fn run(options: &WebOptions) -> Outcome {
     limit_heaps();
     let guards = Guards::new(options)?;
     let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
+    // Events and tables use clones of one value, so that a condition is refused if any of them has seen a restore.
+    let for_requests = cluster(TIMEOUT)?;
     let mut signals = node_signals()?;
     let interrupt = Interrupt::default();
     let streams = Arc::new(Streams::new(interrupt.clone()));
     let web = Web {
         guards,
         overview: Overview::start(cluster(ANSWER_TIMEOUT)?),
-        publishers: Publishers::new(cluster(TIMEOUT)?, interrupt.clone()),
+        publishers: Publishers::new(for_requests.clone(), interrupt.clone()),
         allows_publish: options.allow_publish,
         consumers: CachedAnswer::new(|cluster| Ok(lists::consumers_json(&cluster.consumers()?))),
         archive: CachedAnswer::new(|cluster| Ok(ArchiveList::read(cluster)?.to_json())),
         standbys: CachedAnswer::new(ask_standbys),
         producers: CachedAnswer::new(|cluster| Ok(lists::producers_json(&cluster.producers()?))),
         table_list: CachedAnswer::new(|cluster| Ok(TableList::read(cluster)?.to_json())),
-        tables: Tables::new(cluster(TIMEOUT)?)?,
+        tables: Tables::new(for_requests)?,
         topics: Topics::default(),
         queries: Queries::default(),
         streams: Arc::clone(&streams),

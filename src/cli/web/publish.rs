@@ -143,6 +143,9 @@ pub fn publish(
     let explain = if options.are_rows { explain_instant_expiry } else { explain_overdue_event };
     add_warning(&mut answer, options.due.and_then(|due| explain(due.time)));
     add_warning(&mut answer, explain_direct_write(&options.topic));
+    for warning in tally.copy_warnings {
+        add_warning(&mut answer, Some(warning.to_owned()));
+    }
     add_warning(&mut answer, tally.warning);
     if ["if-match", "if-none-match"].iter().any(|name| exchange.request.header(name).is_some()) {
         let warning =

@@ -347,7 +347,11 @@ impl Outputs {
     ) -> Result<String, Error> {
         let topic = dead_letter_topic(consumer);
         let offset = event.offset.to_string();
-        let letter = Event::new(&topic, event.body);
+        let mut letter = Event::new(&topic, event.body);
+        // A service keeps the default timestamp, because nodes compare its letters with those that release 0.4 has written.
+        if self.position.is_some() {
+            letter.timestamp_unix_ns = Some(event.timestamp_unix_ns);
+        }
         let mut kept = event.attributes().collect::<Vec<_>>();
         let mut text = error.to_owned();
         loop {

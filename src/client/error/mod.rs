@@ -398,7 +398,9 @@ pub enum Error {
         first_offset: u64,
     },
     /// [`Trimmed`](Self::Trimmed) with the advice for a watcher. See [`for_watcher`](Self::for_watcher).
-    #[error("retention has deleted changes before they were read; forget all rows, and watch again")]
+    #[error(
+        "retention or an erasure has deleted changes before they were read; forget all rows, and watch again"
+    )]
     ChangesDeleted,
     /// Retention has deleted events that were written at the start time or later.
     #[error(

@@ -185,13 +185,12 @@ impl Transaction {
         {
             attributes[0].push((ID_ATTRIBUTE, id));
         }
-        let has_id = |attributes: &[(&str, &[u8])]| attributes.iter().any(|(name, _)| *name == ID_ATTRIBUTE);
-        if let Some(first) = attributes.first_mut().filter(|first| has_id(first)) {
-            // A copy of a stored event can have the count of another transaction.
-            first.retain(|(name, _)| *name != WRITES_ATTRIBUTE);
-            if self.writes.len() > 1 {
-                first.push((WRITES_ATTRIBUTE, count.as_bytes()));
-            }
+        // A copy of a stored event can have the count of another transaction.
+        for of_write in &mut attributes {
+            of_write.retain(|(name, _)| *name != WRITES_ATTRIBUTE);
+        }
+        if self.writes.len() > 1 {
+            attributes[0].push((WRITES_ATTRIBUTE, count.as_bytes()));
         }
         let events = self.writes.iter().zip(&attributes).map(|(write, attributes)| {
             let event = Event::new(&write.topic, &write.body)

@@ -21,6 +21,7 @@ use crate::base::budget::Share;
 use crate::base::ids::LogIndex;
 use crate::client::{Change, Client, Error, Permit, Read, ReadFrom, StartAt, StoredEvent, Subscriber};
 use crate::entry::Passing;
+use crate::entry::{DEAD_LETTER_ATTRIBUTE, KEY_ATTRIBUTE, RowChange};
 use crate::kafka::wire::response::Fetched;
 use crate::kafka::wire::{BatchWriter, Code, Fetch, FetchFrom, Partition, PartitionId, Record};
 
@@ -355,6 +356,25 @@ impl Response {
     }
 }
 
+/// A Kafka reader that keeps the last value of each key must get the same rows as the table has.
+#[inline]
+fn to_record<'a>(event: &StoredEvent<'a>) -> Record<'a> {
+    let mut record = Record::of_event(event.timestamp_unix_ns, event.body, event.attributes());
+    // The deletion of a row becomes a Kafka tombstone.
+    if event.body.is_empty() && matches!(event.change(), Some(Change::Delete { .. })) {
+        record.value = None;
+    }
+    // `consumer retry` has repeated an old change, which the table ignores.
+    if record.headers.iter().any(|(name, _)| *name == DEAD_LETTER_ATTRIBUTE) {
+        let original = event.attributes().filter(|(name, _)| *name != DEAD_LETTER_ATTRIBUTE);
+        if RowChange::find(event.topic, original, event.body).is_some() {
+            let key = record.key.take();
+            record.headers.push((KEY_ATTRIBUTE, key));
+        }
+    }
+    record
+}
+
 impl Reading<'_, '_> {
     fn is_behind(&self, account: &Account) -> bool {
         self.cursor.is_ok_and(|cursor| account.ends.watermarks().last_offset(self.topic) >= cursor.position)
@@ -389,11 +409,7 @@ impl Reading<'_, '_> {
                 is_out_of_order = true;
                 return false;
             }
-            let mut record = Record::of_event(event.timestamp_unix_ns, event.body, event.attributes());
-            // The deletion of a table's row becomes a Kafka tombstone.
-            if event.body.is_empty() && matches!(event.change(), Some(Change::Delete { .. })) {
-                record.value = None;
-            }
+            let record = to_record(&event);
             let before = self.batches.len_bytes();
             let added = BatchWriter::bytes_for(&record);
             // As in Kafka, the first record may exceed the limits. Otherwise its reader would never get it.

@@ -29,6 +29,7 @@ pub mod permissions;
 mod pipes;
 mod playbooks;
 mod publish;
+mod recovery;
 mod reference;
 mod releases;
 mod restore_points;

@@ -50,8 +50,9 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     cluster.publish("later\n");
     let backup = cluster.path("backup").display().to_string();
     command(&cluster, &format!("backup --output {backup}")).expect_code(0);
-    restore(&mut cluster, &backup, ["--until", &wanted])
+    let restored = restore(&mut cluster, &backup, ["--until", &wanted])
         .expect_line("timestamp of offset 1 gives another end");
+    assert!(restored.json()["caution"].as_str().unwrap().contains("ETags and fencing tokens above 1."));
     cluster.nodes[0].start();
     cluster.publish("junk\n");
     cluster.nodes[0].stop();

@@ -188,7 +188,9 @@ fn dead_letters_change_no_table() {
     consumer.fail("no").and_then(|()| consumer.flush()).expect("a leader");
     drop(consumer);
     printed(&cluster, "put t k new");
-    run(&["consumer", "retry", "c", "--servers", &cluster.servers()]).expect_code(0);
+    run(&["consumer", "retry", "c", "--servers", &cluster.servers()])
+        .expect_code(0)
+        .expect_line("1 change of a table as plain events");
     cluster.assert_events(b"old\nnew\nold\n");
     assert_eq!(printed(&cluster, "get t k"), "new");
     assert_eq!(client(&cluster).tables().expect("a leader").len(), 1);

@@ -38,6 +38,7 @@ use crate::cli::terminal::exit::{FAILED, Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
 use crate::client::LogSource;
+use crate::config::Settings;
 use crate::entry::Entry;
 use crate::log::{Checkpoint, RealDisk};
 use crate::node::{
@@ -369,8 +370,6 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let restored = restore(&settings, &options.input, until, policy)?;
     owner::copy_owner(&find_backup(&options.input), &options.node.config, &settings.data_dir, &new_parents)?;
 
-    let offset = restored.last.last_offset();
-    let dir = settings.data_dir.display();
     let warnings = [explain_uncommitted, explain_unexpected_end]
         .map(|explain| explain(&restored, until, &options.input));
     for warning in warnings.iter().flatten().chain(&restored.archive_warnings) {
@@ -389,13 +388,25 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
              To keep it a standby node, restore into an empty directory without it in the settings, and add it again"
         ));
     }
-    if options.json {
+    print_restored(&restored, &settings, options.json)
+}
+
+fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Outcome {
+    let offset = restored.last.last_offset();
+    let dir = settings.data_dir.display();
+    // An offset doesn't name its cluster, so no later request can get this warning.
+    let caution = format!(
+        "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
+         {offset}. Repeat all erasures and changes of rules that the input lacks"
+    );
+    if is_json {
         output::print_json(&json!({
             "cluster_id": restored.cluster_id.to_string(),
             "node_id": settings.node_id.0,
             "last_index": restored.last.header.index.0,
             "last_offset": offset.0,
             "last_written_unix_ns": restored.last_events.map(|point| point.header.timestamp_unix_ns),
+            "caution": caution,
         }))?;
     } else {
         let end = match restored.last_events {
@@ -407,7 +418,7 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
             ),
         };
         output::print_stdout(format_args!(
-            "{} for node {} of the new cluster {}. {end}. Both clusters have the events up to offset {offset}\n",
+            "{} for node {} of the new cluster {}. {end}. Both clusters have the events up to offset {offset}\nCaution: {caution}\n",
             if restored.was_restored {
                 format!("{dir} was already restored")
             } else {

@@ -5,12 +5,15 @@
 //! No call here writes a file. Opening and reading change only the `ArchiveNeeds` and the archive in memory, where damaged parts then
 //! count as gaps. `ArchiveNeeds` has the rules for kept topics and the log's start, as the log records them.
 
+use std::io::Write;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::archive::{ARCHIVE_NAME, Archived};
+use super::export::Export;
+use crate::archive::ARCHIVE_NAME;
 use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
 use crate::base::units::{counted, show_bytes};
 use crate::cli::local::verify::{check, read_options};
@@ -98,15 +101,15 @@ impl Checked {
     }
 }
 
-/// Passes the archived events that precede the files of the log to `take`.
+/// Prints the archived events that precede the files of the log, and gives `export` the erasures for the events of the log.
 pub(super) fn export(
     data_dir: &Path,
     offsets: &RangeInclusive<u64>,
-    take: impl FnMut(Archived<'_>),
+    export: &mut Export<impl Write>,
 ) -> Result<(), Failure> {
     // Errors of the log are ignored here, because the export of the log reports them.
     let has_rules = read_configuration(&RealDisk, data_dir, &read_options())
-        .is_some_and(|configuration| !configuration.archive.rules.is_empty());
+        .is_some_and(|configuration| configuration.archive.index > LogIndex::ZERO);
     if !has_rules && !group_dir(data_dir, GroupId(0)).join(ARCHIVE_NAME).exists() {
         return Ok(());
     }
@@ -115,6 +118,7 @@ pub(super) fn export(
         ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
     let _ = check(data_dir, &mut |entry, _| needs.note(entry));
     let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(()) };
+    export.apply_erasures_of(Arc::clone(archive.rules()));
     if needs.first_stored == Offset::ZERO {
         // No entry shows where the log begins, so all archived events are wanted.
         needs.first_stored = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);
@@ -123,7 +127,7 @@ pub(super) fn export(
     let span =
         Span::new(Offset(*offsets.start()), Offset(offsets.end().saturating_add(1)).min(needs.first_stored));
     warn_of_losses(&archive.rules().lost, span);
-    visit_archive(&mut archive, span, take)?;
+    visit_archive(&mut archive, span, |archived| export.print(archived))?;
     check_gaps(&Vec::from_iter(
         gaps_before(&archive, span.next).into_iter().filter(|gap| gap.next > span.first),
     ))

@@ -1,15 +1,17 @@
 //! `tercet log export`: prints committed events in the format of `tercet subscribe --json`.
 //!
 //! `tercet publish` reads that format, so events can move from a stopped node or a backup into a cluster. The caller reads the files;
-//! this file only writes to the output.
+//! this file only writes to the output. A log has erased events until it is trimmed; they are left out, so that no copy brings them back.
 
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use crate::StoredEvent;
-use crate::archive::Archived;
+use crate::archive::{Archived, KeepFilter};
+use crate::base::units::counted;
 use crate::cli::events::print::Printer;
-use crate::entry::EntryView;
+use crate::entry::{ArchiveRules, EntryView, WRITES_ATTRIBUTE};
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
 /// the error.
@@ -18,12 +20,28 @@ pub struct Export<W: Write> {
     offsets: RangeInclusive<u64>,
     /// Events in the range that may not be committed.
     uncommitted: u64,
+    keep_filter: KeepFilter,
+    erased: u64,
+    /// The number of printed transactions with several writes.
+    transactions: u64,
     failure: Option<io::Error>,
 }
 
 impl<W: Write> Export<W> {
     pub fn new(out: W, offsets: RangeInclusive<u64>) -> Self {
-        Self { out, offsets, uncommitted: 0, failure: None }
+        Self {
+            out,
+            offsets,
+            uncommitted: 0,
+            keep_filter: KeepFilter::default(),
+            erased: 0,
+            transactions: 0,
+            failure: None,
+        }
+    }
+
+    pub fn apply_erasures_of(&mut self, rules: Arc<ArchiveRules>) {
+        self.keep_filter = KeepFilter::new(rules);
     }
 
     /// Prints the entry's events that are in the range. Without `is_wanted`, it only counts them as uncommitted.
@@ -33,6 +51,10 @@ impl<W: Write> Export<W> {
         let written_unix_ns = entry.header().timestamp_unix_ns;
         for (offset, event) in &events {
             if !self.offsets.contains(&offset.0) || self.failure.is_some() {
+                continue;
+            }
+            if self.keep_filter.hides(offset, &event) {
+                self.erased += 1;
                 continue;
             }
             if !is_wanted {
@@ -45,6 +67,7 @@ impl<W: Write> Export<W> {
     }
 
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
+        self.transactions += u64::from(event.attributes.get(WRITES_ATTRIBUTE).is_some());
         let event = StoredEvent {
             offset: offset.0,
             index: index.0,
@@ -62,11 +85,38 @@ impl<W: Write> Export<W> {
         }
     }
 
-    /// Flushes the output. Returns how many events were left out because they may not be committed, or the first error.
-    pub fn finish(mut self) -> io::Result<u64> {
+    /// Flushes the output. Returns notes for the user, or the first error.
+    pub fn finish(mut self) -> io::Result<Vec<String>> {
         match self.failure.take() {
             Some(error) => Err(error),
-            None => self.out.flush().map(|()| self.uncommitted),
+            None => self.out.flush().map(|()| self.list_notes()),
         }
+    }
+
+    fn list_notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if self.uncommitted > 0 {
+            notes.push(format!(
+                "left out {} at the end, because this node does not know whether they are committed; --uncommitted prints them",
+                counted(self.uncommitted, "event", "events")
+            ));
+        }
+        if self.erased > 0 {
+            notes.push(format!("left out {}", counted(self.erased, "erased event", "erased events")));
+        }
+        let from = *self.offsets.start();
+        if from > 1 && self.keep_filter.rules().erasures.iter().any(|erasure| erasure.before.0 >= from) {
+            notes.push(format!(
+                "this log has erasures from after offset {}; repeat them in a cluster that was restored to that offset",
+                from - 1
+            ));
+        }
+        if self.transactions > 0 {
+            notes.push(format!(
+                "the output has {}; the attribute {WRITES_ATTRIBUTE} marks each first write. Don't publish only a part of a transaction",
+                counted(self.transactions, "transaction", "transactions")
+            ));
+        }
+        notes
     }
 }

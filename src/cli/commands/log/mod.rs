@@ -18,7 +18,6 @@ use self::dump::Dump;
 use self::export::Export;
 pub use self::import::import_archive;
 pub use self::report::to_json;
-use crate::base::units::counted;
 use crate::cli::local::origins::warn_of_copied_files;
 use crate::cli::local::verify::{CheckError, check, read_options};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
@@ -158,19 +157,16 @@ pub fn export(options: &ExportOptions) -> Outcome {
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone());
     // An error of the archive is returned last, so that the events of the log are still printed.
-    let archived = archive::export(data_dir, &offsets, |archived| export.print(archived));
+    let archived = archive::export(data_dir, &offsets, &mut export);
 
     let mut log_start = None;
     let checked = check(data_dir, &mut |entry, hint| {
         log_start.get_or_insert(entry.header().base_offset);
         export.entry(entry, options.uncommitted || entry.header().index <= hint)
     });
-    let exported = export.finish().map(|uncommitted| {
-        if uncommitted > 0 {
-            output::print_stderr(format_args!(
-                "tercet: left out {} at the end, because this node does not know whether they are committed; --uncommitted prints them",
-                counted(uncommitted, "event", "events")
-            ));
+    let exported = export.finish().map(|notes| {
+        for note in notes {
+            output::print_stderr(format_args!("tercet: {note}"));
         }
     });
 

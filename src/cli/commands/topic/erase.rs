@@ -391,6 +391,12 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
             let events = to_erase.describe(topic);
             return Err(Failure::usage(format!("this deletes {events}, for ever; to do that, add --yes")));
         }
+        (None, false, true) if affected.rows.may_exist() => {
+            let line = format!(
+                "'{topic}' has no such event, but can have such a row or timer; remove that, and erase again"
+            );
+            return Err(Failure::new(FAILED, line));
+        }
         (None, false, true) => {
             return Err(explain_no_event(topic, offset.is_some(), may_have_copies));
         }

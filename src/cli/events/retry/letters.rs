@@ -8,11 +8,12 @@ use std::ops::Range;
 
 use super::erasures::ErasureCheck;
 use super::{attribute, read};
+use crate::base::checksum::hash64;
 use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, WRITES_ATTRIBUTE,
+    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE,
     key_of_timer, target_topic, validate_topic,
 };
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
@@ -35,6 +36,8 @@ pub(super) struct Letter {
     pub topic: String,
     /// The letter is itself the result of a retry: a consumer of the dead letters gave it up, and a retry published it again.
     pub is_copy: bool,
+    /// Its event was a put or a delete. A retry can't repeat that change.
+    pub is_of_row: bool,
     /// The letter is erased, but stays in the log until the log is trimmed.
     pub is_erased: bool,
     /// The original event is erased. A retry still publishes the letter, but warns.
@@ -56,6 +59,8 @@ pub(super) struct Letters {
     pub(super) single: Option<u64>,
     /// Why some letters can be missing.
     pub(super) warnings: Vec<String>,
+    /// The results of `identify_event`, by the offset that a letter names, and the hash of its contents.
+    events: BTreeMap<(u64, u64), u64>,
 }
 
 impl Letters {
@@ -103,8 +108,8 @@ impl Letters {
             self.invalid.insert(offset);
             return Ok(());
         };
-        // A letter without the offset of its event gets a unique placeholder, far above all real offsets.
-        let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
+        let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok());
+        let event = event.unwrap_or_else(|| placeholder_for(letter));
         // `send` puts this attribute first. A consumer's own letter begins with other attributes.
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
 
@@ -121,15 +126,25 @@ impl Letters {
         let found = Letter {
             offset,
             index: letter.index,
-            event,
+            event: self.identify_event(letter, topic, event),
             topic: topic.to_owned(),
             is_copy,
+            is_of_row: RowChange::find(topic, event_attributes(letter), letter.body).is_some(),
             is_erased: is_erased == Some(true),
             is_event_erased: is_event_erased == Some(true),
             may_be_erased: is_erased.and(is_event_erased).is_none(),
         };
         self.by_offset.insert(offset, found);
         Ok(())
+    }
+
+    /// Normally returns `named_offset`. But a letter that was copied from another cluster can name the offset of a different event.
+    fn identify_event(&mut self, letter: &StoredEvent<'_>, topic: &str, named_offset: u64) -> u64 {
+        let key = letter.attributes.get(KEY_ATTRIBUTE).unwrap_or_default();
+        let contents = [topic.as_bytes(), key, letter.body].into_iter().fold(0, hash64);
+        let is_taken = self.events.range((named_offset, 0)..=(named_offset, u64::MAX)).next().is_some();
+        let if_new = if is_taken { placeholder_for(letter) } else { named_offset };
+        *self.events.entry((named_offset, contents)).or_insert(if_new)
     }
 
     pub(super) fn describe_erased(&self) -> Option<String> {
@@ -205,6 +220,11 @@ impl Letters {
     }
 }
 
+/// Stands for an event whose offset in this cluster is unknown. It is unique, and far above all real offsets.
+const fn placeholder_for(letter: &StoredEvent<'_>) -> u64 {
+    u64::MAX - letter.offset
+}
+
 /// Sends the event of a letter to its original topic, with the letter's offset as an attribute. The caller must flush the publisher.
 pub(super) fn send(publisher: &mut Publisher, letter: &StoredEvent<'_>) -> Result<(), Failure> {
     let topic = original_topic(letter).expect("only valid letters are chosen");
@@ -212,7 +232,7 @@ pub(super) fn send(publisher: &mut Publisher, letter: &StoredEvent<'_>) -> Resul
     let mut attributes = vec![(DEAD_LETTER_ATTRIBUTE, offset.as_bytes())];
     attributes.extend(event_attributes(letter));
     let event = Event::new(topic, letter.body).with_priority(letter.priority).with_attributes(&attributes);
-    publisher.send(event)?;
+    publisher.send(event.with_timestamp_unix_ns(letter.timestamp_unix_ns))?;
     Ok(())
 }
 

@@ -127,6 +127,7 @@ fn publish_missing(
 
     let mut warnings = Vec::from_iter(describe_doubt(&doubtful, letters.is_single()));
     warnings.extend(describe_return_of_erased(&missing));
+    warnings.extend(describe_rows(&missing));
     if missing.iter().any(|letter| letter.may_be_erased) {
         warnings.push(
             "this may have published erased events again. To check that, the client must be allowed to read their topics, and the \
@@ -208,6 +209,16 @@ fn describe_return_of_erased(published: &[&Letter]) -> Option<String> {
         counted(erased.len() as u64, "erased event", "erased events"),
         first.event,
         first.topic.escape_debug()
+    ))
+}
+
+fn describe_rows(published: &[&Letter]) -> Option<String> {
+    let rows = Vec::from_iter(published.iter().filter(|letter| letter.is_of_row));
+    let table = rows.first()?.topic.escape_debug();
+    Some(format!(
+        "this has published {} as plain events, the first one in '{table}'. They change no row, and a handler that reads only changes \
+         skips them. For such a handler, put or delete these rows again",
+        counted(rows.len() as u64, "change of a table", "changes of tables"),
     ))
 }
 

@@ -5,7 +5,7 @@
 //!
 //! The first event also has the number of writes, so a shorter or longer repetition is found without reading beyond it.
 //!
-//! As for `publish --id`, topics, keys and bodies count, and whether a row expires. A repetition may compute other times and attributes.
+//! Topics, keys and bodies count, and whether a row expires. A repetition may compute other times and attributes.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -4,6 +4,8 @@ use serde_json::json;
 
 use super::raw::batch;
 use super::{Gateway, events, offsets};
+use crate::cli::archive::{client, tercet};
+use crate::cli::consumers::reject;
 use crate::cluster::TestCluster;
 
 #[test]
@@ -86,4 +88,16 @@ fn transactions_are_refused() {
         "{}",
         refused.stderr
     );
+}
+
+#[test]
+fn retried_row_replaces_no_value() {
+    let cluster = TestCluster::start(1);
+    for command in ["table put t k old", "table delete t k", "table put t k new"] {
+        tercet(&cluster, command).expect_code(0);
+    }
+    reject(&client(&cluster), "t", 2);
+    tercet(&cluster, "consumer retry scores").expect_code(0);
+    let records = Gateway::start(&cluster).kcat("-C -t t -e -Z -f %k=%s,", "");
+    assert!(records.starts_with("k=old,k=NULL,k=new,NULL=old,NULL="), "{records}");
 }

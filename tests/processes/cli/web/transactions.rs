@@ -236,9 +236,14 @@ fn name_of_a_timer_is_not_its_key() {
 
 #[test]
 fn restored_cluster_is_reported_for_each_condition() {
+    check_restore_after_read("/v1/tables/t/k");
+    check_restore_after_read("/v1/events?topic=t");
+}
+
+fn check_restore_after_read(path: &str) {
     let mut doors = Doors::open(TestCluster::start(1));
     assert_eq!(printed(&doors.cluster, "put t k 100"), "1\n");
-    assert_eq!(doors.web.get("/v1/tables/t/k").0, 200);
+    assert_eq!(doors.web.get(path).0, 200);
     let backup = doors.cluster.path("backup").display().to_string();
     run(&["backup", "--servers", &doors.cluster.servers(), "--output", &backup]).expect_code(0);
     doors.cluster.restore(&backup);

@@ -1,0 +1,62 @@
+//! Events that come back, from dead letters or from the files of a stopped node.
+
+use serde_json::json;
+use tercet::{Event, Transaction};
+
+use super::archive::{client, publish_orders, tercet};
+use super::consumers::reject;
+use crate::cluster::{CommandOutput, TestCluster, run, run_with};
+
+fn publish_json(cluster: &TestCluster, lines: &[u8]) -> CommandOutput {
+    run_with(&["publish", "--input-format", "json", "--servers", &cluster.servers()], lines).expect_code(0)
+}
+
+fn export_from(cluster: &mut TestCluster, from: &str) -> CommandOutput {
+    cluster.nodes[0].kill();
+    let dir = cluster.nodes[0].data_dir.display().to_string();
+    let exported = run(&["log", "export", "--uncommitted", "--data-dir", &dir, "--from", from]);
+    cluster.nodes[0].start();
+    exported.expect_code(0)
+}
+
+#[test]
+fn retry_keeps_timestamps_and_foreign_letters() {
+    let cluster = TestCluster::start(1);
+    publish_json(&cluster, br#"{"topic":"t","body":"own","timestamp_unix_ns":42}"#);
+    reject(&client(&cluster), "t", 1);
+    // In its own cluster, this letter's event had the offset 1 too.
+    let attributes = json!([["tercet.topic", { "text": "t" }], ["tercet.offset", { "text": "1" }]]);
+    let foreign = json!({ "topic": "scores.dead-letter", "body": "foreign", "timestamp_unix_ns": 7, "attributes": attributes });
+    publish_json(&cluster, format!("{foreign}\n{foreign}\n").as_bytes());
+
+    for published in [2, 0] {
+        assert_eq!(tercet(&cluster, "consumer retry scores --json").json()["published"], published);
+    }
+    let copies = tercet(&cluster, "subscribe --topic t --from 2 --until-end --json").json_lines();
+    assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [42, 7]);
+}
+
+#[test]
+fn export_brings_no_erased_event_back() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    publish_orders(&cluster, &["ada", "eve", "bob"]);
+    tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
+    let exported = export_from(&mut cluster, "3");
+    assert_eq!(Vec::from_iter(exported.json_lines().iter().map(|event| &event["offset"])), [4, 5, 6]);
+    for note in ["left out 1 erased event", "erasures from after offset 2"] {
+        assert!(exported.stderr.contains(note), "{}", exported.stderr);
+    }
+}
+
+#[test]
+fn copy_of_a_transaction_gets_warnings() {
+    let mut cluster = TestCluster::start(1);
+    let mut write = Transaction::new();
+    write.send(Event::new("orders", "o17"));
+    write.send(Event::new("payments", "o17"));
+    for _ in 0..2 {
+        client(&cluster).transactions().commit(&write).expect("a leader");
+    }
+    let exported = export_from(&mut cluster, "1").expect_line("the output has 2 transactions");
+    publish_json(&cluster, &exported.stdout).expect_line("copied one by one");
+}
