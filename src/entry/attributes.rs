@@ -16,7 +16,7 @@ use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, ID_BYTES_M
 const FIXED_BYTES: usize = 3;
 /// An event is not stored if another one with the same topic has this id.
 pub const ID_ATTRIBUTE: &str = "tercet.id";
-/// In the first of several writes of a transaction: their number. Only clients use it, to compare a duplicate and to warn of a copy.
+/// In each write of a transaction that has several: their number. Only clients use it, to compare a duplicate and to warn of a copy.
 pub const WRITES_ATTRIBUTE: &str = "tercet.writes";
 
 /// Checks the length of an event's id.

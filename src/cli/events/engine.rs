@@ -26,7 +26,9 @@ use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, INTERRUPTED, USAGE};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
+use crate::entry::{
+    DEAD_LETTER_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE,
+};
 use crate::{Error, Publisher};
 
 /// Lines to send before the next poll for acknowledgements.
@@ -38,6 +40,10 @@ const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks th
     another topic it makes no rows. To copy a table, use `tercet table export` and `tercet table import`";
 const COPY_OF_TRANSACTIONS: &str = "the input has writes of transactions, which are copied one by one. If it lacks some of their writes, \
     add those yourself: repeating a transaction stores nothing once its id is copied";
+const COPY_OF_RETRIES: &str = "the input has events from `tercet consumer retry`. If this cluster also gets their originals or their dead \
+    letters, its consumers can handle these events twice; to prevent that, leave out the lines with tercet.dead_letter";
+const COPY_OF_LETTERS: &str = "the input has dead letters, which name offsets of their old log. `tercet consumer retry` publishes them \
+    even if they were retried there, and `tercet topic erase --offset` can't match them with their events; check them yourself";
 const STORED_AS_TEXT: &str = "tercet: the input looks like the output of `subscribe --json`, but each line is stored as text; to \
     publish the events in it, use --input-format json";
 
@@ -468,6 +474,8 @@ fn parse_line<'a>(
 fn list_copy_warnings(attributes: &[(&str, &[u8])], fields: &Fields) -> Vec<&'static str> {
     let to_warning = |(name, _): &(&str, &[u8])| match *name {
         ROW_ATTRIBUTE if !fields.are_rows && !fields.are_exported => Some(COPY_OF_ROWS),
+        DEAD_LETTER_ATTRIBUTE => Some(COPY_OF_RETRIES),
+        LETTER_OFFSET_ATTRIBUTE => Some(COPY_OF_LETTERS),
         WRITES_ATTRIBUTE => Some(COPY_OF_TRANSACTIONS),
         _ => None,
     };

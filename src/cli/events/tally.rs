@@ -36,7 +36,7 @@ pub struct Tally {
     pub imported_times: ImportedTimes,
     /// The last warning, for example why a duplicate could not be compared.
     pub warning: Option<String>,
-    /// The warnings about copies of rows and transactions.
+    /// The warnings about copies of rows, transactions, dead letters and retried events.
     pub copy_warnings: BTreeSet<&'static str>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.
     pub first_offset: Option<u64>,

@@ -155,7 +155,7 @@ pub fn run(options: &WebOptions) -> Outcome {
     limit_heaps();
     let guards = Guards::new(options)?;
     let cluster = |timeout| connect::cluster(&options.servers, &options.tls, "tercet web", timeout);
-    // Events and tables use clones of one value, so that a condition is refused if any of them has seen a restore.
+    // Events and tables use clones of one value, so that a conditional write notices a restore after any kind of read.
     let for_requests = cluster(TIMEOUT)?;
     let mut signals = node_signals()?;
     let interrupt = Interrupt::default();

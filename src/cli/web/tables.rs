@@ -141,7 +141,9 @@ impl Tables {
         if !conditions.passes_if_match(offset) {
             return Err(Error::Conflict { text: describe(name, key, offset) }.into());
         }
-        let status = if conditions.passes_if_none_match(offset) { "200 OK" } else { "304 Not Modified" };
+        // The client's tag can be from the old cluster, where this offset had another value.
+        let may_differ = conditions.passes_if_none_match(offset) || self.cluster.is_replaced();
+        let status = if may_differ { "200 OK" } else { "304 Not Modified" };
         // Anybody may have written the value. Browsers don't show or run this type.
         Ok(exchange.answer(status, "application/octet-stream", &row.value)?)
     }

@@ -145,7 +145,7 @@ impl TablePool {
 
     /// A text if the program may have read its rows from another cluster than the one that it writes to. The first call also logs it.
     pub fn report_replacement(&self) -> Option<&'static str> {
-        if !self.cluster.addresses.is_cluster_replaced() {
+        if !self.cluster.is_replaced() {
             return None;
         }
         if !self.has_warned_of_replacement.swap(true, Ordering::Relaxed) {

@@ -185,12 +185,12 @@ impl Transaction {
         {
             attributes[0].push((ID_ATTRIBUTE, id));
         }
-        // A copy of a stored event can have the count of another transaction.
         for of_write in &mut attributes {
+            // A copy of a stored event can have the count of another transaction.
             of_write.retain(|(name, _)| *name != WRITES_ATTRIBUTE);
-        }
-        if self.writes.len() > 1 {
-            attributes[0].push((WRITES_ATTRIBUTE, count.as_bytes()));
+            if self.writes.len() > 1 {
+                of_write.push((WRITES_ATTRIBUTE, count.as_bytes()));
+            }
         }
         let events = self.writes.iter().zip(&attributes).map(|(write, attributes)| {
             let event = Event::new(&write.topic, &write.body)

@@ -24,16 +24,18 @@ fn retry_keeps_timestamps_and_foreign_letters() {
     let cluster = TestCluster::start(1);
     publish_json(&cluster, br#"{"topic":"t","body":"own","timestamp_unix_ns":42}"#);
     reject(&client(&cluster), "t", 1);
-    // In its own cluster, this letter's event had the offset 1 too.
+    // In its own cluster, this letter's event had the offset 1 too. Only its timestamp differs.
     let attributes = json!([["tercet.topic", { "text": "t" }], ["tercet.offset", { "text": "1" }]]);
-    let foreign = json!({ "topic": "scores.dead-letter", "body": "foreign", "timestamp_unix_ns": 7, "attributes": attributes });
-    publish_json(&cluster, format!("{foreign}\n{foreign}\n").as_bytes());
+    let foreign = json!({ "topic": "scores.dead-letter", "body": "own", "timestamp_unix_ns": 7, "attributes": attributes });
+    publish_json(&cluster, format!("{foreign}\n{foreign}\n").as_bytes())
+        .expect_line("the input has dead letters");
 
     for published in [2, 0] {
         assert_eq!(tercet(&cluster, "consumer retry scores --json").json()["published"], published);
     }
     let copies = tercet(&cluster, "subscribe --topic t --from 2 --until-end --json").json_lines();
     assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [42, 7]);
+    publish_json(&cluster, copies[0].to_string().as_bytes()).expect_line("can handle these events twice");
 }
 
 #[test]
@@ -57,6 +59,6 @@ fn copy_of_a_transaction_gets_warnings() {
     for _ in 0..2 {
         client(&cluster).transactions().commit(&write).expect("a leader");
     }
-    let exported = export_from(&mut cluster, "1").expect_line("the output has 2 transactions");
+    let exported = export_from(&mut cluster, "4").expect_line("has 1 event from transactions");
     publish_json(&cluster, &exported.stdout).expect_line("copied one by one");
 }

@@ -22,8 +22,8 @@ pub struct Export<W: Write> {
     uncommitted: u64,
     keep_filter: KeepFilter,
     erased: u64,
-    /// The number of printed transactions with several writes.
-    transactions: u64,
+    /// The number of printed events that come from transactions with several writes.
+    transaction_writes: u64,
     failure: Option<io::Error>,
 }
 
@@ -35,7 +35,7 @@ impl<W: Write> Export<W> {
             uncommitted: 0,
             keep_filter: KeepFilter::default(),
             erased: 0,
-            transactions: 0,
+            transaction_writes: 0,
             failure: None,
         }
     }
@@ -67,7 +67,7 @@ impl<W: Write> Export<W> {
     }
 
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
-        self.transactions += u64::from(event.attributes.get(WRITES_ATTRIBUTE).is_some());
+        self.transaction_writes += u64::from(event.attributes.get(WRITES_ATTRIBUTE).is_some());
         let event = StoredEvent {
             offset: offset.0,
             index: index.0,
@@ -111,10 +111,10 @@ impl<W: Write> Export<W> {
                 from - 1
             ));
         }
-        if self.transactions > 0 {
+        if self.transaction_writes > 0 {
             notes.push(format!(
-                "the output has {}; the attribute {WRITES_ATTRIBUTE} marks each first write. Don't publish only a part of a transaction",
-                counted(self.transactions, "transaction", "transactions")
+                "the output has {} from transactions, with the attribute {WRITES_ATTRIBUTE}; don't publish only a part of a transaction",
+                counted(self.transaction_writes, "event", "events")
             ));
         }
         notes

@@ -8,13 +8,13 @@ use std::ops::Range;
 
 use super::erasures::ErasureCheck;
 use super::{attribute, read};
-use crate::base::checksum::hash64;
+use crate::base::checksum::{fold64, hash64};
 use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE,
-    key_of_timer, target_topic, validate_topic,
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
+    RowChange, WRITES_ATTRIBUTE, consumer_of, key_of_timer, target_topic, validate_topic,
 };
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 
@@ -32,6 +32,8 @@ pub(super) struct Letter {
     pub index: u64,
     /// The offset of the original event. One event has several letters if a consumer was reset, or a service was added again.
     pub event: u64,
+    /// The same as `event`, unless that is a placeholder because another event has this offset.
+    pub named_offset: u64,
     /// The topic of its event.
     pub topic: String,
     /// The letter is itself the result of a retry: a consumer of the dead letters gave it up, and a retry published it again.
@@ -44,6 +46,37 @@ pub(super) struct Letter {
     pub is_event_erased: bool,
     /// The cluster doesn't tell this client whether the letter or its event is erased.
     pub may_be_erased: bool,
+}
+
+/// Decides which letters are of the same event. The consumer's own letters need only the event's offset. But a letter that was copied from
+/// another cluster can name the offset of a different event, so its contents count too.
+#[derive(Default)]
+struct KnownEvents {
+    by_own_offset: BTreeMap<u64, u64>,
+    by_contents: BTreeMap<u64, u64>,
+    used_offsets: BTreeSet<u64>,
+}
+
+impl KnownEvents {
+    /// Returns the value for [`Letter::event`].
+    fn identify(&mut self, letter: &StoredEvent<'_>, named_offset: u64, is_own: bool) -> u64 {
+        let topic = original_topic(letter).unwrap_or_default();
+        let numbers = [named_offset, letter.timestamp_unix_ns].into_iter().fold(0, fold64);
+        let attributes = event_attributes(letter).flat_map(|(name, value)| [name.as_bytes(), value]);
+        let contents = attributes.chain([topic.as_bytes(), letter.body]).fold(numbers, hash64);
+
+        let own = self.by_own_offset.get(&named_offset).filter(|_| is_own);
+        let event = match self.by_contents.get(&contents).or(own) {
+            Some(known) => *known,
+            None if self.used_offsets.insert(named_offset) => named_offset,
+            None => placeholder_for(letter),
+        };
+        self.by_contents.insert(contents, event);
+        if is_own {
+            self.by_own_offset.entry(named_offset).or_insert(event);
+        }
+        event
+    }
 }
 
 #[derive(Default)]
@@ -59,8 +92,7 @@ pub(super) struct Letters {
     pub(super) single: Option<u64>,
     /// Why some letters can be missing.
     pub(super) warnings: Vec<String>,
-    /// The results of `identify_event`, by the offset that a letter names, and the hash of its contents.
-    events: BTreeMap<(u64, u64), u64>,
+    events: KnownEvents,
 }
 
 impl Letters {
@@ -112,6 +144,8 @@ impl Letters {
         let event = event.unwrap_or_else(|| placeholder_for(letter));
         // `send` puts this attribute first. A consumer's own letter begins with other attributes.
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
+        let is_own =
+            is_copy || self.topic.strip_suffix(DEAD_LETTER_SUFFIX) == Some(consumer_of(letter.producer));
 
         let key = letter.attributes.get(KEY_ATTRIBUTE);
         let is_erased = erasures.is_erased(&self.topic, Offset(offset), key)?;
@@ -126,7 +160,8 @@ impl Letters {
         let found = Letter {
             offset,
             index: letter.index,
-            event: self.identify_event(letter, topic, event),
+            event: self.events.identify(letter, event, is_own),
+            named_offset: event,
             topic: topic.to_owned(),
             is_copy,
             is_of_row: RowChange::find(topic, event_attributes(letter), letter.body).is_some(),
@@ -136,15 +171,6 @@ impl Letters {
         };
         self.by_offset.insert(offset, found);
         Ok(())
-    }
-
-    /// Normally returns `named_offset`. But a letter that was copied from another cluster can name the offset of a different event.
-    fn identify_event(&mut self, letter: &StoredEvent<'_>, topic: &str, named_offset: u64) -> u64 {
-        let key = letter.attributes.get(KEY_ATTRIBUTE).unwrap_or_default();
-        let contents = [topic.as_bytes(), key, letter.body].into_iter().fold(0, hash64);
-        let is_taken = self.events.range((named_offset, 0)..=(named_offset, u64::MAX)).next().is_some();
-        let if_new = if is_taken { placeholder_for(letter) } else { named_offset };
-        *self.events.entry((named_offset, contents)).or_insert(if_new)
     }
 
     pub(super) fn describe_erased(&self) -> Option<String> {

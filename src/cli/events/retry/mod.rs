@@ -207,7 +207,7 @@ fn describe_return_of_erased(published: &[&Letter]) -> Option<String> {
     Some(format!(
         "this has published {} again, the first one from offset {} of '{}'; if that was a mistake, erase the copies and their dead letters",
         counted(erased.len() as u64, "erased event", "erased events"),
-        first.event,
+        first.named_offset,
         first.topic.escape_debug()
     ))
 }

@@ -467,6 +467,8 @@ mod tests {
             event: offset,
             topic: String::new(),
             is_copy: false,
+            is_of_row: false,
+            named_offset: 0,
             is_erased: false,
             is_event_erased: false,
             may_be_erased: false,

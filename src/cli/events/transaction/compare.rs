@@ -3,7 +3,7 @@
 //! The cluster recognizes a duplicate by its id alone. So other writes under a known id would be acknowledged, and lost. The writes of a
 //! transaction have consecutive offsets, and the acknowledgement has the first one. This file reads these offsets.
 //!
-//! The first event also has the number of writes, so a shorter or longer repetition is found without reading beyond it.
+//! Each event also has the number of writes, so a shorter or longer repetition is found without reading beyond it.
 //!
 //! Topics, keys and bodies count, and whether a row expires. A repetition may compute other times and attributes.
 
@@ -38,7 +38,7 @@ struct Content {
     /// Says whether the event is a put, a delete, or no row.
     row_mark: Option<Vec<u8>>,
     has_due_time: bool,
-    /// In the first event of several: the number of writes.
+    /// The number of writes, if there are several.
     write_count: Option<Vec<u8>>,
     body: Vec<u8>,
 }

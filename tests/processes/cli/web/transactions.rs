@@ -7,7 +7,7 @@ use tercet::base::limits::{BATCH_EVENTS_MAX, CONDITIONS_MAX, EVENT_BODY_BYTES_MA
 use super::{Web, read};
 use crate::cli::permissions;
 use crate::cli::tables::{client, printed, table};
-use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate, wait_for};
 use crate::files::code_block;
 
 const PATH: &str = "/v1/transactions";
@@ -249,9 +249,11 @@ fn check_restore_after_read(path: &str) {
     doors.cluster.restore(&backup);
     doors.cluster.leader();
 
+    let revalidate = || read(doors.web.send("GET", "/v1/tables/t/k", &[("If-None-Match", "\"1\"")], b"")).0;
     let input = json!({ "require": [{ "table": "t", "key": "k", "offset": 1 }], "events": [send("t", "")] });
     let (status, answer) = doors.web.post(PATH, input.to_string());
     assert!(status == 400 && answer.to_string().contains("was restored"), "{answer}");
+    assert_eq!(wait_for("a new connection", || Some(revalidate()).filter(|status| *status < 500)), 200);
     let (status, answer) = read(doors.web.send("PUT", "/v1/tables/t/k", &[("If-Match", "\"1\"")], b"new"));
     assert!(status == 200 && answer.contains("was restored"), "{answer}");
 }
