@@ -77,7 +77,7 @@ impl WebError {
         Self::new("504 Gateway Timeout", "NotAcknowledged", text)
     }
 
-    pub fn with_field(mut self, name: &str, value: u64) -> Self {
+    pub fn with_field(mut self, name: &str, value: impl Into<serde_json::Value>) -> Self {
         if let Self::Answer { fields, .. } = &mut self {
             fields.insert(name.to_owned(), value.into());
         }

@@ -306,7 +306,11 @@ fn run_engine(
         // The cluster has acknowledged this line as a duplicate, but has stored a different event. Only the lines before it count.
         stored = difference.line - 1;
     }
-    Err(explain(stop, &tally, options, next).with_field("acknowledged", stored))
+    let mut error = explain(stop, &tally, options, next).with_field("acknowledged", stored);
+    if !tally.copy_warnings.is_empty() {
+        error = error.with_field("warning", Vec::from_iter(tally.copy_warnings).join(". Also, "));
+    }
+    Err(error)
 }
 
 /// Turns the reason for an early end into an answer. `unconfirmed` tells the client that sent events may be stored or not.

@@ -4,7 +4,7 @@ use serde_json::json;
 use tercet::{Event, Transaction};
 
 use super::archive::{client, publish_orders, tercet};
-use super::consumers::reject;
+use super::consumers::{reject, reject_as};
 use crate::cluster::{CommandOutput, TestCluster, run, run_with};
 
 fn publish_json(cluster: &TestCluster, lines: &[u8]) -> CommandOutput {
@@ -36,6 +36,20 @@ fn retry_keeps_timestamps_and_foreign_letters() {
     let copies = tercet(&cluster, "subscribe --topic t --from 2 --until-end --json").json_lines();
     assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [42, 7]);
     publish_json(&cluster, copies[0].to_string().as_bytes()).expect_line("can handle these events twice");
+}
+
+#[test]
+fn retried_foreign_letter_hides_no_own_letter() {
+    let cluster = TestCluster::start(1);
+    let attributes = json!([["tercet.topic", { "text": "t" }], ["tercet.offset", { "text": "2" }]]);
+    let foreign = json!({ "topic": "scores.dead-letter", "body": "foreign", "attributes": attributes });
+    publish_json(&cluster, foreign.to_string().as_bytes());
+    cluster.publish("own\n");
+    reject_as(&client(&cluster), "alert", "scores.dead-letter", 1);
+    tercet(&cluster, "consumer retry alert").expect_code(0);
+    reject(&client(&cluster), "t", 1);
+    tercet(&cluster, "consumer retry scores").expect_code(0);
+    cluster.assert_events(b"own\nforeign\nown\n");
 }
 
 #[test]

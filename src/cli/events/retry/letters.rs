@@ -32,7 +32,7 @@ pub(super) struct Letter {
     pub index: u64,
     /// The offset of the original event. One event has several letters if a consumer was reset, or a service was added again.
     pub event: u64,
-    /// The same as `event`, unless that is a placeholder because another event has this offset.
+    /// The offset in the letter's attribute. It differs from `event` if [`KnownEvents`] has chosen a placeholder.
     pub named_offset: u64,
     /// The topic of its event.
     pub topic: String,
@@ -48,33 +48,46 @@ pub(super) struct Letter {
     pub may_be_erased: bool,
 }
 
-/// Decides which letters are of the same event. The consumer's own letters need only the event's offset. But a letter that was copied from
-/// another cluster can name the offset of a different event, so its contents count too.
+/// Who has written a letter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Consumer,
+    /// See [`Letter::is_copy`].
+    Retry,
+    /// Usually `tercet publish` has copied it from another cluster.
+    Other,
+}
+
+/// Decides which letters are of the same event. Only the consumer's own letters certainly name an offset of this cluster. So the other
+/// letters get placeholders, unless their contents match an earlier letter.
 #[derive(Default)]
-struct KnownEvents {
+pub(super) struct KnownEvents {
     by_own_offset: BTreeMap<u64, u64>,
+    /// By the hash of the named offset, the topic and the body. A retry of a letter can lose the other parts.
+    by_body: BTreeMap<u64, u64>,
+    /// The same hash, continued with the timestamp and the attributes.
     by_contents: BTreeMap<u64, u64>,
-    used_offsets: BTreeSet<u64>,
 }
 
 impl KnownEvents {
     /// Returns the value for [`Letter::event`].
-    fn identify(&mut self, letter: &StoredEvent<'_>, named_offset: u64, is_own: bool) -> u64 {
+    fn identify(&mut self, letter: &StoredEvent<'_>, named_offset: u64, origin: Origin) -> u64 {
         let topic = original_topic(letter).unwrap_or_default();
-        let numbers = [named_offset, letter.timestamp_unix_ns].into_iter().fold(0, fold64);
+        let body = [topic.as_bytes(), letter.body].into_iter().fold(fold64(0, named_offset), hash64);
         let attributes = event_attributes(letter).flat_map(|(name, value)| [name.as_bytes(), value]);
-        let contents = attributes.chain([topic.as_bytes(), letter.body]).fold(numbers, hash64);
+        let contents = attributes.fold(fold64(body, letter.timestamp_unix_ns), hash64);
 
-        let own = self.by_own_offset.get(&named_offset).filter(|_| is_own);
-        let event = match self.by_contents.get(&contents).or(own) {
-            Some(known) => *known,
-            None if self.used_offsets.insert(named_offset) => named_offset,
-            None => placeholder_for(letter),
+        let same = self.by_contents.get(&contents).copied();
+        let placeholder = placeholder_for(letter);
+        let event = match origin {
+            Origin::Consumer => {
+                *self.by_own_offset.entry(named_offset).or_insert_with(|| same.unwrap_or(named_offset))
+            }
+            Origin::Retry => same.or_else(|| self.by_body.get(&body).copied()).unwrap_or(placeholder),
+            Origin::Other => same.unwrap_or(placeholder),
         };
+        self.by_body.insert(body, event);
         self.by_contents.insert(contents, event);
-        if is_own {
-            self.by_own_offset.entry(named_offset).or_insert(event);
-        }
         event
     }
 }
@@ -92,7 +105,7 @@ pub(super) struct Letters {
     pub(super) single: Option<u64>,
     /// Why some letters can be missing.
     pub(super) warnings: Vec<String>,
-    events: KnownEvents,
+    pub(super) events: KnownEvents,
 }
 
 impl Letters {
@@ -144,8 +157,13 @@ impl Letters {
         let event = event.unwrap_or_else(|| placeholder_for(letter));
         // `send` puts this attribute first. A consumer's own letter begins with other attributes.
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
-        let is_own =
-            is_copy || self.topic.strip_suffix(DEAD_LETTER_SUFFIX) == Some(consumer_of(letter.producer));
+        let origin = if self.topic.strip_suffix(DEAD_LETTER_SUFFIX) == Some(consumer_of(letter.producer)) {
+            Origin::Consumer
+        } else if is_copy {
+            Origin::Retry
+        } else {
+            Origin::Other
+        };
 
         let key = letter.attributes.get(KEY_ATTRIBUTE);
         let is_erased = erasures.is_erased(&self.topic, Offset(offset), key)?;
@@ -160,7 +178,7 @@ impl Letters {
         let found = Letter {
             offset,
             index: letter.index,
-            event: self.events.identify(letter, event, is_own),
+            event: self.events.identify(letter, event, origin),
             named_offset: event,
             topic: topic.to_owned(),
             is_copy,

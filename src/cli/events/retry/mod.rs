@@ -110,7 +110,7 @@ fn publish_missing(
     let doubtful_events = letters.events_within(0..progress.doubt_before);
     let forgotten = progress.forgotten;
     let is_doubtful =
-        |letter: &Letter| doubtful_events.contains(&letter.event) || forgotten.contains(letter.event);
+        |letter: &Letter| doubtful_events.contains(&letter.event) || forgotten.contains(letter.named_offset);
     let doubtful: Vec<_> = missing.iter().copied().filter(|letter| is_doubtful(letter)).collect();
     if !letters.is_single() {
         missing.retain(|letter| !is_doubtful(letter));

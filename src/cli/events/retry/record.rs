@@ -46,8 +46,8 @@ pub(super) struct Events {
 impl Events {
     fn of(letter: &Letter) -> Self {
         // An event always precedes its letter. Otherwise the letter names no valid event, and the range is empty.
-        match letter.event < letter.offset {
-            true => Self { lowest: letter.event, highest: letter.event },
+        match letter.named_offset < letter.offset {
+            true => Self { lowest: letter.named_offset, highest: letter.named_offset },
             false => Self::default(),
         }
     }
@@ -468,7 +468,7 @@ mod tests {
             topic: String::new(),
             is_copy: false,
             is_of_row: false,
-            named_offset: 0,
+            named_offset: offset,
             is_erased: false,
             is_event_erased: false,
             may_be_erased: false,

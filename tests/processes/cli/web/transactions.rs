@@ -249,11 +249,12 @@ fn check_restore_after_read(path: &str) {
     doors.cluster.restore(&backup);
     doors.cluster.leader();
 
-    let revalidate = || read(doors.web.send("GET", "/v1/tables/t/k", &[("If-None-Match", "\"1\"")], b"")).0;
     let input = json!({ "require": [{ "table": "t", "key": "k", "offset": 1 }], "events": [send("t", "")] });
     let (status, answer) = doors.web.post(PATH, input.to_string());
     assert!(status == 400 && answer.to_string().contains("was restored"), "{answer}");
-    assert_eq!(wait_for("a new connection", || Some(revalidate()).filter(|status| *status < 500)), 200);
+    let revalidate = || read(doors.web.send("GET", "/v1/tables/t/k", &[("If-None-Match", "\"1\"")], b"")).0;
+    // A reader of the old cluster fails first.
+    assert_eq!(wait_for("a new connection", || Some(revalidate()).filter(|status| *status < 400)), 200);
     let (status, answer) = read(doors.web.send("PUT", "/v1/tables/t/k", &[("If-Match", "\"1\"")], b"new"));
     assert!(status == 200 && answer.contains("was restored"), "{answer}");
 }
