@@ -82,9 +82,9 @@ impl ArchiveNeeds {
         }
     }
 
-    /// The index of the newest rules.
-    pub fn rules_index(&self) -> LogIndex {
-        self.rules.index
+    /// The newest rules.
+    pub const fn rules(&self) -> &Arc<ArchiveRules> {
+        &self.rules
     }
 
     /// The start of the log as of this entry. Only the archive has the kept events before it.

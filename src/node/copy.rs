@@ -343,7 +343,7 @@ pub fn restore_to<D: Disk + Clone>(
         last_events,
         next_time,
         is_time_uncertain,
-        has_later_rules: rules_hash != 0 && read.archive.rules_index() > last.index,
+        has_later_rules: rules_hash != 0 && read.archive.rules().index > last.index,
         is_rest_damaged: read.last.is_none(),
         is_whole: read.last == Some(last.index),
         is_from_node: read.is_from_node,

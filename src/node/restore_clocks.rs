@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{Offset, Term};
-use crate::entry::{EntryHeader, EntryView};
+use crate::entry::{DEAD_LETTER_ATTRIBUTE, EntryHeader, EntryView, LETTER_OFFSET_ATTRIBUTE};
 
 /// The clocks of two leaders always differ a little.
 const TOLERANCE_NS: i128 = NS_PER_S as i128;
@@ -107,7 +107,12 @@ impl ClockCheck {
     }
 
     pub fn note_events(&mut self, entry: &EntryView<'_>, is_included: bool) {
-        let Some((offset, event)) = entry.events().ok().and_then(|events| events.iter().next()) else {
+        let Ok(events) = entry.events() else { return };
+        // A dead letter and its retry have the timestamp of an earlier event.
+        let is_copy = |name| matches!(name, DEAD_LETTER_ATTRIBUTE | LETTER_OFFSET_ATTRIBUTE);
+        let Some((offset, event)) =
+            events.iter().find(|(_, event)| !event.attributes.iter().any(|(name, _)| is_copy(name)))
+        else {
             return;
         };
         let written_ns = entry.header().timestamp_unix_ns.into();

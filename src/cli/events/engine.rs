@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 
 use super::ack_log::AckLog;
 use super::duplicates::{Difference, Duplicates, quote};
-use super::event::{FieldError, Fields, InputEvent, is_printed_event};
+use super::event::{FieldError, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
 use super::lost_times::{LostTimes, loses_time};
 use super::tally::Tally;
@@ -26,9 +26,7 @@ use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, INTERRUPTED, USAGE};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE,
-};
+use crate::entry::RowChange;
 use crate::{Error, Publisher};
 
 /// Lines to send before the next poll for acknowledgements.
@@ -36,14 +34,6 @@ const BURST: usize = 1024;
 /// The longest poll. Input and signals end it early.
 const WAIT: Duration = Duration::from_millis(250);
 
-const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks the rows whose events retention has deleted, and under \
-    another topic it makes no rows. To copy a table, use `tercet table export` and `tercet table import`";
-const COPY_OF_TRANSACTIONS: &str = "the input has writes of transactions, which are copied one by one. If it lacks some of their writes, \
-    add those yourself: repeating a transaction stores nothing once its id is copied";
-const COPY_OF_RETRIES: &str = "the input has events from `tercet consumer retry`. If this cluster also gets their originals or their dead \
-    letters, its consumers can handle these events twice; to prevent that, leave out the lines with tercet.dead_letter";
-const COPY_OF_LETTERS: &str = "the input has dead letters, which name offsets of their old log. `tercet consumer retry` publishes them \
-    even if they were retried there, and `tercet topic erase --offset` can't match them with their events; check them yourself";
 const STORED_AS_TEXT: &str = "tercet: the input looks like the output of `subscribe --json`, but each line is stored as text; to \
     publish the events in it, use --input-format json";
 
@@ -394,7 +384,7 @@ impl<'a> Engine<'a> {
             // A copied row's due time is valid only for its original producer. With `fields.due`, the row gets a new time anyway.
             let is_time_lost =
                 fields.due.is_none() && row.is_some_and(|row| loses_time(&row, self.job.producer));
-            let copy_warnings = list_copy_warnings(&attributes, &fields);
+            let copy_warnings = parsed.copy_warnings;
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {
                 self.print(STORED_AS_TEXT);
             }
@@ -468,16 +458,4 @@ fn parse_line<'a>(
     let event =
         if duplicates.is_json() { InputEvent::parse(topic, line)? } else { InputEvent::plain(topic, line) };
     Ok(event.with_fields(&duplicates.fields))
-}
-
-/// The ways in which the copy of an event with these attributes can differ from its original.
-fn list_copy_warnings(attributes: &[(&str, &[u8])], fields: &Fields) -> Vec<&'static str> {
-    let to_warning = |(name, _): &(&str, &[u8])| match *name {
-        ROW_ATTRIBUTE if !fields.are_rows && !fields.are_exported => Some(COPY_OF_ROWS),
-        DEAD_LETTER_ATTRIBUTE => Some(COPY_OF_RETRIES),
-        LETTER_OFFSET_ATTRIBUTE => Some(COPY_OF_LETTERS),
-        WRITES_ATTRIBUTE => Some(COPY_OF_TRANSACTIONS),
-        _ => None,
-    };
-    attributes.iter().filter_map(to_warning).collect()
 }

@@ -11,11 +11,12 @@ use data_encoding::BASE64;
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use super::copies::{self, COPY_OF_ROWS};
 use super::field::{find_field, to_text};
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
-    check_key, target_topic,
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE,
+    ROW_ATTRIBUTE, RowChange, check_key, target_topic,
 };
 use crate::{Cluster, Due, DueTime, Event, Timing};
 
@@ -82,6 +83,7 @@ pub struct InputEvent<'a> {
     pub due: Option<Due>,
     /// The offset that an exported timer had, or zero.
     pub exported_offset: u64,
+    pub copy_warnings: Vec<&'static str>,
 }
 
 /// An event as `subscribe --json` prints it. An unknown field is an error, because its contents would be lost.
@@ -181,6 +183,7 @@ impl<'a> InputEvent<'a> {
             timestamp_unix_ns: None,
             due: None,
             exported_offset: 0,
+            copy_warnings: Vec::new(),
         }
     }
 
@@ -192,8 +195,13 @@ impl<'a> InputEvent<'a> {
             topic => Cow::Borrowed(topic),
         };
         let body = choose_bytes("body", line.body, line.body_base64)?;
-        let attributes = decode_attributes(line.attributes)?;
+        let mut attributes = decode_attributes(line.attributes)?;
+        // A letter has the id of its event, which is unique only in the event's topic.
+        if topic.ends_with(DEAD_LETTER_SUFFIX) && copies::is_dead_letter(&attributes) {
+            attributes.retain(|(name, _)| name != ID_ATTRIBUTE);
+        }
         Ok(Self {
+            copy_warnings: copies::list_warnings(&attributes),
             topic,
             body: Cow::Owned(body),
             attributes,
@@ -273,6 +281,7 @@ impl<'a> InputEvent<'a> {
         let mark = RowChange::new(&self.topic, &[], Some(&[])).mark();
         self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
         self.set(ROW_ATTRIBUTE, mark);
+        self.copy_warnings.retain(|warning| *warning != COPY_OF_ROWS);
     }
 
     /// Sets attributes to fields of the body. The error names the attribute, and says what is wrong.

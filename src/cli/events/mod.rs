@@ -3,6 +3,7 @@
 //! To publish, `input` splits the lines, `event` parses them, `engine` sends them, and `duplicates` checks the lines that were not stored.
 
 pub mod ack_log;
+mod copies;
 pub mod duplicates;
 pub mod engine;
 pub mod event;

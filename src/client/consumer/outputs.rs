@@ -18,7 +18,7 @@ use crate::client::system::System;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
     DEAD_LETTER_SUFFIX, EventParts, EventView, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
-    LETTER_OFFSET_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
+    LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
 };
 
 /// The last output of an event has this attribute: the position that is stored with it, in decimal digits.
@@ -338,7 +338,7 @@ impl Outputs {
     }
 
     /// Publishes the event itself, because its handler has failed. If its attributes don't fit, the largest ones are left out, and
-    /// the key last. Returns the text of the error, which then says so.
+    /// the mark of a row and the key last. Returns the text of the error, which then says so.
     pub(crate) fn send_dead_letter(
         &mut self,
         consumer: &str,
@@ -348,8 +348,9 @@ impl Outputs {
         let topic = dead_letter_topic(consumer);
         let offset = event.offset.to_string();
         let mut letter = Event::new(&topic, event.body);
-        // A service keeps the default timestamp, because nodes compare its letters with those that release 0.4 has written.
-        if self.position.is_some() {
+        // A service's letters must never change, because nodes compare them with those that release 0.4 has written.
+        let is_of_consumer = self.position.is_some();
+        if is_of_consumer {
             letter.timestamp_unix_ns = Some(event.timestamp_unix_ns);
         }
         let mut kept = event.attributes().collect::<Vec<_>>();
@@ -366,7 +367,8 @@ impl Outputs {
             );
             let largest = (0..kept.len()).max_by_key(|at| {
                 let (name, value) = kept[*at];
-                (name != KEY_ATTRIBUTE, value.len())
+                let marks_row = is_of_consumer && name == ROW_ATTRIBUTE;
+                (name != KEY_ATTRIBUTE, !marks_row, value.len())
             });
             let Some(largest) = largest.filter(|_| added.is_err()) else { return added.map(|()| text) };
             self.bytes = Vec::new();

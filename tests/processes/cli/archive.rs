@@ -567,7 +567,7 @@ fn retry_warns_of_an_erased_event() {
     payer.fail(tercet::Reject::new("no money")).and_then(|()| payer.flush()).unwrap();
     tercet(&cluster, "topic erase orders.new --key ada --yes").expect_code(0);
     let retried = tercet(&cluster, "consumer retry payer").expect_code(0);
-    retried.expect_line("published 1 erased event again, the first one from offset 1 of 'orders.new'");
+    retried.expect_line("publishes 1 erased event again, the first one from offset 1 of 'orders.new'");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use tercet::{Event, Transaction};
 
 use super::archive::{client, publish_orders, tercet};
 use super::consumers::{reject, reject_as};
-use crate::cluster::{CommandOutput, TestCluster, run, run_with};
+use crate::cluster::{CommandOutput, TestCluster, run, run_with, use_certificate};
 
 fn publish_json(cluster: &TestCluster, lines: &[u8]) -> CommandOutput {
     run_with(&["publish", "--input-format", "json", "--servers", &cluster.servers()], lines).expect_code(0)
@@ -24,14 +24,16 @@ fn retry_keeps_timestamps_and_foreign_letters() {
     let cluster = TestCluster::start(1);
     publish_json(&cluster, br#"{"topic":"t","body":"own","timestamp_unix_ns":42}"#);
     reject(&client(&cluster), "t", 1);
-    // In its own cluster, this letter's event had the offset 1 too. Only its timestamp differs.
+    // In its own cluster, this letter's event had the offset 1 too.
     let attributes = json!([["tercet.topic", { "text": "t" }], ["tercet.offset", { "text": "1" }]]);
-    let foreign = json!({ "topic": "scores.dead-letter", "body": "own", "timestamp_unix_ns": 7, "attributes": attributes });
+    let foreign = json!({ "topic": "scores.dead-letter", "body": "foreign", "timestamp_unix_ns": 7, "attributes": attributes });
     publish_json(&cluster, format!("{foreign}\n{foreign}\n").as_bytes())
         .expect_line("the input has dead letters");
 
     for published in [2, 0] {
-        assert_eq!(tercet(&cluster, "consumer retry scores --json").json()["published"], published);
+        let retried =
+            tercet(&cluster, "consumer retry scores --json").expect_line("another program has written");
+        assert_eq!(retried.json()["published"], published);
     }
     let copies = tercet(&cluster, "subscribe --topic t --from 2 --until-end --json").json_lines();
     assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [42, 7]);
@@ -53,13 +55,59 @@ fn retried_foreign_letter_hides_no_own_letter() {
 }
 
 #[test]
+fn copied_letters_of_two_topics_can_share_an_id() {
+    let cluster = TestCluster::start(1);
+    for topic in ["t1", "t2"] {
+        let event = json!({ "topic": topic, "body": "", "attributes": [["tercet.id", { "text": "a" }]] });
+        publish_json(&cluster, event.to_string().as_bytes());
+    }
+    reject(&client(&cluster), "t*", 2);
+    let letters = tercet(&cluster, "subscribe --topic scores.dead-letter --until-end --json");
+    publish_json(&cluster, letters.text().replace("scores.", "copy.").as_bytes());
+    assert_eq!(tercet(&cluster, "consumer retry copy --json").json()["published"], 2);
+}
+
+#[test]
+fn retried_event_becomes_no_row_in_silence() {
+    let cluster = TestCluster::start(1);
+    let line = json!({ "topic": "t", "body": r#"{"k":1}"#, "attributes": [["tercet.dead_letter", { "text": "2" }]] });
+    let command =
+        ["publish", "--input-format", "json", "--rows", "--key", "k", "--servers", &cluster.servers()];
+    run_with(&command, line.to_string().as_bytes()).expect_code(0).expect_line("can replace newer values");
+}
+
+#[test]
+fn failed_retry_keeps_its_warnings() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let clients = "[desk]\npublish = ['other']\nread = ['t', 'desk/scores.dead-letter']\n";
+    let cluster = super::permissions::start(dir.path(), &["desk"], clients);
+    tercet(&cluster, "table put t k v").expect_code(0);
+    let certificate = dir.path().join("desk.pem");
+    reject_as(&client(&cluster).with_tls_cert(&certificate).expect("a certificate"), "desk/scores", "t", 1);
+    use_certificate(Some(certificate));
+    let stderr = tercet(&cluster, "consumer retry desk/scores").expect_code(1).stderr;
+    assert!(stderr.starts_with("warning: this publishes 1 change of a table"), "{stderr}");
+}
+
+#[test]
+fn full_letter_still_shows_its_row() {
+    let cluster = TestCluster::start(1);
+    let mut attributes = vec![("a", &b""[..]); 60];
+    attributes.extend([("key", &b"k"[..]), ("tercet.row", b"put t")]);
+    let mut publisher = client(&cluster).anonymous_publisher().expect("a leader");
+    publisher.publish(Event::new("t", "v").with_attributes(&attributes)).expect("a leader");
+    reject(&client(&cluster), "t", 1);
+    tercet(&cluster, "consumer retry scores").expect_code(0).expect_line("1 change of a table");
+}
+
+#[test]
 fn export_brings_no_erased_event_back() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada", "eve", "bob"]);
     tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
     let exported = export_from(&mut cluster, "3");
     assert_eq!(Vec::from_iter(exported.json_lines().iter().map(|event| &event["offset"])), [4, 5, 6]);
-    for note in ["left out 1 erased event", "erasures from after offset 2"] {
+    for note in ["left out 1 erased event", "no erasure by an offset above 2", "erase again"] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);
     }
 }
@@ -73,6 +121,7 @@ fn copy_of_a_transaction_gets_warnings() {
     for _ in 0..2 {
         client(&cluster).transactions().commit(&write).expect("a leader");
     }
-    let exported = export_from(&mut cluster, "4").expect_line("has 1 event from transactions");
+    let exported = export_from(&mut cluster, "4");
+    assert!(exported.stderr.contains("has 1 event from transactions"), "{}", exported.stderr);
     publish_json(&cluster, &exported.stdout).expect_line("copied one by one");
 }

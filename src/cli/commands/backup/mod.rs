@@ -397,7 +397,8 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
     // An offset doesn't name its cluster, so no later request can get this warning.
     let caution = format!(
         "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
-         {offset}. Repeat all erasures and changes of rules that the input lacks"
+         {offset}. Before programs start, repeat the changes of rules and the erasures that the input lacks, but no erasure by an \
+         offset above {offset}"
     );
     if is_json {
         output::print_json(&json!({

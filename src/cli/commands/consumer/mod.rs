@@ -237,8 +237,5 @@ pub fn retry_letters(options: &ConsumerRetryOptions) -> Outcome {
             "dead letters of consumer '{name}': {published} published again now, {published_before} before\n"
         ))?;
     }
-    for warning in &retried.warnings {
-        output::print_stderr(format_args!("warning: {warning}"));
-    }
     Ok(ExitCode::SUCCESS)
 }

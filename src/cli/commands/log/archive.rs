@@ -117,8 +117,10 @@ pub(super) fn export(
     let mut needs =
         ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
     let _ = check(data_dir, &mut |entry, _| needs.note(entry));
-    let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(()) };
-    export.apply_erasures_of(Arc::clone(archive.rules()));
+    // Opening can find newer rules. If it fails, those of the log still apply.
+    let opened = needs.open(RealDisk, data_dir);
+    export.apply_erasures_of(Arc::clone(needs.rules()));
+    let Some(mut archive) = opened? else { return Ok(()) };
     if needs.first_stored == Offset::ZERO {
         // No entry shows where the log begins, so all archived events are wanted.
         needs.first_stored = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);

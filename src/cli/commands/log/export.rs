@@ -11,7 +11,7 @@ use crate::StoredEvent;
 use crate::archive::{Archived, KeepFilter};
 use crate::base::units::counted;
 use crate::cli::events::print::Printer;
-use crate::entry::{ArchiveRules, EntryView, WRITES_ATTRIBUTE};
+use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
 /// the error.
@@ -22,6 +22,7 @@ pub struct Export<W: Write> {
     uncommitted: u64,
     keep_filter: KeepFilter,
     erased: u64,
+    has_printed: bool,
     /// The number of printed events that come from transactions with several writes.
     transaction_writes: u64,
     failure: Option<io::Error>,
@@ -35,6 +36,7 @@ impl<W: Write> Export<W> {
             uncommitted: 0,
             keep_filter: KeepFilter::default(),
             erased: 0,
+            has_printed: false,
             transaction_writes: 0,
             failure: None,
         }
@@ -67,7 +69,9 @@ impl<W: Write> Export<W> {
     }
 
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
-        self.transaction_writes += u64::from(event.attributes.get(WRITES_ATTRIBUTE).is_some());
+        self.has_printed = true;
+        let has = |name| event.attributes.get(name).is_some();
+        self.transaction_writes += u64::from(has(WRITES_ATTRIBUTE) && !has(LETTER_OFFSET_ATTRIBUTE));
         let event = StoredEvent {
             offset: offset.0,
             index: index.0,
@@ -107,9 +111,14 @@ impl<W: Write> Export<W> {
         let from = *self.offsets.start();
         if from > 1 && self.keep_filter.rules().erasures.iter().any(|erasure| erasure.before.0 >= from) {
             notes.push(format!(
-                "this log has erasures from after offset {}; repeat them in a cluster that was restored to that offset",
+                "this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them there, \
+                 but no erasure by an offset above {0}. Run each without --yes first, because a key can also match newer events",
                 from - 1
             ));
+        }
+        if from > 1 && self.has_printed {
+            let note = "the output can have events whose keys another cluster has erased; if you publish it there, erase again";
+            notes.push(note.to_owned());
         }
         if self.transaction_writes > 0 {
             notes.push(format!(

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::erasures::ErasureCheck;
 use super::{attribute, read};
-use crate::base::checksum::{fold64, hash64};
+use crate::base::checksum::hash64;
 use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
@@ -30,9 +30,9 @@ pub(super) struct Letter {
     pub offset: u64,
     /// The index of its entry.
     pub index: u64,
-    /// The offset of the original event. One event has several letters if a consumer was reset, or a service was added again.
+    /// Identifies the original event. One event has several letters if a consumer was reset, or a service was added again.
     pub event: u64,
-    /// The offset in the letter's attribute. It differs from `event` if [`KnownEvents`] has chosen a placeholder.
+    /// The offset of the original event, as the letter names it.
     pub named_offset: u64,
     /// The topic of its event.
     pub topic: String,
@@ -40,56 +40,14 @@ pub(super) struct Letter {
     pub is_copy: bool,
     /// Its event was a put or a delete. A retry can't repeat that change.
     pub is_of_row: bool,
+    /// Neither the consumer nor a retry has written it. It may come from another cluster.
+    pub is_foreign: bool,
     /// The letter is erased, but stays in the log until the log is trimmed.
     pub is_erased: bool,
     /// The original event is erased. A retry still publishes the letter, but warns.
     pub is_event_erased: bool,
     /// The cluster doesn't tell this client whether the letter or its event is erased.
     pub may_be_erased: bool,
-}
-
-/// Who has written a letter.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    Consumer,
-    /// See [`Letter::is_copy`].
-    Retry,
-    /// Usually `tercet publish` has copied it from another cluster.
-    Other,
-}
-
-/// Decides which letters are of the same event. Only the consumer's own letters certainly name an offset of this cluster. So the other
-/// letters get placeholders, unless their contents match an earlier letter.
-#[derive(Default)]
-pub(super) struct KnownEvents {
-    by_own_offset: BTreeMap<u64, u64>,
-    /// By the hash of the named offset, the topic and the body. A retry of a letter can lose the other parts.
-    by_body: BTreeMap<u64, u64>,
-    /// The same hash, continued with the timestamp and the attributes.
-    by_contents: BTreeMap<u64, u64>,
-}
-
-impl KnownEvents {
-    /// Returns the value for [`Letter::event`].
-    fn identify(&mut self, letter: &StoredEvent<'_>, named_offset: u64, origin: Origin) -> u64 {
-        let topic = original_topic(letter).unwrap_or_default();
-        let body = [topic.as_bytes(), letter.body].into_iter().fold(fold64(0, named_offset), hash64);
-        let attributes = event_attributes(letter).flat_map(|(name, value)| [name.as_bytes(), value]);
-        let contents = attributes.fold(fold64(body, letter.timestamp_unix_ns), hash64);
-
-        let same = self.by_contents.get(&contents).copied();
-        let placeholder = placeholder_for(letter);
-        let event = match origin {
-            Origin::Consumer => {
-                *self.by_own_offset.entry(named_offset).or_insert_with(|| same.unwrap_or(named_offset))
-            }
-            Origin::Retry => same.or_else(|| self.by_body.get(&body).copied()).unwrap_or(placeholder),
-            Origin::Other => same.unwrap_or(placeholder),
-        };
-        self.by_body.insert(body, event);
-        self.by_contents.insert(contents, event);
-        event
-    }
 }
 
 #[derive(Default)]
@@ -105,7 +63,6 @@ pub(super) struct Letters {
     pub(super) single: Option<u64>,
     /// Why some letters can be missing.
     pub(super) warnings: Vec<String>,
-    pub(super) events: KnownEvents,
 }
 
 impl Letters {
@@ -153,22 +110,19 @@ impl Letters {
             self.invalid.insert(offset);
             return Ok(());
         };
-        let event = attribute(letter, OFFSET).and_then(|text| text.parse().ok());
-        let event = event.unwrap_or_else(|| placeholder_for(letter));
+        // A letter without the offset of its event gets a unique placeholder, far above all real offsets.
+        let named_offset =
+            attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
+        // A letter from another cluster can name the same offset for a different event.
+        let event = [&named_offset.to_le_bytes(), topic.as_bytes(), letter.body].into_iter().fold(0, hash64);
         // `send` puts this attribute first. A consumer's own letter begins with other attributes.
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
-        let origin = if self.topic.strip_suffix(DEAD_LETTER_SUFFIX) == Some(consumer_of(letter.producer)) {
-            Origin::Consumer
-        } else if is_copy {
-            Origin::Retry
-        } else {
-            Origin::Other
-        };
+        let is_own = self.topic.strip_suffix(DEAD_LETTER_SUFFIX) == Some(consumer_of(letter.producer));
 
         let key = letter.attributes.get(KEY_ATTRIBUTE);
         let is_erased = erasures.is_erased(&self.topic, Offset(offset), key)?;
         // An event precedes its letter, so the letter's offset replaces the placeholder in the check for erasures.
-        let event_offset = Offset(event.min(offset));
+        let event_offset = Offset(named_offset.min(offset));
         let mut is_event_erased = erasures.is_erased(topic, event_offset, key)?;
         // The row of a timer is erased with its delayed event.
         if let Some(target) = target_topic(topic).filter(|_| is_event_erased == Some(false)) {
@@ -178,17 +132,26 @@ impl Letters {
         let found = Letter {
             offset,
             index: letter.index,
-            event: self.events.identify(letter, event, origin),
-            named_offset: event,
+            event,
+            named_offset,
             topic: topic.to_owned(),
             is_copy,
             is_of_row: RowChange::find(topic, event_attributes(letter), letter.body).is_some(),
+            is_foreign: !is_own && !is_copy,
             is_erased: is_erased == Some(true),
             is_event_erased: is_event_erased == Some(true),
             may_be_erased: is_erased.and(is_event_erased).is_none(),
         };
         self.by_offset.insert(offset, found);
         Ok(())
+    }
+
+    pub(super) fn describe_foreign(&self) -> Option<String> {
+        let first = self.all().find(|letter| letter.is_foreign)?.offset;
+        Some(format!(
+            "another program has written dead letters, the first one at offset {first}. If they are from another cluster, check the \
+             result: retries and erasures there are unknown, and letters with equal {OFFSET}, {TOPIC} and body count as one event"
+        ))
     }
 
     pub(super) fn describe_erased(&self) -> Option<String> {
@@ -218,7 +181,7 @@ impl Letters {
         self.by_offset.range(offsets.start..offsets.end.max(offsets.start)).map(|(_, letter)| letter)
     }
 
-    /// The offsets of the original events of the letters within `offsets`.
+    /// The original events of the letters within `offsets`.
     pub(super) fn events_within(&self, offsets: Range<u64>) -> BTreeSet<u64> {
         self.within(offsets).map(|letter| letter.event).collect()
     }
@@ -262,11 +225,6 @@ impl Letters {
             format!("no dead letter of consumer '{}' is at offset {offset}; {advice}", name.escape_debug());
         Failure { kind: Some(ErrorKind::NotFound), ..Failure::new(FAILED, line) }
     }
-}
-
-/// Stands for an event whose offset in this cluster is unknown. It is unique, and far above all real offsets.
-const fn placeholder_for(letter: &StoredEvent<'_>) -> u64 {
-    u64::MAX - letter.offset
 }
 
 /// Sends the event of a letter to its original topic, with the letter's offset as an attribute. The caller must flush the publisher.

@@ -26,6 +26,7 @@ use self::letters::{Letter, Letters};
 use self::record::{Batch, Progress, Record};
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::cli::terminal::output::print_stderr;
 use crate::entry::{RETRY_SUFFIX, consumer_of};
 use crate::{Cluster, Error, ErrorKind, Publisher, StartAt, StoredEvent, Subscriber};
 
@@ -39,11 +40,19 @@ pub struct Retried {
     pub published: usize,
     /// The number of events that were left out because an earlier retry has published them.
     pub published_before: usize,
-    /// Lines for the user.
-    pub warnings: Vec<String>,
+    /// The lines that were printed to stderr.
+    warnings: Vec<String>,
 }
 
 impl Retried {
+    /// Prints at once, because the command can be killed before it has a result.
+    fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
+        for warning in warnings {
+            print_stderr(format_args!("warning: {warning}"));
+            self.warnings.push(warning);
+        }
+    }
+
     pub fn to_json(&self, name: &str) -> Value {
         let mut object =
             json!({ "name": name, "published": self.published, "published_before": self.published_before });
@@ -74,9 +83,10 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
     }
     let mut retried = if is_empty { Retried::default() } else { publish(cluster, name, &mut letters)? };
     // Invalid letters stay in the log, so they must not make each later command fail.
-    retried.warnings.extend(letters.describe_invalid());
-    retried.warnings.extend(letters.describe_erased());
-    retried.warnings.append(&mut letters.warnings);
+    retried.warn(letters.describe_invalid());
+    retried.warn(letters.describe_erased());
+    retried.warn(letters.describe_foreign());
+    retried.warn(letters.warnings);
     Ok(retried)
 }
 
@@ -86,13 +96,15 @@ fn publish(cluster: &Cluster, name: &str, letters: &mut Letters) -> Result<Retri
     let mut publisher = cluster.publisher(&producer)?;
     // Opening the producer has ended any earlier retry. That retry may have published letters that are newer than the first read.
     letters.read_newer(cluster)?;
-    let result = publish_missing(cluster, &producer, &mut publisher, letters);
+    let mut retried = Retried::default();
+    let result = publish_missing(cluster, &producer, &mut publisher, letters, &mut retried);
     // This closes the publisher without waiting. A success has flushed all events, and after a failure the next retry finds what is left.
     publisher.abandon();
-    result.map_err(|failure| {
-        let advice = "repeat the command: it publishes only the dead letters that are left";
-        Failure::new(failure.code, format!("{}; {advice}", failure.line))
-    })
+    let Err(failure) = result else { return Ok(retried) };
+    let advice = "repeat the command: it publishes only the dead letters that are left";
+    // A client of HTTP doesn't see stderr, and its next request has no warnings for the letters that are done.
+    retried.warnings.insert(0, format!("{}; {advice}", failure.line));
+    Err(Failure::new(failure.code, retried.warnings.join(". Also, ")))
 }
 
 fn publish_missing(
@@ -100,7 +112,8 @@ fn publish_missing(
     producer: &str,
     publisher: &mut Publisher,
     letters: &Letters,
-) -> Result<Retried, Failure> {
+    retried: &mut Retried,
+) -> Result<(), Failure> {
     let mut record = Record::read(cluster, producer, publisher)?;
     let mut progress = compute_progress(cluster, &mut record, letters, publisher.next_sequence())?;
     let (before, mut missing): (Vec<_>, Vec<_>) =
@@ -116,6 +129,15 @@ fn publish_missing(
         missing.retain(|letter| !is_doubtful(letter));
     }
 
+    retried.warn(describe_doubt(&doubtful, letters.is_single()));
+    retried.warn(describe_return_of_erased(&missing));
+    retried.warn(describe_rows(&missing));
+    if missing.iter().any(|letter| letter.may_be_erased) {
+        let warning = "this may publish erased events again. To check that, the client must be allowed to read their topics, and the \
+                       leader needs release 0.5";
+        retried.warn([warning.to_owned()]);
+    }
+
     // The record describes a batch as a range of offsets, so no other letter may lie between the letters of a batch.
     for neighbours in missing.chunk_by(|one, next| letters.are_neighbours(one, next)) {
         record.save(letters, &progress, publisher.next_sequence(), Batch::of(neighbours))?;
@@ -125,18 +147,10 @@ fn publish_missing(
     // The empty batch records that this retry has finished, so the next retry needs no search for copies.
     record.save(letters, &progress, publisher.next_sequence(), Batch::default())?;
 
-    let mut warnings = Vec::from_iter(describe_doubt(&doubtful, letters.is_single()));
-    warnings.extend(describe_return_of_erased(&missing));
-    warnings.extend(describe_rows(&missing));
-    if missing.iter().any(|letter| letter.may_be_erased) {
-        warnings.push(
-            "this may have published erased events again. To check that, the client must be allowed to read their topics, and the \
-             leader needs release 0.5"
-                .to_owned(),
-        );
-    }
-    warnings.extend(record.describe_refusal().filter(|_| !missing.is_empty()));
-    Ok(Retried { published: missing.len(), published_before: before.len(), warnings })
+    retried.warn(record.describe_refusal().filter(|_| !missing.is_empty()));
+    retried.published = missing.len();
+    retried.published_before = before.len();
+    Ok(())
 }
 
 /// Finds out which events the producer has published before `next_sequence`. If this client may not search all topics, this also turns off
@@ -205,7 +219,7 @@ fn describe_return_of_erased(published: &[&Letter]) -> Option<String> {
     let erased = Vec::from_iter(published.iter().filter(|letter| letter.is_event_erased));
     let first = erased.first()?;
     Some(format!(
-        "this has published {} again, the first one from offset {} of '{}'; if that was a mistake, erase the copies and their dead letters",
+        "this publishes {} again, the first one from offset {} of '{}'; if that was a mistake, erase the copies and their dead letters",
         counted(erased.len() as u64, "erased event", "erased events"),
         first.named_offset,
         first.topic.escape_debug()
@@ -216,7 +230,7 @@ fn describe_rows(published: &[&Letter]) -> Option<String> {
     let rows = Vec::from_iter(published.iter().filter(|letter| letter.is_of_row));
     let table = rows.first()?.topic.escape_debug();
     Some(format!(
-        "this has published {} as plain events, the first one in '{table}'. They change no row, and a handler that reads only changes \
+        "this publishes {} as plain events, the first one in '{table}'. They change no row, and a handler that reads only changes \
          skips them. For such a handler, put or delete these rows again",
         counted(rows.len() as u64, "change of a table", "changes of tables"),
     ))

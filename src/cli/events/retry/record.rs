@@ -27,7 +27,7 @@ use crate::{Cluster, Error, ErrorKind, Publisher};
 /// The result of all earlier retries.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Progress {
-    /// The events that were published again, by their original offsets.
+    /// The events that were published again, as in [`Letter::event`].
     pub published: BTreeSet<u64>,
     /// A letter before this offset is doubtful, unless its event is in `published`.
     pub doubt_before: u64,
@@ -468,6 +468,7 @@ mod tests {
             topic: String::new(),
             is_copy: false,
             is_of_row: false,
+            is_foreign: false,
             named_offset: offset,
             is_erased: false,
             is_event_erased: false,
