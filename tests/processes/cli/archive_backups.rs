@@ -179,7 +179,7 @@ fn second_letter_is_doubtful_after_the_first_is_erased() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     let client = client(&cluster);
     tercet(&cluster, "topic keep * --forever").expect_code(0);
-    let mut publisher = client.anonymous_publisher().unwrap();
+    let mut publisher = client.publisher("scores*1").unwrap();
     let mut add_letter = |event: u64| {
         let event = event.to_string();
         let attributes = [("tercet.topic", &b"pay"[..]), ("tercet.offset", event.as_bytes())];
