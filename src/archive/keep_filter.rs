@@ -168,7 +168,7 @@ impl KeepFilter {
     }
 
     /// The row of a timer has the whole delayed event, so it is erased with that event. The delete of that row has only the timer's
-    /// name, which is often the event's key.
+    /// name, which is often the event's key. A retried copy of such a row is erased too.
     pub fn is_erased(&self, offset: Offset, event: &EventView<'_>) -> bool {
         let erases = |topic: &str, erased: Erased<'_>| {
             self.selectors.get(&erased.to_selector(topic)).is_some_and(|before| offset < *before)
@@ -176,8 +176,7 @@ impl KeepFilter {
         let erases_key = |topic: &str, key: Option<&[u8]>| {
             erases(topic, Erased::All) || key.is_some_and(|key| erases(topic, Erased::Key(key)))
         };
-        let erases_delayed_event =
-            |topic: &str| event.is_timer_row() && erases_key(topic, key_of_timer(event.attributes));
+        let erases_delayed_event = |topic: &str| erases_key(topic, key_of_timer(event.attributes));
         erases_key(event.topic, event.attributes.get(KEY_ATTRIBUTE))
             || erases(event.topic, Erased::Offset(offset))
             || target_topic(event.topic).is_some_and(erases_delayed_event)

@@ -85,7 +85,7 @@ pub use self::table::{
     Change, Lock, Row, Table, TableStatus, Timer, Timers, Transaction, Transactions, Watcher,
 };
 #[cfg(feature = "cli")]
-pub(crate) use self::table::{RowPage, check_table_name};
+pub(crate) use self::table::{REPLACED, RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};
 #[cfg(feature = "cli")]
 pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport, PieceRequest, TopicPermissions};

@@ -14,6 +14,8 @@ const COPY_OF_RETRIES: &str = "the input has events from `tercet consumer retry`
     the lines with tercet.dead_letter";
 const COPY_OF_LETTERS: &str = "the input has dead letters, which name offsets of their old log. `tercet consumer retry` publishes them \
     even if they were retried there, and `tercet topic erase --offset` can't match them with their events; check them yourself";
+pub const COPY_OF_KNOWN_IDS: &str = "some copied events were not stored, because their ids are known. That is right if they were copied \
+    before. But outputs of consumers and very old events can share an id; to copy those, remove tercet.id from their lines";
 
 pub fn is_dead_letter(attributes: &[(String, Vec<u8>)]) -> bool {
     attributes.iter().any(|(name, _)| name == LETTER_OFFSET_ATTRIBUTE)

@@ -335,7 +335,7 @@ impl Duplicates {
 
     /// Whether earlier lines must be compared before the line with this sequence is sent.
     pub fn must_wait(&self, sequence: u64) -> bool {
-        let is_new = sequence >= self.end;
+        let is_new = self.is_new(sequence);
         let is_due = |oldest: &Line| match oldest.is_new {
             // Duplicates by id are collected, so that one pass over the log serves many.
             true => sequence >= oldest.sequence + LATER_LINES_MAX,
@@ -358,7 +358,7 @@ impl Duplicates {
     /// Remembers a sent line if it may need a comparison. `event` has the form in which the cluster would store it.
     fn record_stored(&mut self, sequence: u64, event: &Event<'_>) {
         let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
-        let is_new = sequence >= self.end;
+        let is_new = self.is_new(sequence);
         // A line with a new sequence and without an id can't be a duplicate.
         if is_new && id.is_none() {
             return;
@@ -394,6 +394,11 @@ impl Duplicates {
             self.with_ids.extend(line.id.is_some().then(|| Line { text: Vec::new(), ..line.clone() }));
             self.last = Some(line);
         }
+    }
+
+    /// Whether no earlier run has used this sequence.
+    pub const fn is_new(&self, sequence: u64) -> bool {
+        sequence >= self.end
     }
 
     /// Records a skipped line. `sequence` is the sequence of the next line that is sent.
@@ -689,6 +694,9 @@ impl Duplicates {
         if difference.has_other_role {
             let option = if self.fields.due.is_some() { "--key or --name" } else { "--key" };
             let (reason, advice) = match difference.id {
+                Some(_) if self.fields.id.is_none() => {
+                    ("its id is known", "remove tercet.id from them, and use another --producer")
+                }
                 Some(_) => ("its id is known", "run the command without --id, and with another --producer"),
                 None => ("its sequence is used", "use another --producer, or --first-sequence next"),
             };

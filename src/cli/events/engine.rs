@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use indicatif::ProgressBar;
 
 use super::ack_log::AckLog;
+use super::copies::COPY_OF_KNOWN_IDS;
 use super::duplicates::{Difference, Duplicates, quote};
 use super::event::{FieldError, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
@@ -62,6 +63,8 @@ pub struct Engine<'a> {
     is_fenced: bool,
     /// The first line still needs its check: the user gets a note if it is an event in JSON that is stored as text.
     notes_format: bool,
+    /// A line has come from a log, with the id that it had there.
+    copies_ids: bool,
     /// Counts the copied rows that lose their due times, and has the warnings for them.
     pub lost_times: LostTimes,
     /// The callback of [`Self::run_for_program`].
@@ -119,6 +122,7 @@ impl<'a> Engine<'a> {
             tally,
             started,
             is_fenced: false,
+            copies_ids: false,
             notes_format: false,
             lost_times: LostTimes::default(),
             on_done: None,
@@ -384,6 +388,7 @@ impl<'a> Engine<'a> {
             // A copied row's due time is valid only for its original producer. With `fields.due`, the row gets a new time anyway.
             let is_time_lost =
                 fields.due.is_none() && row.is_some_and(|row| loses_time(&row, self.job.producer));
+            self.copies_ids |= parsed.is_copy && fields.id.is_none();
             let copy_warnings = parsed.copy_warnings;
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {
                 self.print(STORED_AS_TEXT);
@@ -403,10 +408,15 @@ impl<'a> Engine<'a> {
         self.is_fenced = matches!(polled, Err(Error::Fenced { .. }));
         let acks = polled?;
         let now = Instant::now();
+        let mut has_known_id = false;
         for ack in acks {
+            has_known_id |= ack.is_duplicate && self.duplicates.is_new(ack.sequence);
             self.tally.record_ack(&ack, now);
             self.duplicates.record_ack(&ack);
             self.ack_log.record(&ack, now);
+        }
+        if has_known_id && self.copies_ids {
+            self.warn_of_copy(COPY_OF_KNOWN_IDS);
         }
         self.ack_log.flush_due().map_err(Stop::AckLog)
     }

@@ -83,6 +83,8 @@ pub struct InputEvent<'a> {
     pub due: Option<Due>,
     /// The offset that an exported timer had, or zero.
     pub exported_offset: u64,
+    /// The line comes from a log.
+    pub is_copy: bool,
     pub copy_warnings: Vec<&'static str>,
 }
 
@@ -99,8 +101,7 @@ struct Line {
     priority: u8,
     timestamp_unix_ns: Option<u64>,
     // These fields say where the original was stored. The copy gets its own values.
-    #[serde(default, rename = "offset")]
-    _offset: IgnoredAny,
+    offset: Option<IgnoredAny>,
     #[serde(default, rename = "index")]
     _index: IgnoredAny,
     #[serde(default, rename = "producer")]
@@ -183,6 +184,7 @@ impl<'a> InputEvent<'a> {
             timestamp_unix_ns: None,
             due: None,
             exported_offset: 0,
+            is_copy: false,
             copy_warnings: Vec::new(),
         }
     }
@@ -201,6 +203,7 @@ impl<'a> InputEvent<'a> {
             attributes.retain(|(name, _)| name != ID_ATTRIBUTE);
         }
         Ok(Self {
+            is_copy: line.offset.is_some(),
             copy_warnings: copies::list_warnings(&attributes),
             topic,
             body: Cow::Owned(body),

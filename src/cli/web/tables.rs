@@ -128,6 +128,11 @@ impl Tables {
         })
     }
 
+    /// A warning if the client's tags can be from an earlier cluster, where their offsets had other rows.
+    pub fn doubt(&self, conditions: &Conditions) -> Option<&'static str> {
+        (!conditions.is_empty() && self.cluster.is_replaced()).then_some(crate::client::REPLACED)
+    }
+
     pub fn get(&self, exchange: &mut Exchange, name: &str, key: &[u8]) -> Result<(), WebError> {
         Parameters::of(&exchange.request)?.finish()?;
         let conditions = Conditions::of(&exchange.request)?;
@@ -141,8 +146,11 @@ impl Tables {
         if !conditions.passes_if_match(offset) {
             return Err(Error::Conflict { text: describe(name, key, offset) }.into());
         }
-        // The client's tag can be from the old cluster, where this offset had another value.
-        let may_differ = conditions.passes_if_none_match(offset) || self.cluster.is_replaced();
+        let doubt = self.doubt(&conditions);
+        if let Some(warning) = doubt {
+            super::selection::add_warning(exchange, warning);
+        }
+        let may_differ = conditions.passes_if_none_match(offset) || doubt.is_some();
         let status = if may_differ { "200 OK" } else { "304 Not Modified" };
         // Anybody may have written the value. Browsers don't show or run this type.
         Ok(exchange.answer(status, "application/octet-stream", &row.value)?)

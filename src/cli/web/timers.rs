@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use super::conditions::Conditions;
-use super::error::WebError;
+use super::error::{WebError, add_warning};
 use super::parameters::Parameters;
 use super::tables::Tables;
 use crate::Timer;
@@ -42,7 +42,9 @@ pub fn cancel(request: &mut Request, tables: &Tables) -> Result<Value, WebError>
     let is_wanted =
         |offset| conditions.passes_if_match(Some(offset)) && conditions.passes_if_none_match(Some(offset));
     if tables.take_turn(false, || tables.cluster.timers().cancel_if(&topic, &name, is_wanted))? {
-        return Ok(json!({ "cancelled": true }));
+        let mut answer = json!({ "cancelled": true });
+        add_warning(&mut answer, tables.doubt(&conditions).map(str::to_owned));
+        return Ok(answer);
     }
     let text = format!("the topic '{topic}' has no timer '{}'; it may have fired", escape(&name));
     Err(WebError::new("404 Not Found", "NotFound", text))

@@ -23,6 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::lock::Lock;
+#[cfg(feature = "cli")]
+pub use self::pool::REPLACED;
 use self::pool::TablePool;
 use self::read::RowReader;
 pub(super) use self::state::{Opening, PlaceInAttempt, State, StateOfEvent};

@@ -20,7 +20,7 @@ use crate::client::system::process::{Process, lock_unless_forked};
 const IDLE_MAX: usize = 64;
 /// The lower limit while no call runs. Nothing would close idle clients later, and a node accepts only a limited number of connections.
 const RESTING_MAX: usize = 4;
-const REPLACED: &str = "the cluster was restored or replaced while this program ran, so the offsets of rows that it has read can \
+pub const REPLACED: &str = "the cluster was restored or replaced while this program ran, so the offsets of rows that it has read can \
                         belong to other rows; restart the program";
 
 pub(super) struct TablePool {

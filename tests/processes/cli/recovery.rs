@@ -1,20 +1,20 @@
 //! Events that come back, from dead letters or from the files of a stopped node.
 
 use serde_json::json;
-use tercet::{Event, Transaction};
+use tercet::{Due, Event, Transaction};
 
 use super::archive::{client, publish_orders, tercet};
 use super::consumers::{reject, reject_as};
-use crate::cluster::{CommandOutput, TestCluster, run, run_with, use_certificate};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate};
 
 fn publish_json(cluster: &TestCluster, lines: &[u8]) -> CommandOutput {
     run_with(&["publish", "--input-format", "json", "--servers", &cluster.servers()], lines).expect_code(0)
 }
 
-fn export_from(cluster: &mut TestCluster, from: &str) -> CommandOutput {
+fn export(cluster: &mut TestCluster, options: &[&str]) -> CommandOutput {
     cluster.nodes[0].kill();
     let dir = cluster.nodes[0].data_dir.display().to_string();
-    let exported = run(&["log", "export", "--uncommitted", "--data-dir", &dir, "--from", from]);
+    let exported = run(&[&["log", "export", "--uncommitted", "--data-dir", &dir], options].concat());
     cluster.nodes[0].start();
     exported.expect_code(0)
 }
@@ -105,7 +105,8 @@ fn export_brings_no_erased_event_back() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada", "eve", "bob"]);
     tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
-    let exported = export_from(&mut cluster, "3");
+    export(&mut cluster, &[]).expect_line("warning: the output has 1 erased event");
+    let exported = export(&mut cluster, &["--from", "3", "--skip-erased"]);
     assert_eq!(Vec::from_iter(exported.json_lines().iter().map(|event| &event["offset"])), [4, 5, 6]);
     for note in ["left out 1 erased event", "no erasure by an offset above 2", "erase again"] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);
@@ -121,7 +122,28 @@ fn copy_of_a_transaction_gets_warnings() {
     for _ in 0..2 {
         client(&cluster).transactions().commit(&write).expect("a leader");
     }
-    let exported = export_from(&mut cluster, "4");
+    let exported = export(&mut cluster, &["--from", "4"]);
     assert!(exported.stderr.contains("has 1 event from transactions"), "{}", exported.stderr);
     publish_json(&cluster, &exported.stdout).expect_line("copied one by one");
+}
+
+#[test]
+fn copy_warns_of_outputs_with_one_id() {
+    let cluster = TestCluster::start(1);
+    let output = |offset| json!({ "offset": offset, "topic": "t", "body": "pay 5", "attributes": [["tercet.id", { "text": "1" }]] });
+    publish_json(&cluster, format!("{}\n{}\n", output(2), output(3)).as_bytes())
+        .expect_line("were not stored");
+}
+
+#[test]
+fn erasure_covers_the_retried_row_of_a_timer() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let mut write = Transaction::new();
+    write
+        .send_later(Event::new("pay", "secret").with_attributes(&[("key", b"ada")]), Due::after(100 * LIMIT));
+    client(&cluster).transactions().commit(&write).expect("a leader");
+    reject(&client(&cluster), "tercet.later.pay", 1);
+    tercet(&cluster, "consumer retry scores").expect_code(0);
+    tercet(&cluster, "topic erase pay --key ada --yes").expect_code(0);
+    assert_eq!(export(&mut cluster, &["--skip-erased"]).json()["topic"], "scores.dead-letter");
 }

@@ -1,7 +1,7 @@
 //! `tercet log export`: prints committed events in the format of `tercet subscribe --json`.
 //!
 //! `tercet publish` reads that format, so events can move from a stopped node or a backup into a cluster. The caller reads the files;
-//! this file only writes to the output. A log has erased events until it is trimmed; they are left out, so that no copy brings them back.
+//! this file only writes to the output. A log has erased events until it is trimmed; a copy would bring them back, so they get a note.
 
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
@@ -21,6 +21,7 @@ pub struct Export<W: Write> {
     /// Events in the range that may not be committed.
     uncommitted: u64,
     keep_filter: KeepFilter,
+    skips_erased: bool,
     erased: u64,
     has_printed: bool,
     /// The number of printed events that come from transactions with several writes.
@@ -29,12 +30,13 @@ pub struct Export<W: Write> {
 }
 
 impl<W: Write> Export<W> {
-    pub fn new(out: W, offsets: RangeInclusive<u64>) -> Self {
+    pub fn new(out: W, offsets: RangeInclusive<u64>, skips_erased: bool) -> Self {
         Self {
             out,
             offsets,
             uncommitted: 0,
             keep_filter: KeepFilter::default(),
+            skips_erased,
             erased: 0,
             has_printed: false,
             transaction_writes: 0,
@@ -55,13 +57,15 @@ impl<W: Write> Export<W> {
             if !self.offsets.contains(&offset.0) || self.failure.is_some() {
                 continue;
             }
-            if self.keep_filter.hides(offset, &event) {
-                self.erased += 1;
-                continue;
-            }
             if !is_wanted {
                 self.uncommitted += 1;
                 continue;
+            }
+            if self.keep_filter.hides(offset, &event) {
+                self.erased += 1;
+                if self.skips_erased {
+                    continue;
+                }
             }
             let producer = events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
             self.print(Archived { index, written_unix_ns, offset, producer, event });
@@ -106,7 +110,13 @@ impl<W: Write> Export<W> {
             ));
         }
         if self.erased > 0 {
-            notes.push(format!("left out {}", counted(self.erased, "erased event", "erased events")));
+            let events = counted(self.erased, "erased event", "erased events");
+            notes.push(match self.skips_erased {
+                true => format!("left out {events}"),
+                false => format!(
+                    "warning: the output has {events}; before you publish it, export again with --skip-erased"
+                ),
+            });
         }
         let from = *self.offsets.start();
         if from > 1 && self.keep_filter.rules().erasures.iter().any(|erasure| erasure.before.0 >= from) {

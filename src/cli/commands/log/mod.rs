@@ -62,6 +62,9 @@ pub struct ExportOptions {
     /// Also print the last events, of which this node doesn't know whether they are committed. Some can be acknowledged
     #[arg(long)]
     pub uncommitted: bool,
+    /// Leave out the erased events that the log still has
+    #[arg(long)]
+    pub skip_erased: bool,
 }
 
 pub fn verify(options: &LogOptions) -> Outcome {
@@ -155,7 +158,7 @@ pub fn export(options: &ExportOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
     warn_of_copied_files(data_dir);
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
-    let mut export = Export::new(stdout(), offsets.clone());
+    let mut export = Export::new(stdout(), offsets.clone(), options.skip_erased);
     // An error of the archive is returned last, so that the events of the log are still printed.
     let archived = archive::export(data_dir, &offsets, &mut export);
 

@@ -257,6 +257,11 @@ fn check_restore_after_read(path: &str) {
     assert_eq!(wait_for("a new connection", || Some(revalidate()).filter(|status| *status < 400)), 200);
     let (status, answer) = read(doors.web.send("PUT", "/v1/tables/t/k", &[("If-Match", "\"1\"")], b"new"));
     assert!(status == 200 && answer.contains("was restored"), "{answer}");
+    let timer = with_id(&[json!({ "send": { "topic": "due", "body": "", "after": "1h", "name": "n" } })]);
+    doors.run(&timer, &[]).expect_code(0);
+    let (status, answer) =
+        read(doors.web.send("DELETE", "/v1/timers?topic=due&name=n", &[("If-Match", "\"3\"")], b""));
+    assert!(status == 200 && answer.contains("was restored"), "{answer}");
 }
 
 #[test]
