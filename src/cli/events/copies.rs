@@ -3,27 +3,32 @@
 //! Some attributes belong to state that a copy doesn't carry: a table, a transaction, or the record of a retry. Such an event is still
 //! published, but the user gets a warning.
 
-use crate::entry::{DEAD_LETTER_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, WRITES_ATTRIBUTE};
+use crate::entry::{
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, WRITES_ATTRIBUTE,
+};
 
-pub const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks the rows whose events retention has deleted, and under \
-    another topic it makes no rows. To copy a table, use `tercet table export` and `tercet table import`";
+const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks the rows whose events retention has deleted, and it replaces \
+    newer values. Under another topic it makes no rows, or with --rows no deletes. To copy a table, use `tercet table export` and \
+    `tercet table import`";
 const COPY_OF_TRANSACTIONS: &str = "the input has writes of transactions, which are copied one by one. If it lacks some of their writes, \
     add those yourself: repeating a transaction stores nothing once its id is copied";
 const COPY_OF_RETRIES: &str = "the input has events from `tercet consumer retry`. If this cluster also gets their originals or their dead \
     letters, its consumers can handle these events twice. With --rows, they can replace newer values. To prevent both, leave out \
     the lines with tercet.dead_letter";
 const COPY_OF_LETTERS: &str = "the input has dead letters, which name offsets of their old log. `tercet consumer retry` publishes them \
-    even if they were retried there, and `tercet topic erase --offset` can't match them with their events; check them yourself";
+    even if they were retried there, and `tercet topic erase --offset` can't match them with their events; check them yourself. \
+    The copies have no ids, so only --producer makes this command safe to repeat";
 pub const COPY_OF_KNOWN_IDS: &str = "some copied events were not stored, because their ids are known. That is right if they were copied \
     before. But outputs of consumers and very old events can share an id; to copy those, remove tercet.id from their lines";
 
-pub fn is_dead_letter(attributes: &[(String, Vec<u8>)]) -> bool {
-    attributes.iter().any(|(name, _)| name == LETTER_OFFSET_ATTRIBUTE)
+/// Whether an event is a dead letter if it is published to this topic.
+pub fn is_dead_letter(topic: &str, attributes: &[(String, Vec<u8>)]) -> bool {
+    topic.ends_with(DEAD_LETTER_SUFFIX) && attributes.iter().any(|(name, _)| name == LETTER_OFFSET_ATTRIBUTE)
 }
 
-pub fn list_warnings(attributes: &[(String, Vec<u8>)]) -> Vec<&'static str> {
-    // The other attributes of a letter describe its event.
-    if is_dead_letter(attributes) {
+pub fn list_warnings(topic: &str, attributes: &[(String, Vec<u8>)]) -> Vec<&'static str> {
+    // The other attributes of a letter describe its event. In another topic, they can take effect again.
+    if is_dead_letter(topic, attributes) {
         return vec![COPY_OF_LETTERS];
     }
     let to_warning = |(name, _): &(String, Vec<u8>)| match name.as_str() {

@@ -11,12 +11,12 @@ use data_encoding::BASE64;
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::copies::{self, COPY_OF_ROWS};
+use super::copies;
 use super::field::{find_field, to_text};
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE,
-    ROW_ATTRIBUTE, RowChange, check_key, target_topic,
+    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
+    check_key, target_topic,
 };
 use crate::{Cluster, Due, DueTime, Event, Timing};
 
@@ -199,12 +199,12 @@ impl<'a> InputEvent<'a> {
         let body = choose_bytes("body", line.body, line.body_base64)?;
         let mut attributes = decode_attributes(line.attributes)?;
         // A letter has the id of its event, which is unique only in the event's topic.
-        if topic.ends_with(DEAD_LETTER_SUFFIX) && copies::is_dead_letter(&attributes) {
+        if copies::is_dead_letter(&topic, &attributes) {
             attributes.retain(|(name, _)| name != ID_ATTRIBUTE);
         }
         Ok(Self {
             is_copy: line.offset.is_some(),
-            copy_warnings: copies::list_warnings(&attributes),
+            copy_warnings: copies::list_warnings(&topic, &attributes),
             topic,
             body: Cow::Owned(body),
             attributes,
@@ -284,7 +284,6 @@ impl<'a> InputEvent<'a> {
         let mark = RowChange::new(&self.topic, &[], Some(&[])).mark();
         self.attributes.retain(|(name, _)| name != DEAD_LETTER_ATTRIBUTE);
         self.set(ROW_ATTRIBUTE, mark);
-        self.copy_warnings.retain(|warning| *warning != COPY_OF_ROWS);
     }
 
     /// Sets attributes to fields of the body. The error names the attribute, and says what is wrong.

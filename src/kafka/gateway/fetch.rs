@@ -356,7 +356,7 @@ impl Response {
     }
 }
 
-/// A Kafka reader that keeps the last value of each key must get the same rows as the table has.
+/// Converts the changes of a table so that a Kafka reader can keep the last value of each key.
 #[inline]
 fn to_record<'a>(event: &StoredEvent<'a>) -> Record<'a> {
     let mut record = Record::of_event(event.timestamp_unix_ns, event.body, event.attributes());

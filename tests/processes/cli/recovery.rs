@@ -68,12 +68,16 @@ fn copied_letters_of_two_topics_can_share_an_id() {
 }
 
 #[test]
-fn retried_event_becomes_no_row_in_silence() {
+fn copies_get_their_warnings_as_rows_too() {
     let cluster = TestCluster::start(1);
-    let line = json!({ "topic": "t", "body": r#"{"k":1}"#, "attributes": [["tercet.dead_letter", { "text": "2" }]] });
     let command =
         ["publish", "--input-format", "json", "--rows", "--key", "k", "--servers", &cluster.servers()];
-    run_with(&command, line.to_string().as_bytes()).expect_code(0).expect_line("can replace newer values");
+    for (name, warning) in
+        [("tercet.dead_letter", "can replace newer values"), ("tercet.row", "lacks the rows")]
+    {
+        let line = json!({ "topic": "t", "body": r#"{"k":1}"#, "attributes": [[name, { "text": "2" }]] });
+        run_with(&command, line.to_string().as_bytes()).expect_code(0).expect_line(warning);
+    }
 }
 
 #[test]
@@ -98,6 +102,9 @@ fn full_letter_still_shows_its_row() {
     publisher.publish(Event::new("t", "v").with_attributes(&attributes)).expect("a leader");
     reject(&client(&cluster), "t", 1);
     tercet(&cluster, "consumer retry scores").expect_code(0).expect_line("1 change of a table");
+    let mut letter = tercet(&cluster, "subscribe --topic scores.dead-letter --until-end --json").json();
+    letter["topic"] = json!("t");
+    publish_json(&cluster, letter.to_string().as_bytes()).expect_line("it replaces newer values");
 }
 
 #[test]
