@@ -146,11 +146,16 @@ fn copy_warns_of_outputs_with_one_id() {
 fn erasure_covers_the_retried_row_of_a_timer() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     let mut write = Transaction::new();
-    write
-        .send_later(Event::new("pay", "secret").with_attributes(&[("key", b"ada")]), Due::after(100 * LIMIT));
+    write.send_later(
+        Event::new("pay", "secret").with_attributes(&[("key", b"ada")]),
+        Due::after(100 * LIMIT).named("ada"),
+    );
     client(&cluster).transactions().commit(&write).expect("a leader");
     reject(&client(&cluster), "tercet.later.pay", 1);
     tercet(&cluster, "consumer retry scores").expect_code(0);
+    tercet(&cluster, "timer cancel pay ada").expect_code(0);
+    let by_offset = tercet(&cluster, "topic erase pay --offset 1").stderr;
+    assert!(by_offset.contains("check the offsets 3 in tercet.later."), "{by_offset}");
     tercet(&cluster, "topic erase pay --key ada --yes").expect_code(0);
     assert_eq!(export(&mut cluster, &["--skip-erased"]).json()["topic"], "scores.dead-letter");
 }

@@ -247,6 +247,8 @@ pub struct Retried {
     pub copies: Vec<u64>,
     /// These may be copies, but the original event is no longer stored, so the contents can't be compared.
     pub untraced: Vec<u64>,
+    /// All retried events in the topic's table of timers. Each can have a whole delayed event.
+    pub timer_rows: Vec<u64>,
 }
 
 /// The events that a user names.
@@ -502,6 +504,11 @@ impl Target<'_> {
                 retried.untraced.push(event.offset);
             }
         })?;
+        if let Some(table) = self.timer_table() {
+            visit_stored(cluster, &table, WHOLE_LOG, |event| {
+                retried.timer_rows.extend(source_letter_of(event).map(|_| event.offset));
+            })?;
+        }
         Ok(retried)
     }
 

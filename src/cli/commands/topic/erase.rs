@@ -231,6 +231,17 @@ impl Affected {
                 "warning: the state of the cluster's service, and its snapshots, can have data of such an event; see docs/RETENTION.md",
             );
         }
+        self.warn_of_retries();
+    }
+
+    fn warn_of_retries(&self) {
+        if !self.retried.timer_rows.is_empty() {
+            output::print_stderr(format_args!(
+                "warning: `tercet consumer retry` has copied rows of timers, which can contain this event; check the offsets {} in \
+                 tercet.later.TOPIC",
+                list_names(self.retried.timer_rows.iter().map(u64::to_string))
+            ));
+        }
         if !self.retried.untraced.is_empty() {
             output::print_stderr(format_args!(
                 "warning: the event is not stored, so any later event from `tercet consumer retry` may be its copy; check the offsets {}",
@@ -491,7 +502,8 @@ fn report(
              row or timer is left, and any event has followed the last snapshot, repeat this command with --yes"
         ),
         Some(Erasure { before, .. }) if holders.is_empty() => format!(
-            "the matching events before offset {before} are erased from all logs and archives. A backup or a removed node can still have a copy"
+            "the matching events before offset {before} are erased from all logs and archives. A backup or a removed node can still have a \
+             copy, and so can each program or cluster that has read them"
         ),
         Some(erasure) => {
             let wait = explain_wait(state, &erasure, &holders);

@@ -231,7 +231,7 @@ fn describe_rows(published: &[&Letter]) -> Option<String> {
     let table = rows.first()?.topic.escape_debug();
     Some(format!(
         "this publishes {} as plain events, the first one in '{table}'. They change no row, and a handler that reads only changes \
-         skips them. For such a handler, put or delete these rows again",
+         skips them. For such a handler, put or delete these rows again. The copy of a timer's row also reaches readers of all topics",
         counted(rows.len() as u64, "change of a table", "changes of tables"),
     ))
 }
