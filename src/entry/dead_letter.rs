@@ -14,6 +14,8 @@ pub const DEAD_LETTER_SUFFIX: &str = ".dead-letter";
 pub const LETTER_OFFSET_ATTRIBUTE: &str = "tercet.offset";
 /// In a dead letter: why the consumer or the service has given up the event.
 pub const LETTER_ERROR_ATTRIBUTE: &str = "tercet.error";
+/// That error begins with this text if the letter lacks some attributes of its event.
+pub const INCOMPLETE_LETTER: &str = "[attributes that did not fit";
 
 /// A copy from `consumer retry` doesn't name its original event, so assume the first offset of all.
 const UNKNOWN_ORIGINAL: Offset = Offset(1);

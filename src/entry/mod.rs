@@ -52,7 +52,9 @@ pub use configuration::{
     ARCHIVE_SINCE, CONSUMERS_SINCE, Configuration, FILTERS_SINCE, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE,
     Member, MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE, TRANSACTIONS_SINCE,
 };
-pub use dead_letter::{DEAD_LETTER_SUFFIX, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE};
+pub use dead_letter::{
+    DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE,
+};
 pub use error::EntryError;
 pub use event::{
     EVENT_BYTES_MIN, EventParts, EventView, TopicAndId, check_event, checked_events, encode_event,

@@ -17,7 +17,7 @@ use crate::client::subscriber::StoredEvent;
 use crate::client::system::System;
 use crate::client::table::{StateOfEvent, check_key, send_change};
 use crate::entry::{
-    DEAD_LETTER_SUFFIX, EventParts, EventView, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
+    DEAD_LETTER_SUFFIX, EventParts, EventView, INCOMPLETE_LETTER, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
     LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, checked_events, encode_event, next_checked,
 };
 
@@ -375,8 +375,7 @@ impl Outputs {
             self.count = 0;
             self.last_at = 0;
             kept.remove(largest);
-            text =
-                format!("[attributes that did not fit: {}] {error}", event.attributes().count() - kept.len());
+            text = format!("{INCOMPLETE_LETTER}: {}] {error}", event.attributes().count() - kept.len());
         }
     }
 

@@ -5,7 +5,9 @@ use tercet::{Due, Event, Transaction};
 
 use super::archive::{client, publish_orders, tercet};
 use super::consumers::{reject, reject_as};
-use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate};
+use crate::cluster::{
+    CommandOutput, LIMIT, TERCET, TestCluster, run, run_with, spawn_program, use_certificate,
+};
 
 fn publish_json(cluster: &TestCluster, lines: &[u8]) -> CommandOutput {
     run_with(&["publish", "--input-format", "json", "--servers", &cluster.servers()], lines).expect_code(0)
@@ -101,7 +103,8 @@ fn full_letter_still_shows_its_row() {
     let mut publisher = client(&cluster).anonymous_publisher().expect("a leader");
     publisher.publish(Event::new("t", "v").with_attributes(&attributes)).expect("a leader");
     reject(&client(&cluster), "t", 1);
-    tercet(&cluster, "consumer retry scores").expect_code(0).expect_line("1 change of a table");
+    let stderr = tercet(&cluster, "consumer retry scores").expect_code(0).stderr;
+    assert!(stderr.contains("1 change of a table") && stderr.contains("without the attributes"), "{stderr}");
     let mut letter = tercet(&cluster, "subscribe --topic scores.dead-letter --until-end --json").json();
     letter["topic"] = json!("t");
     publish_json(&cluster, letter.to_string().as_bytes()).expect_line("it replaces newer values");
@@ -112,12 +115,20 @@ fn export_brings_no_erased_event_back() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada", "eve", "bob"]);
     tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
-    export(&mut cluster, &[]).expect_line("warning: the output has 1 erased event");
+    export(&mut cluster, &[]).expect_line("warning: the output has erased events");
     let exported = export(&mut cluster, &["--from", "3", "--skip-erased"]);
     assert_eq!(Vec::from_iter(exported.json_lines().iter().map(|event| &event["offset"])), [4, 5, 6]);
     for note in ["left out 1 erased event", "no erasure by an offset above 2", "erase again"] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);
     }
+
+    // The output doesn't fit into the pipe, so `head` ends the export early.
+    cluster.publish(format!("{}\n", "x".repeat(900_000)));
+    cluster.nodes[0].stop();
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", r#""$@" | head -n 3"#, "sh"]).args(TERCET);
+    shell.args(["log", "export", "--uncommitted", "--data-dir"]).arg(&cluster.nodes[0].data_dir);
+    spawn_program(&mut shell).wait().expect_line("has erased events");
 }
 
 #[test]
@@ -130,7 +141,7 @@ fn copy_of_a_transaction_gets_warnings() {
         client(&cluster).transactions().commit(&write).expect("a leader");
     }
     let exported = export(&mut cluster, &["--from", "4"]);
-    assert!(exported.stderr.contains("has 1 event from transactions"), "{}", exported.stderr);
+    assert!(exported.stderr.contains("has writes of transactions"), "{}", exported.stderr);
     publish_json(&cluster, &exported.stdout).expect_line("copied one by one");
 }
 

@@ -1,8 +1,9 @@
 //! `tercet log export`: prints committed events in the format of `tercet subscribe --json`.
 //!
 //! `tercet publish` reads that format, so events can move from a stopped node or a backup into a cluster. The caller reads the files;
-//! this file only writes to the output. A log has erased events until it is trimmed; a copy would bring them back, so they get a note.
+//! this file only writes to the output and to stderr. Each warning precedes its first event, because `| head` can end the process.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -11,7 +12,13 @@ use crate::StoredEvent;
 use crate::archive::{Archived, KeepFilter};
 use crate::base::units::counted;
 use crate::cli::events::print::Printer;
+use crate::cli::terminal::output::print_stderr;
 use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
+
+const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
+const ERASED_ELSEWHERE: &str =
+    "the output can have events whose keys another cluster has erased; if you publish it there, erase again";
+const TRANSACTIONS: &str = "the output has writes of transactions, with the attribute tercet.writes; don't publish only some of them";
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
 /// the error.
@@ -22,10 +29,8 @@ pub struct Export<W: Write> {
     uncommitted: u64,
     keep_filter: KeepFilter,
     skips_erased: bool,
-    erased: u64,
-    has_printed: bool,
-    /// The number of printed events that come from transactions with several writes.
-    transaction_writes: u64,
+    skipped: u64,
+    printed_warnings: BTreeSet<&'static str>,
     failure: Option<io::Error>,
 }
 
@@ -37,15 +42,28 @@ impl<W: Write> Export<W> {
             uncommitted: 0,
             keep_filter: KeepFilter::default(),
             skips_erased,
-            erased: 0,
-            has_printed: false,
-            transaction_writes: 0,
+            skipped: 0,
+            printed_warnings: BTreeSet::new(),
             failure: None,
         }
     }
 
     pub fn apply_erasures_of(&mut self, rules: Arc<ArchiveRules>) {
+        let from = *self.offsets.start();
+        if from > 1 && rules.erasures.iter().any(|erasure| erasure.before.0 >= from) {
+            print_stderr(format_args!(
+                "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
+                 there, but no erasure by an offset above {0}. Run each without --yes first, because a key can also match newer events",
+                from - 1
+            ));
+        }
         self.keep_filter = KeepFilter::new(rules);
+    }
+
+    fn warn_once(&mut self, warning: &'static str) {
+        if self.printed_warnings.insert(warning) {
+            print_stderr(format_args!("warning: {warning}"));
+        }
     }
 
     /// Prints the entry's events that are in the range. Without `is_wanted`, it only counts them as uncommitted.
@@ -62,10 +80,11 @@ impl<W: Write> Export<W> {
                 continue;
             }
             if self.keep_filter.hides(offset, &event) {
-                self.erased += 1;
                 if self.skips_erased {
+                    self.skipped += 1;
                     continue;
                 }
+                self.warn_once(ERASED);
             }
             let producer = events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
             self.print(Archived { index, written_unix_ns, offset, producer, event });
@@ -73,9 +92,13 @@ impl<W: Write> Export<W> {
     }
 
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
-        self.has_printed = true;
+        if *self.offsets.start() > 1 {
+            self.warn_once(ERASED_ELSEWHERE);
+        }
         let has = |name| event.attributes.get(name).is_some();
-        self.transaction_writes += u64::from(has(WRITES_ATTRIBUTE) && !has(LETTER_OFFSET_ATTRIBUTE));
+        if has(WRITES_ATTRIBUTE) && !has(LETTER_OFFSET_ATTRIBUTE) {
+            self.warn_once(TRANSACTIONS);
+        }
         let event = StoredEvent {
             offset: offset.0,
             index: index.0,
@@ -93,49 +116,21 @@ impl<W: Write> Export<W> {
         }
     }
 
-    /// Flushes the output. Returns notes for the user, or the first error.
-    pub fn finish(mut self) -> io::Result<Vec<String>> {
-        match self.failure.take() {
-            Some(error) => Err(error),
-            None => self.out.flush().map(|()| self.list_notes()),
-        }
-    }
-
-    fn list_notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
+    /// Flushes the output, and says what was left out. Returns the first error.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.failure.take().map_or_else(|| self.out.flush(), Err)?;
         if self.uncommitted > 0 {
-            notes.push(format!(
-                "left out {} at the end, because this node does not know whether they are committed; --uncommitted prints them",
+            print_stderr(format_args!(
+                "tercet: left out {} at the end, because this node does not know whether they are committed; --uncommitted prints them",
                 counted(self.uncommitted, "event", "events")
             ));
         }
-        if self.erased > 0 {
-            let events = counted(self.erased, "erased event", "erased events");
-            notes.push(match self.skips_erased {
-                true => format!("left out {events}"),
-                false => format!(
-                    "warning: the output has {events}; before you publish it, export again with --skip-erased"
-                ),
-            });
-        }
-        let from = *self.offsets.start();
-        if from > 1 && self.keep_filter.rules().erasures.iter().any(|erasure| erasure.before.0 >= from) {
-            notes.push(format!(
-                "this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them there, \
-                 but no erasure by an offset above {0}. Run each without --yes first, because a key can also match newer events",
-                from - 1
+        if self.skipped > 0 {
+            print_stderr(format_args!(
+                "tercet: left out {}",
+                counted(self.skipped, "erased event", "erased events")
             ));
         }
-        if from > 1 && self.has_printed {
-            let note = "the output can have events whose keys another cluster has erased; if you publish it there, erase again";
-            notes.push(note.to_owned());
-        }
-        if self.transaction_writes > 0 {
-            notes.push(format!(
-                "the output has {} from transactions, with the attribute {WRITES_ATTRIBUTE}; don't publish only a part of a transaction",
-                counted(self.transaction_writes, "event", "events")
-            ));
-        }
-        notes
+        Ok(())
     }
 }

@@ -162,24 +162,18 @@ pub fn export(options: &ExportOptions) -> Outcome {
     // An error of the archive is returned last, so that the events of the log are still printed.
     let archived = archive::export(data_dir, &offsets, &mut export);
 
-    let mut log_start = None;
+    let mut unchecked_from = options.from;
     let checked = check(data_dir, &mut |entry, hint| {
-        log_start.get_or_insert(entry.header().base_offset);
+        let first_offset = entry.header().base_offset;
+        if unchecked_from.take().is_some_and(|from| from.max(1) < first_offset.0) {
+            output::print_stderr(format_args!(
+                "tercet: retention has deleted the events before offset {first_offset}, except those of kept topics"
+            ));
+        }
         export.entry(entry, options.uncommitted || entry.header().index <= hint)
     });
-    let exported = export.finish().map(|notes| {
-        for note in notes {
-            output::print_stderr(format_args!("tercet: {note}"));
-        }
-    });
+    let exported = export.finish();
 
-    if let (Some(from), Some(log_start)) = (options.from, log_start)
-        && from.max(1) < log_start.0
-    {
-        output::print_stderr(format_args!(
-            "tercet: retention has deleted the events before offset {log_start}, except those of kept topics"
-        ));
-    }
     if let (Some(from), Ok(report)) = (options.from, &checked)
         && from >= report.next_offset.0
     {

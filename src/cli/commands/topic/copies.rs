@@ -22,9 +22,10 @@ use crate::cli::health::counter;
 use crate::cli::terminal::output::print_stderr;
 use crate::client::ArchiveState;
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, HISTORY_SINCE, KEY_ATTRIBUTE, LATER_PREFIX,
-    LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, NEVER, RowChange, Span, TIMERS_PRODUCER, check_key,
-    consumer_of, key_of_timer, partition_of, split_partition, target_topic, validate_topic,
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, HISTORY_SINCE, INCOMPLETE_LETTER,
+    KEY_ATTRIBUTE, LATER_PREFIX, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, NEVER, RowChange, Span,
+    TIMERS_PRODUCER, check_key, consumer_of, key_of_timer, partition_of, split_partition, target_topic,
+    validate_topic,
 };
 use crate::metrics::names;
 use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
@@ -456,7 +457,7 @@ impl Target<'_> {
     /// then its offset. A consumer of a table of timers can also make a dead letter of the row in which the event waits.
     fn is_in_letter(&self, letter: &StoredEvent<'_>, to_erase: &EventsToErase) -> bool {
         let error = letter.attributes.get(LETTER_ERROR_ATTRIBUTE).unwrap_or_default();
-        let dropped_key = self.long_key().filter(|_| error.starts_with(b"[attributes that did not fit"));
+        let dropped_key = self.long_key().filter(|_| error.starts_with(INCOMPLETE_LETTER.as_bytes()));
         let key = letter.attributes.get(KEY_ATTRIBUTE).or(dropped_key);
         let mut topics = letter.attributes().enumerate().filter(|(_, (name, _))| *name == "tercet.topic");
         topics.any(|(at, (_, topic))| {

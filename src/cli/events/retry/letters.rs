@@ -13,8 +13,9 @@ use crate::base::ids::Offset;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE,
-    RowChange, WRITES_ATTRIBUTE, consumer_of, key_of_timer, target_topic, validate_topic,
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, INCOMPLETE_LETTER, KEY_ATTRIBUTE,
+    LETTER_ERROR_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE, consumer_of, key_of_timer, target_topic,
+    validate_topic,
 };
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 
@@ -40,6 +41,8 @@ pub(super) struct Letter {
     pub is_copy: bool,
     /// Its event was a put or a delete. A retry can't repeat that change.
     pub is_of_row: bool,
+    /// Some attributes of its event did not fit.
+    pub is_incomplete: bool,
     /// Neither the consumer nor a retry has written it. It may come from another cluster.
     pub is_foreign: bool,
     /// The letter is erased, but stays in the log until the log is trimmed.
@@ -137,6 +140,8 @@ impl Letters {
             topic: topic.to_owned(),
             is_copy,
             is_of_row: RowChange::find(topic, event_attributes(letter), letter.body).is_some(),
+            is_incomplete: attribute(letter, LETTER_ERROR_ATTRIBUTE)
+                .is_some_and(|error| error.starts_with(INCOMPLETE_LETTER)),
             is_foreign: !is_own && !is_copy,
             is_erased: is_erased == Some(true),
             is_event_erased: is_event_erased == Some(true),

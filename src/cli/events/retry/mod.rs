@@ -132,6 +132,7 @@ fn publish_missing(
     retried.warn(describe_doubt(&doubtful, letters.is_single()));
     retried.warn(describe_return_of_erased(&missing));
     retried.warn(describe_rows(&missing));
+    retried.warn(describe_incomplete(&missing));
     if missing.iter().any(|letter| letter.may_be_erased) {
         let warning = "this may publish erased events again. To check that, the client must be allowed to read their topics, and the \
                        leader needs release 0.5";
@@ -221,6 +222,15 @@ fn describe_return_of_erased(published: &[&Letter]) -> Option<String> {
     Some(format!(
         "this publishes {} again, the first one from offset {} of '{}'; if that was a mistake, erase the copies and their dead letters",
         counted(erased.len() as u64, "erased event", "erased events"),
+        first.named_offset,
+        first.topic.escape_debug()
+    ))
+}
+
+fn describe_incomplete(published: &[&Letter]) -> Option<String> {
+    let first = published.iter().find(|letter| letter.is_incomplete)?;
+    Some(format!(
+        "this publishes events without the attributes that did not fit into their dead letters; the first original is at offset {} of '{}'",
         first.named_offset,
         first.topic.escape_debug()
     ))
