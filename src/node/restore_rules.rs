@@ -94,7 +94,8 @@ impl<D: Disk + Clone> Input<'_, D> {
             incomplete::add_restore_note(&mut rules, self.point.header.next_offset());
             warnings.push(
                 "events were erased after that point, but rows and timers are those of the point, also erased ones. Repeat each later \
-                 `tercet topic erase` in the new cluster: it names such rows and timers, and the events of timers that have fired"
+                 `tercet topic erase` in the new cluster, but check each --offset first. The command names such rows and timers, and the \
+                 events of timers that have fired"
                     .to_owned(),
             );
         }

@@ -118,7 +118,7 @@ fn export_brings_no_erased_event_back() {
     export(&mut cluster, &[]).expect_line("warning: the output has erased events");
     let exported = export(&mut cluster, &["--from", "3", "--skip-erased"]);
     assert_eq!(Vec::from_iter(exported.json_lines().iter().map(|event| &event["offset"])), [4, 5, 6]);
-    for note in ["left out 1 erased event", "no erasure by an offset above 2", "erase again"] {
+    for note in ["left out 1 erased event", "above offset 2 can return", "erase again"] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);
     }
 
@@ -166,7 +166,7 @@ fn erasure_covers_the_retried_row_of_a_timer() {
     tercet(&cluster, "consumer retry scores").expect_code(0);
     tercet(&cluster, "timer cancel pay ada").expect_code(0);
     let by_offset = tercet(&cluster, "topic erase pay --offset 1").stderr;
-    assert!(by_offset.contains("check the offsets 3 in tercet.later."), "{by_offset}");
+    assert!(by_offset.contains("check the offsets 3 in the topic of its timers"), "{by_offset}");
     tercet(&cluster, "topic erase pay --key ada --yes").expect_code(0);
     assert_eq!(export(&mut cluster, &["--skip-erased"]).json()["topic"], "scores.dead-letter");
 }

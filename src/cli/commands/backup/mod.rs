@@ -397,8 +397,8 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
     // An offset doesn't name its cluster, so no later request can get this warning.
     let caution = format!(
         "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
-         {offset}. Before programs start, repeat the changes of rules and the erasures that the input lacks, but no erasure by an \
-         offset above {offset}"
+         {offset}. Before programs start, repeat the changes of rules and the erasures that the input lacks. An event that you erased \
+         by an offset above {offset} can return at another offset, for example from a timer; find it again before you erase"
     );
     if is_json {
         output::print_json(&json!({

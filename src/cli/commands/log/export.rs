@@ -53,7 +53,8 @@ impl<W: Write> Export<W> {
         if from > 1 && rules.erasures.iter().any(|erasure| erasure.before.0 >= from) {
             print_stderr(format_args!(
                 "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
-                 there, but no erasure by an offset above {0}. Run each without --yes first, because a key can also match newer events",
+                 there, first without --yes: a key can also match newer events. An event above offset {0} can return at another offset, for \
+                 example from a timer, so find it again before you use --offset",
                 from - 1
             ));
         }

@@ -238,7 +238,7 @@ impl Affected {
         if !self.retried.timer_rows.is_empty() {
             output::print_stderr(format_args!(
                 "warning: `tercet consumer retry` has copied rows of timers, which can contain this event; check the offsets {} in \
-                 tercet.later.TOPIC",
+                 the topic of its timers, which begins with tercet.later.",
                 list_names(self.retried.timer_rows.iter().map(u64::to_string))
             ));
         }
