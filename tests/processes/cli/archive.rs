@@ -409,7 +409,7 @@ fn retry_leaves_out_erased_letters() {
     let retried = tercet(&cluster, "subscribe --topic orders.* --from 7 --until-end").expect_code(0);
     assert_eq!(retried.text(), "order of ada\norder of cyd\n");
     let shown = tercet(&cluster, "topic erase orders.new --offset 5").expect_code(2).stderr;
-    assert!(shown.contains("copies of this event, which stay until you erase them: offsets 11\n"), "{shown}");
+    assert!(shown.contains("Check them, because they stay until you erase them: offsets 11\n"), "{shown}");
     let shown = tercet(&cluster, "topic erase orders.new --offset 11").expect_code(2).stderr;
     assert!(shown.contains("until you erase them there: offsets 9\n"), "{shown}");
     let find_copies = |offset: u64| {

@@ -182,7 +182,8 @@ fn second_letter_is_doubtful_after_the_first_is_erased() {
     let mut publisher = client.publisher("scores*1").unwrap();
     let mut add_letter = |event: u64| {
         let event = event.to_string();
-        let attributes = [("tercet.topic", &b"pay"[..]), ("tercet.offset", event.as_bytes())];
+        let attributes =
+            [("tercet.topic", &b"pay"[..]), ("tercet.offset", event.as_bytes()), ("tercet.position", b"3")];
         publisher.publish(Event::new("scores.dead-letter", &event).with_attributes(&attributes)).unwrap();
     };
     publish(&client, "other", &["ada", "bob"]);

@@ -1,9 +1,9 @@
 //! Events that come back, from dead letters or from the files of a stopped node.
 
 use serde_json::json;
-use tercet::{Due, Event, Transaction};
+use tercet::{Due, Event, StartAt, Transaction};
 
-use super::archive::{client, publish_orders, tercet};
+use super::archive::{client, keep_briefly, publish_orders, tercet};
 use super::consumers::{reject, reject_as};
 use crate::cluster::{
     CommandOutput, LIMIT, TERCET, TestCluster, run, run_with, spawn_program, use_certificate,
@@ -96,6 +96,18 @@ fn failed_retry_keeps_its_warnings() {
 }
 
 #[test]
+fn retry_warns_only_of_its_own_deleted_letters() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep t --forever").expect_code(0);
+    cluster.publish("bad\n");
+    reject(&client(&cluster), "t", 1);
+    drop(client(&cluster).consumer("idle", StartAt::Latest, "t").expect("a leader"));
+    cluster.wait_deleted(2);
+    tercet(&cluster, "consumer retry scores").expect_code(0).expect_line("may have deleted dead letters");
+    assert_eq!(tercet(&cluster, "consumer retry idle").expect_code(0).stderr, "");
+}
+
+#[test]
 fn full_letter_still_shows_its_row() {
     let cluster = TestCluster::start(1);
     let mut attributes = vec![("a", &b""[..]); 60];
@@ -118,7 +130,12 @@ fn export_brings_no_erased_event_back() {
     export(&mut cluster, &[]).expect_line("warning: the output has erased events");
     let exported = export(&mut cluster, &["--from", "3", "--skip-erased"]);
     assert_eq!(Vec::from_iter(exported.json_lines().iter().map(|event| &event["offset"])), [4, 5, 6]);
-    for note in ["left out 1 erased event", "above offset 2 can return", "erase again"] {
+    for note in [
+        "left out 1 erased event",
+        "above offset 2 can return",
+        "leave out the events of timers",
+        "erase again",
+    ] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);
     }
 

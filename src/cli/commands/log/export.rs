@@ -16,8 +16,8 @@ use crate::cli::terminal::output::print_stderr;
 use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
 
 const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
-const ERASED_ELSEWHERE: &str =
-    "the output can have events whose keys another cluster has erased; if you publish it there, erase again";
+const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, which \
+    it writes again. If that cluster has erased keys, erase again afterwards";
 const TRANSACTIONS: &str = "the output has writes of transactions, with the attribute tercet.writes; don't publish only some of them";
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
@@ -94,7 +94,7 @@ impl<W: Write> Export<W> {
 
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
         if *self.offsets.start() > 1 {
-            self.warn_once(ERASED_ELSEWHERE);
+            self.warn_once(RECOVERY);
         }
         let has = |name| event.attributes.get(name).is_some();
         if has(WRITES_ATTRIBUTE) && !has(LETTER_OFFSET_ATTRIBUTE) {

@@ -250,7 +250,8 @@ impl Affected {
         }
         if !self.retried.copies.is_empty() {
             output::print_stderr(format_args!(
-                "warning: `tercet consumer retry` has published copies of this event, which stay until you erase them: offsets {}",
+                "warning: `tercet consumer retry` has published copies of this event, or of one with equal contents. Check them, because they stay \
+                 until you erase them: offsets {}",
                 list_names(self.retried.copies.iter().map(u64::to_string))
             ));
         }

@@ -41,6 +41,8 @@ pub(super) struct Letter {
     pub is_copy: bool,
     /// Its event was a put or a delete. A retry can't repeat that change.
     pub is_of_row: bool,
+    /// A service has written it, so it lacks the timestamp of its event.
+    pub is_of_service: bool,
     /// Some attributes of its event did not fit.
     pub is_incomplete: bool,
     /// Neither the consumer nor a retry has written it. It may come from another cluster.
@@ -142,6 +144,7 @@ impl Letters {
             is_of_row: RowChange::find(topic, event_attributes(letter), letter.body).is_some(),
             is_incomplete: attribute(letter, LETTER_ERROR_ATTRIBUTE)
                 .is_some_and(|error| error.starts_with(INCOMPLETE_LETTER)),
+            is_of_service: is_own && attribute(letter, POSITION).is_none(),
             is_foreign: !is_own && !is_copy,
             is_erased: is_erased == Some(true),
             is_event_erased: is_event_erased == Some(true),
@@ -149,6 +152,27 @@ impl Letters {
         };
         self.by_offset.insert(offset, found);
         Ok(())
+    }
+
+    /// Without this, lost letters would look as if no event had failed.
+    pub(super) fn describe_deleted(&self, cluster: &Cluster) -> Option<String> {
+        let start = Some(self.offsets.start).filter(|start| *start > 1 && !self.is_single())?;
+        // A read from an offset fails unless the nodes know that none of its events is missing.
+        let mut has_older = false;
+        let searched = cluster.subscribe(StartAt::Offset(1), &self.topic).map_err(Failure::from).and_then(
+            |subscriber| {
+                read(subscriber, start - 1, |_| {
+                    has_older = true;
+                    Ok(())
+                })
+            },
+        );
+        (has_older || searched.is_err()).then(|| {
+            format!(
+                "retention may have deleted dead letters before offset {start}, which are not published now; to keep them for longer, \
+                 use `tercet topic keep '*.dead-letter'`"
+            )
+        })
     }
 
     pub(super) fn describe_foreign(&self) -> Option<String> {

@@ -86,6 +86,7 @@ pub fn retry(cluster: &Cluster, name: &str, offset: Option<u64>) -> Result<Retri
     retried.warn(letters.describe_invalid());
     retried.warn(letters.describe_erased());
     retried.warn(letters.describe_foreign());
+    retried.warn(letters.describe_deleted(cluster));
     retried.warn(letters.warnings);
     Ok(retried)
 }
@@ -133,6 +134,10 @@ fn publish_missing(
     retried.warn(describe_return_of_erased(&missing));
     retried.warn(describe_rows(&missing));
     retried.warn(describe_incomplete(&missing));
+    if missing.iter().any(|letter| letter.is_of_service) {
+        let warning = "a service's dead letters lack the publisher's timestamp, so each event gets the time at which it was first written";
+        retried.warn([warning.to_owned()]);
+    }
     if missing.iter().any(|letter| letter.may_be_erased) {
         let warning = "this may publish erased events again. To check that, the client must be allowed to read their topics, and the \
                        leader needs release 0.5";
