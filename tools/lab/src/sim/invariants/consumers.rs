@@ -15,6 +15,9 @@ use tercet::entry::{ArchiveRules, Entry, EntryKind, OpenProducer, Passing, parti
 pub const READER: &str = "reader";
 pub const READER_TOPICS: [&str; 2] = ["quakes", "t/a"];
 
+/// The epoch of a partition after the two entries with which the leader creates it.
+const EPOCH_AT_START: Epoch = Epoch(2);
+
 /// A consumer, as of an entry of the log.
 #[derive(Default)]
 struct Known {
@@ -85,6 +88,8 @@ struct Log<'a> {
     first_indexes: BTreeMap<&'a str, LogIndex>,
     /// The names to which the leader has given a start.
     started: BTreeSet<&'a str>,
+    /// The name that each entry has opened. The first such entry of a name gives it its id.
+    names: BTreeMap<ProducerId, &'a str>,
     /// Zero before the first trim. After it, a new consumer may start after the first event.
     log_start: Offset,
     rules: BTreeMap<LogIndex, Arc<ArchiveRules>>,
@@ -96,6 +101,7 @@ impl<'a> Log<'a> {
             EntryKind::OpenProducer => {
                 let open = entry.open_producer().map_err(|error| error.to_string())?;
                 self.check_start(open, entry.index())?;
+                self.names.insert(ProducerId(entry.index().0), open.name);
                 // The consumer with a state and the one with `next` have checks of their own.
                 if open.consumer.is_some() && is_consumer(open.name) {
                     let partition = split_partition(open.name).map(|parts| parts.partition);
@@ -124,6 +130,9 @@ impl<'a> Log<'a> {
                     }
                     move_position(known, to.position, &self.inputs)?;
                 }
+            }
+            EntryKind::DeleteProducer => {
+                self.forget_partition(entry.view().deleted_producer().map_err(|error| error.to_string())?)?;
             }
             EntryKind::Trim => {
                 self.log_start = entry.view().trim().map_err(|error| error.to_string())?.offset;
@@ -158,6 +167,22 @@ impl<'a> Log<'a> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// If there is no space for all partitions of a new consumer, the leader deletes those that it has created. They may then get a
+    /// start again. No program deletes a shared consumer.
+    fn forget_partition(&mut self, id: ProducerId) -> Result<(), String> {
+        let Some(&name) = self.names.get(&id) else { return Ok(()) };
+        let Some(parts) = split_partition(name) else { return Ok(()) };
+        if self.consumers.remove(name).is_some_and(|known| known.epoch > EPOCH_AT_START) {
+            return Err(format!("{name} is deleted after a worker has opened it"));
+        }
+        self.started.remove(name);
+        if self.first_indexes.get(parts.consumer) == Some(&LogIndex(id.0)) {
+            self.first_indexes.remove(parts.consumer);
+            self.first_starts.remove(parts.consumer);
+        }
+        Ok(())
     }
 
     /// The inputs that a consumer may pass: they have left the log, and no rule kept them when it began.
@@ -220,6 +245,9 @@ pub fn check_reader(log: &[Entry], done: &BTreeSet<Offset>) -> Result<(), String
             if let Some(start) = open.consumer.filter(|start| *start > Offset::ZERO) {
                 positions.insert(id, (start, start));
             }
+        }
+        if let Ok(deleted) = entry.view().deleted_producer() {
+            partitions.retain(|_, id| *id != deleted);
         }
         for to in entry.view().positions().iter().flat_map(|all| all.iter()) {
             let (_, last) = positions.entry(to.id).or_insert((to.position, to.position));
