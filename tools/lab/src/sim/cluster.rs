@@ -472,7 +472,7 @@ impl Cluster {
         let is_voter =
             |other: &&SimNode| other.id != node.id && batcher.raft().membership().is_voter(other.id);
         self.nodes.iter().filter(is_voter).fold(node.retention, |largest, other| {
-            let is_connected = batcher.connected_start(other.id) == Some(other.start_id);
+            let is_connected = other.is_identified_by(batcher.connected_start(other.id));
             if is_connected && other.serving().is_some() {
                 largest.max(other.retention)
             } else if is_new && !batcher.has_contacted(other.id) {

@@ -84,6 +84,8 @@ pub struct SimNode {
     pub start_count: u64,
     /// What its data directory says of this start.
     pub start_id: StartId,
+    /// The process before it had the same id, because it ended before it learned that a peer had accepted that id.
+    repeats_start_id: bool,
     pub retention: RetentionSettings,
     /// The monotonic clock, which restarts after each power loss.
     pub clock: LocalClock,
@@ -166,6 +168,7 @@ impl SimNode {
             running: None,
             start_count: 0,
             start_id: StartId::default(),
+            repeats_start_id: false,
             retention: RetentionSettings::default(),
             clock,
             lost_cache: false,
@@ -241,6 +244,12 @@ impl SimNode {
             || report().is_some_and(|report| report.clean_index == rules.index && report.count_missing() == 0)
     }
 
+    /// Whether a connection that names this start must lead to the current process, and not to one that has ended.
+    #[must_use]
+    pub fn is_identified_by(&self, start: Option<StartId>) -> bool {
+        start == Some(self.start_id) && !self.repeats_start_id
+    }
+
     /// Whether it runs only to repair its disk.
     #[must_use]
     pub fn is_repairing(&self) -> bool {
@@ -310,6 +319,7 @@ impl SimNode {
     }
 
     fn note_start(&mut self, booted: &tercet::agent::boot::Booted<SimDisk>) {
+        self.repeats_start_id = self.start_id == booted.start.hard_state.start;
         self.start_id = booted.start.hard_state.start;
         let unconfirmed = booted.start.restored.hard_state.unconfirmed_tail;
         self.count_rare("torn_tail_cut", u64::from(booted.cut.is_some()));
