@@ -164,10 +164,15 @@ fn outputs_of_several_events_share_a_request() {
     cluster.state().features = FEATURE_CLUSTER_VERSION_3;
     let mut consumer = open(&cluster).unwrap().with_attempts(0);
     let waker = consumer.waker();
+    let mut locked = None;
     let ended = consumer.run(|event, outputs| {
+        // The fake can't answer while its state is locked, so it answers only between two entries.
+        locked.get_or_insert_with(|| cluster.state());
         outputs.send(Event::new("copies", event.body))?;
+        locked.take_if(|_| event.offset % 60 == 0);
         if event.offset == 600 { Ok(waker.wake()?) } else { Ok(()) }
     });
+    drop(locked);
     assert_eq!(ended, Ok(()));
     consumer.flush().unwrap();
     let sizes: Vec<usize> = cluster.state().consumer.steps.iter().map(|step| step.outputs.len()).collect();
