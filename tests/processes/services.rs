@@ -470,10 +470,7 @@ fn dead_letter_of_a_new_service_is_retried_once() {
     let retry = |more: &[&str]| {
         nodes.command(&[&["consumer", "retry", "sum", "--json"], more].concat()).expect_code(0).json()
     };
-    let mut first = retry(&[]);
-    let warnings = first.as_object_mut().unwrap().remove("warnings").unwrap();
-    assert!(warnings.to_string().contains("lack the publisher's timestamp"), "{warnings}");
-    assert_eq!(first, serde_json::json!({ "name": "sum", "published": 1, "published_before": 0 }));
+    assert_eq!(retry(&[]), serde_json::json!({ "name": "sum", "published": 1, "published_before": 0 }));
     for more in [&[][..], &["--offset", "2"], &["--offset", "3"]] {
         assert_eq!(retry(more), serde_json::json!({ "name": "sum", "published": 0, "published_before": 1 }));
     }

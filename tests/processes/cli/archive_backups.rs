@@ -186,7 +186,7 @@ fn second_letter_is_doubtful_after_the_first_is_erased() {
             [("tercet.topic", &b"pay"[..]), ("tercet.offset", event.as_bytes()), ("tercet.position", b"3")];
         publisher.publish(Event::new("scores.dead-letter", &event).with_attributes(&attributes)).unwrap();
     };
-    publish(&client, "other", &["ada", "bob"]);
+    publish(&client, "pay", &["1", "2"]);
     add_letter(1);
     assert_eq!(tercet(&cluster, "consumer retry scores --json").expect_code(0).json()["published"], 1);
     tercet(&cluster, "topic erase scores.dead-letter --all --yes").expect_code(0);
@@ -199,7 +199,7 @@ fn second_letter_is_doubtful_after_the_first_is_erased() {
         let retried = tercet(&cluster, "consumer retry scores").expect_code(0);
         retried.expect_line("1 dead letter from offset 5 on may have been published before");
     }
-    assert_eq!(read(&cluster, "pay"), "1\n2\n");
+    assert_eq!(read(&cluster, "pay"), "1\n2\n1\n2\n", "each original has one copy");
 }
 
 #[test]

@@ -41,8 +41,6 @@ pub(super) struct Letter {
     pub is_copy: bool,
     /// Its event was a put or a delete. A retry can't repeat that change.
     pub is_of_row: bool,
-    /// A service has written it, so it lacks the timestamp of its event.
-    pub is_of_service: bool,
     /// Some attributes of its event did not fit.
     pub is_incomplete: bool,
     /// Neither the consumer nor a retry has written it. It may come from another cluster.
@@ -118,8 +116,7 @@ impl Letters {
         // A letter without the offset of its event gets a unique placeholder, far above all real offsets.
         let named_offset =
             attribute(letter, OFFSET).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX - offset);
-        // A letter from another cluster can name the same offset for a different event.
-        let event = [&named_offset.to_le_bytes(), topic.as_bytes(), letter.body].into_iter().fold(0, hash64);
+        let event = identify_event(named_offset, topic, letter.body);
         // `send` puts this attribute first. A consumer's own letter begins with other attributes.
         let is_copy = letter.attributes().next().is_some_and(|(name, _)| name == DEAD_LETTER_ATTRIBUTE);
         let is_own = self.topic.strip_suffix(DEAD_LETTER_SUFFIX) == Some(consumer_of(letter.producer));
@@ -144,7 +141,6 @@ impl Letters {
             is_of_row: RowChange::find(topic, event_attributes(letter), letter.body).is_some(),
             is_incomplete: attribute(letter, LETTER_ERROR_ATTRIBUTE)
                 .is_some_and(|error| error.starts_with(INCOMPLETE_LETTER)),
-            is_of_service: is_own && attribute(letter, POSITION).is_none(),
             is_foreign: !is_own && !is_copy,
             is_erased: is_erased == Some(true),
             is_event_erased: is_event_erased == Some(true),
@@ -179,7 +175,8 @@ impl Letters {
         let first = self.all().find(|letter| letter.is_foreign)?.offset;
         Some(format!(
             "another program has written dead letters, the first one at offset {first}. If they are from another cluster, check the \
-             result: retries and erasures there are unknown, and letters with equal {OFFSET}, {TOPIC} and body count as one event"
+             result: timestamps, retries and erasures there are unknown, and letters with equal {OFFSET}, {TOPIC} and body count as \
+             one event"
         ))
     }
 
@@ -256,14 +253,24 @@ impl Letters {
     }
 }
 
-/// Sends the event of a letter to its original topic, with the letter's offset as an attribute. The caller must flush the publisher.
-pub(super) fn send(publisher: &mut Publisher, letter: &StoredEvent<'_>) -> Result<(), Failure> {
+/// The offset alone isn't enough: a letter from another cluster can name the same offset for a different event.
+pub(super) fn identify_event(offset: u64, topic: &str, body: &[u8]) -> u64 {
+    [&offset.to_le_bytes(), topic.as_bytes(), body].into_iter().fold(0, hash64)
+}
+
+/// Sends the event of a letter to its original topic, with the letter's offset as an attribute. Without `original_unix_ns`, the event
+/// gets the letter's timestamp. The caller must flush the publisher.
+pub(super) fn send(
+    publisher: &mut Publisher,
+    letter: &StoredEvent<'_>,
+    original_unix_ns: Option<u64>,
+) -> Result<(), Failure> {
     let topic = original_topic(letter).expect("only valid letters are chosen");
     let offset = letter.offset.to_string();
     let mut attributes = vec![(DEAD_LETTER_ATTRIBUTE, offset.as_bytes())];
     attributes.extend(event_attributes(letter));
     let event = Event::new(topic, letter.body).with_priority(letter.priority).with_attributes(&attributes);
-    publisher.send(event.with_timestamp_unix_ns(letter.timestamp_unix_ns))?;
+    publisher.send(event.with_timestamp_unix_ns(original_unix_ns.unwrap_or(letter.timestamp_unix_ns)))?;
     Ok(())
 }
 

@@ -17,6 +17,7 @@ mod copies;
 mod erasures;
 mod letters;
 mod record;
+mod timestamps;
 
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,7 @@ use serde_json::{Value, json};
 
 use self::letters::{Letter, Letters};
 use self::record::{Batch, Progress, Record};
+use self::timestamps::Timestamps;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::cli::terminal::output::print_stderr;
@@ -134,10 +136,8 @@ fn publish_missing(
     retried.warn(describe_return_of_erased(&missing));
     retried.warn(describe_rows(&missing));
     retried.warn(describe_incomplete(&missing));
-    if missing.iter().any(|letter| letter.is_of_service) {
-        let warning = "a service's dead letters lack the publisher's timestamp, so each event gets the time at which it was first written";
-        retried.warn([warning.to_owned()]);
-    }
+    let mut timestamps = Timestamps::read(cluster, &missing);
+    retried.warn(timestamps.warning.take());
     if missing.iter().any(|letter| letter.may_be_erased) {
         let warning = "this may publish erased events again. To check that, the client must be allowed to read their topics, and the \
                        leader needs release 0.5";
@@ -147,7 +147,7 @@ fn publish_missing(
     // The record describes a batch as a range of offsets, so no other letter may lie between the letters of a batch.
     for neighbours in missing.chunk_by(|one, next| letters.are_neighbours(one, next)) {
         record.save(letters, &progress, publisher.next_sequence(), Batch::of(neighbours))?;
-        send_all(cluster, publisher, letters, neighbours)?;
+        send_all(cluster, publisher, letters, neighbours, &timestamps)?;
         progress.published.extend(neighbours.iter().map(|letter| letter.event));
     }
     // The empty batch records that this retry has finished, so the next retry needs no search for copies.
@@ -189,6 +189,7 @@ fn send_all(
     publisher: &mut Publisher,
     letters: &Letters,
     wanted: &[&Letter],
+    timestamps: &Timestamps,
 ) -> Result<(), Failure> {
     assert!(
         wanted.is_sorted_by_key(|letter| letter.offset),
@@ -201,7 +202,9 @@ fn send_all(
     while let Some(&first) = rest.peek() {
         let subscriber = cluster.subscribe(StartAt::Offset(first), letters.topic())?;
         let sent = read(subscriber, batch.last, |letter| match rest.next_if_eq(&letter.offset) {
-            Some(_) => letters::send(publisher, &letter),
+            Some(offset) => {
+                letters::send(publisher, &letter, timestamps.unix_ns_of(&letters.by_offset[&offset]))
+            }
             None => Ok(()),
         });
         match sent {
