@@ -1,12 +1,12 @@
 //! Events that come back, from dead letters or from the files of a stopped node.
 
 use serde_json::json;
-use tercet::{Due, Event, StartAt, Transaction};
+use tercet::{Due, Durability, Event, StartAt, Transaction};
 
 use super::archive::{client, keep_briefly, publish_orders, tercet};
 use super::consumers::{reject, reject_as};
 use crate::cluster::{
-    CommandOutput, LIMIT, TERCET, TestCluster, run, run_with, spawn_program, use_certificate,
+    CommandOutput, LIMIT, TERCET, TestCluster, copy_dir, run, run_with, spawn_program, use_certificate,
 };
 
 fn publish_json(cluster: &TestCluster, lines: &[u8]) -> CommandOutput {
@@ -40,6 +40,30 @@ fn retry_keeps_timestamps_and_foreign_letters() {
     let copies = tercet(&cluster, "subscribe --topic t --from 2 --until-end --json").json_lines();
     assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [42, 7]);
     publish_json(&cluster, copies[0].to_string().as_bytes()).expect_line("can handle these events twice");
+}
+
+#[test]
+fn retry_finds_timestamps_that_letters_lack() {
+    let cluster = TestCluster::start(1);
+    publish_json(&cluster, br#"{"topic":"t","body":"a","timestamp_unix_ns":42}"#);
+    cluster.publish(&"between\n".repeat(20_000));
+    publish_json(&cluster, br#"{"topic":"t","body":"b","timestamp_unix_ns":43}"#);
+    // As in release 0.4, these letters have the time of the failure.
+    let mut consumer = client(&cluster).publisher("scores").unwrap();
+    let mut add_letter = |offset: &str, body: &str| {
+        let attributes = [("tercet.topic", &b"t"[..]), ("tercet.offset", offset.as_bytes())];
+        let letter = Event::new("scores.dead-letter", body).with_attributes(&attributes);
+        consumer.publish(letter.with_timestamp_unix_ns(99)).unwrap();
+    };
+    add_letter("20002", "b");
+    add_letter("1", "a");
+    let retried = tercet(&cluster, "consumer retry scores --json").expect_code(0).json();
+    assert_eq!(retried, json!({ "name": "scores", "published": 2, "published_before": 0 }));
+
+    add_letter("2", "not in the log");
+    tercet(&cluster, "consumer retry scores").expect_line("1 event with the timestamp of the dead letter");
+    let copies = tercet(&cluster, "subscribe --topic t --from 20003 --until-end --json").json_lines();
+    assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [43, 42, 99]);
 }
 
 #[test]
@@ -186,4 +210,20 @@ fn erasure_covers_the_retried_row_of_a_timer() {
     assert!(by_offset.contains("check the offsets 3 in the topic of its timers"), "{by_offset}");
     tercet(&cluster, "topic erase pay --key ada --yes").expect_code(0);
     assert_eq!(export(&mut cluster, &["--skip-erased"]).json()["topic"], "scores.dead-letter");
+}
+
+#[test]
+fn accepted_loss_warns_that_offsets_repeat() {
+    let mut cluster = TestCluster::start_with(3, |settings| settings.log.durability = Durability::Memory);
+    cluster.wait_in_sync();
+    let early = cluster.path("early");
+    copy_dir(&cluster.nodes[0].data_dir, &early);
+    cluster.publish("lost\n");
+    cluster.wait_in_sync();
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    // As after a power cut, the files lack the last event.
+    copy_dir(&early, &node.data_dir);
+    node.launch_with(&["--accept-loss"]);
+    node.wait_log("new events will get the offsets of lost ones");
 }
