@@ -46,7 +46,7 @@ fn retry_keeps_timestamps_and_foreign_letters() {
 fn retry_finds_timestamps_that_letters_lack() {
     let cluster = TestCluster::start(1);
     publish_json(&cluster, br#"{"topic":"t","body":"a","timestamp_unix_ns":42}"#);
-    cluster.publish(&"between\n".repeat(20_000));
+    cluster.publish("between\n".repeat(20_000));
     publish_json(&cluster, br#"{"topic":"t","body":"b","timestamp_unix_ns":43}"#);
     // As in release 0.4, these letters have the time of the failure.
     let mut consumer = client(&cluster).publisher("scores").unwrap();
