@@ -258,10 +258,10 @@ pub fn boot_with<D: Disk + Clone>(
         ));
     }
 
-    let accepts_lost_cache = accept_loss
-        && durability == Durability::Memory
-        && may_have_lost_cache(&recovered, boot_id.as_deref(), mount);
-    let discarded_tail = find_lost_tail(&recovered, accepts_lost_cache).filter(|_| accept_loss);
+    // A rolled-back node doesn't know which entries it has lost, and a `memory` node doesn't know which entries the leader will replace.
+    let is_loss_unknown = recovered.hard_state.rolled_back || durability == Durability::Memory;
+    let unknown = is_loss_unknown.then(|| unknown_tail(recovered.hard_state.term));
+    let discarded_tail = recovered.unconfirmed_tail.or(unknown).filter(|_| accept_loss);
     let mut stored = hard_state_for_start(&recovered, durability, boot_id.as_deref(), mount, accept_loss);
     stored.start = next_start(&recovered.hard_state, nonce, accept_loss);
     // No peer has accepted a new start id yet.
@@ -352,15 +352,6 @@ fn hard_state_for_start(
         stored.unconfirmed_tail = Some(unknown_tail(before.term.max(unconfirmed)));
     }
     stored
-}
-
-/// After a rollback or a lost page cache, the node doesn't know which entries it has lost, so the tail has no known index.
-fn find_lost_tail(recovered: &Recovered, has_lost_cache: bool) -> Option<EntryId> {
-    let unknown = unknown_tail(recovered.hard_state.term);
-    if has_lost_cache {
-        return Some(unknown);
-    }
-    recovered.unconfirmed_tail.or_else(|| recovered.hard_state.rolled_back.then_some(unknown))
 }
 
 /// Whether entries that were only in the page cache may be lost. The record of the log's end in `/dev/shm` decides (`has_cache`). Without

@@ -342,7 +342,7 @@ fn log_start_report(settings: &Settings, report: &StartReport) {
     }
     if report.discarded_tail.is_some() {
         tracing::warn!(
-            "new events will get the offsets of lost ones. Programs must discard the offsets, positions, row versions, ETags and \
+            "new events can get the offsets of lost ones. Programs must discard the offsets, positions, row versions, ETags and \
              fencing tokens of lost events; see docs/playbooks/power-failed-in-a-memory-cluster.md"
         );
     }

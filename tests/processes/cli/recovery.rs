@@ -4,6 +4,7 @@ use serde_json::json;
 use tercet::{Due, Durability, Event, StartAt, Transaction};
 
 use super::archive::{client, keep_briefly, publish_orders, tercet};
+use super::archive_backups::wait_archived;
 use super::consumers::{reject, reject_as};
 use crate::cluster::{
     CommandOutput, LIMIT, TERCET, TestCluster, copy_dir, run, run_with, spawn_program, use_certificate,
@@ -64,6 +65,24 @@ fn retry_finds_timestamps_that_letters_lack() {
     tercet(&cluster, "consumer retry scores").expect_line("1 event with the timestamp of the dead letter");
     let copies = tercet(&cluster, "subscribe --topic t --from 20003 --until-end --json").json_lines();
     assert_eq!(Vec::from_iter(copies.iter().map(|copy| &copy["timestamp_unix_ns"])), [43, 42, 99]);
+}
+
+#[test]
+fn deleted_topic_hides_no_timestamp_of_a_kept_one() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    for topic in ["kept", "scores.dead-letter"] {
+        tercet(&cluster, &format!("topic keep {topic} --forever")).expect_code(0);
+    }
+    let mut publisher = client(&cluster).publisher("scores").unwrap();
+    for (topic, offset) in [("kept", "1"), ("deleted", "3")] {
+        publisher.publish(Event::new(topic, "").with_timestamp_unix_ns(42)).unwrap();
+        let attributes = [("tercet.topic", topic.as_bytes()), ("tercet.offset", offset.as_bytes())];
+        publisher.publish(Event::new("scores.dead-letter", "").with_attributes(&attributes)).unwrap();
+    }
+    wait_archived(&client(&cluster));
+    tercet(&cluster, "consumer retry scores").expect_line("1 event with the timestamp of the dead letter");
+    let copy = tercet(&cluster, "subscribe --topic kept --from 5 --until-end --json").json();
+    assert_eq!(copy["timestamp_unix_ns"], 42);
 }
 
 #[test]
@@ -225,5 +244,11 @@ fn accepted_loss_warns_that_offsets_repeat() {
     // As after a power cut, the files lack the last event.
     copy_dir(&early, &node.data_dir);
     node.launch_with(&["--accept-loss"]);
-    node.wait_log("new events will get the offsets of lost ones");
+    node.wait_log("new events can get the offsets of lost ones");
+
+    // After a clean stop, the option still lets a leader replace committed events.
+    node.wait_ready();
+    assert_eq!(node.stop(), Some(0));
+    node.launch_with(&["--accept-loss"]);
+    node.wait_log("new events can get the offsets of lost ones");
 }

@@ -9,7 +9,7 @@ use super::letters::{Letter, cover_topics, identify_event};
 use super::read;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::Failure;
-use crate::{Cluster, StartAt};
+use crate::{Cluster, ErrorKind, StartAt};
 
 /// If two originals are more offsets apart, a new subscription costs less than a read of the events between them.
 const DISTANCE_MAX: u64 = 10_000;
@@ -30,16 +30,37 @@ impl Timestamps {
         wanted.sort_by_key(|letter| letter.named_offset);
 
         let mut timestamps = Self::default();
-        if wanted.is_empty() {
-            return timestamps;
-        }
-        let reason = match timestamps.search(cluster, &wanted) {
-            Ok(()) => "they may be deleted".to_owned(),
-            Err(failure) => failure.line,
-        };
+        let failure = timestamps.search_all_topics(cluster, &wanted).err();
+        let reason = failure.map_or_else(|| "they may be deleted".to_owned(), |failure| failure.line);
         wanted.retain(|letter| timestamps.unix_ns_of(letter).is_none());
         timestamps.warning = describe_unread(&wanted, &reason);
         timestamps
+    }
+
+    /// One search normally finds all originals. But a topic that is deleted or forbidden hides the others, so each topic with a
+    /// missing original then gets a search of its own.
+    fn search_all_topics(&mut self, cluster: &Cluster, wanted: &[&Letter]) -> Result<(), Failure> {
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        // The searches below report a failure that lasts.
+        let _ = self.search(cluster, wanted);
+
+        let mut missing =
+            Vec::from_iter(wanted.iter().copied().filter(|letter| self.unix_ns_of(letter).is_none()));
+        missing.sort_by_key(|letter| (&letter.topic, letter.named_offset));
+        let mut result = Ok(());
+        for of_topic in missing.chunk_by(|one, next| one.topic == next.topic) {
+            match self.search(cluster, of_topic) {
+                Ok(()) => {}
+                Err(failure) if matches!(failure.kind, Some(ErrorKind::Refused | ErrorKind::NotFound)) => {
+                    result = Err(failure)
+                }
+                // Each further topic could wait for a timeout.
+                Err(failure) => return Err(failure),
+            }
+        }
+        result
     }
 
     /// `wanted` is in the order of the original events.
