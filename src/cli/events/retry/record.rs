@@ -468,7 +468,6 @@ mod tests {
             topic: String::new(),
             is_copy: false,
             is_of_row: false,
-            is_of_service: false,
             is_incomplete: false,
             is_foreign: false,
             named_offset: offset,
