@@ -148,6 +148,10 @@ impl Plan {
         for (feature, _) in Feature::RATES.iter().filter(|(feature, _)| has(*feature)) {
             add_feature(&mut shape, *feature, &mut generator(seed, &format!("settings of {feature:?}")));
         }
+        if has(Feature::SlowLinks) {
+            // A node copies one block of an archive in each round trip. With smaller blocks, a copy would take minutes.
+            shape.archive.block_bytes = shape.archive.block_bytes.max(16 << 10);
+        }
         shape.names_max += if has(Feature::Workers) { PARTITIONS as u32 } else { 0 };
         shape.names_max +=
             if has(Feature::Consumers) && is_reader_shared(seed) { PARTITIONS as u32 } else { 0 };
