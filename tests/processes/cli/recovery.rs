@@ -1,5 +1,6 @@
 //! Events that come back, from dead letters or from the files of a stopped node.
 
+use rustix::process::Signal;
 use serde_json::json;
 use tercet::{Due, Durability, Event, StartAt, Transaction};
 
@@ -236,7 +237,10 @@ fn accepted_loss_warns_that_offsets_repeat() {
     let mut cluster = TestCluster::start_with(3, |settings| settings.log.durability = Durability::Memory);
     cluster.wait_in_sync();
     let early = cluster.path("early");
+    // A running node could rename a file during the copy.
+    cluster.nodes[0].signal(Signal::STOP);
     copy_dir(&cluster.nodes[0].data_dir, &early);
+    cluster.nodes[0].signal(Signal::CONT);
     cluster.publish("lost\n");
     cluster.wait_in_sync();
     let node = &mut cluster.nodes[0];
