@@ -427,13 +427,14 @@ fn old_cluster_version_warns_of_skipped_events() {
 fn only_damaged_blocks_are_given_up() {
     const LOST: usize = 70;
     let mut cluster = start_keeping();
-    let mut publisher = client(&cluster).anonymous_publisher().unwrap();
+    // A random name can share digits with a key. Compression would then hide that key from `give_up`.
+    let mut publisher = client(&cluster).publisher("shop").unwrap();
     let keys = Vec::from_iter(
         (0..2 * LOST).map(|number| format!("<{:x}>", 0x1b3d_5f79_2ace_u64 * (number as u64 + 1))),
     );
     for key in &keys {
-        // Each event fills a block.
-        publisher.send(Event::new("orders.new", &[key.as_bytes(), &[0; 140_000]].concat())).unwrap();
+        // Each event fills a block. With zeros, the end of the key could repeat a number of the header.
+        publisher.send(Event::new("orders.new", &[key.as_bytes(), &[b'.'; 140_000]].concat())).unwrap();
     }
     publisher.flush().unwrap();
     cluster.wait_deleted(keys.len() as u64);
