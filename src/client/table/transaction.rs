@@ -10,7 +10,9 @@ use std::sync::Arc;
 use super::pool::TablePool;
 use super::{check_key, check_table_name, version_of};
 use crate::base::ids::{Offset, Sequence};
-use crate::base::limits::{BATCH_EVENTS_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX};
+use crate::base::limits::{
+    ATTRIBUTES_COUNT_MAX, BATCH_EVENTS_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX,
+};
 use crate::client::cluster::Cluster;
 use crate::client::due_time::{Due, DueTime, Timing};
 use crate::client::error::{Error, TRANSACTION};
@@ -251,6 +253,14 @@ fn check_events(events: &[(Event<'_>, Timing<'_>)], now_unix_ns: u64) -> Result<
                     )));
                 }
                 tables.push(row.table.to_owned());
+            }
+            if event.attributes.len() > ATTRIBUTES_COUNT_MAX {
+                return Err(Error::BadName(format!(
+                    "bad transaction: a write has {} attributes, including those that the library adds; the limit is \
+                     {ATTRIBUTES_COUNT_MAX}, so remove {}",
+                    event.attributes.len(),
+                    event.attributes.len() - ATTRIBUTES_COUNT_MAX
+                )));
             }
             Ok(encode_event(&mut encoded, &event.to_parts(Sequence(1)))?)
         })?;

@@ -155,6 +155,8 @@ fn bad_input_needs_no_cluster() {
     });
     refuse("writes 'k' of 't' twice", &|write| (0..2).for_each(|_| write.put("t", "k", "")));
     refuse("no row has the offset 0", &|write| write.require("t", "k", Some(0)));
+    let attributes: [(&str, &[u8]); 64] = [("a", b""); 64];
+    refuse("the limit is 64, so remove 1", &|write| write.send(event.with_attributes(&attributes)));
     refuse("its id has 0 bytes", &|write| write.id(""));
     refuse("its id has 256 bytes", &|write| write.id([b'x'; 256]));
     refuse("a later event has the attribute", &|write| write.send(with_id));
