@@ -397,8 +397,9 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
     // An offset doesn't name its cluster, so no later request can get this warning.
     let caution = format!(
         "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
-         {offset}. Before programs start, repeat the changes of rules and the erasures that the input lacks. An event that you erased \
-         by an offset above {offset} can return at another offset, for example from a timer; find it again before you erase"
+         {offset}. Before programs start, repeat each `tercet topic keep` and `tercet topic erase` that you ran after this data was \
+         copied. If you erased an event by an offset above {offset}, don't use that offset again; the event can return at a \
+         new offset, for example from a timer"
     );
     if is_json {
         output::print_json(&json!({
