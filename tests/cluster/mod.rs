@@ -604,6 +604,13 @@ impl TestCluster {
         status.json()["nodes"].as_array().expect("a list").clone()
     }
 
+    /// The id that clients see.
+    pub fn id(&self) -> String {
+        let client = tercet::Cluster::new(&self.servers()).expect("addresses").with_timeout(LIMIT);
+        let subscriber = client.subscribe(tercet::StartAt::Latest, "").expect("a node");
+        subscriber.position().cluster_id.to_string()
+    }
+
     /// One node whose first events retention has deleted.
     pub fn start_trimmed() -> Self {
         let cluster = Self::start_with(1, |settings| {
@@ -623,7 +630,9 @@ impl TestCluster {
     /// the others.
     pub fn wait_deleted(&self, offset: u64) {
         wait_for("retention", || {
-            let mut running = self.status().into_iter().filter(|row| row["error"].is_null());
+            // A busy node can miss the timeout of `status`, so an error doesn't prove that it is stopped.
+            let rows = self.status().into_iter().zip(&self.nodes);
+            let mut running = rows.filter(|(_, node)| !node.process.is_frozen()).map(|(row, _)| row);
             // A log without events has no first one.
             let is_deleted =
                 |row: Value| row["first_offset"].as_u64() > Some(offset) || row["first_offset"] == 0;

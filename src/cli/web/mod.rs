@@ -55,7 +55,8 @@ use crate::cli::terminal::heap::limit_heaps;
 use crate::cli::terminal::interrupt::{Interrupt, exit_at_second, node_signals};
 use crate::cli::terminal::json::to_json_line;
 use crate::cli::terminal::output::print_stderr;
-use crate::http::{Exchange, HttpServer, Limits, decode_path};
+use crate::client::{explain_other_id, parse_cluster_id};
+use crate::http::{Exchange, HttpServer, Limits, Request, decode_path};
 
 #[derive(Args)]
 #[command(
@@ -219,6 +220,7 @@ impl Web {
     }
 
     fn route(&self, exchange: &mut Exchange) -> Result<(), WebError> {
+        self.check_cluster_id(&exchange.request)?;
         if let Some(target) = Target::take(&mut exchange.request)? {
             return self.route_table(exchange, &target);
         }
@@ -282,6 +284,24 @@ impl Web {
             }
             (_, Some(_)) => Err(WebError::wrong_method(exchange, "GET, HEAD, PUT, DELETE", "")),
         }
+    }
+
+    /// Refuses a request whose `Tercet-Cluster-Id` names another cluster, because its offsets and `ETag`s mean other events here.
+    fn check_cluster_id(&self, request: &Request) -> Result<(), WebError> {
+        let lines = Vec::from_iter(request.headers("tercet-cluster-id"));
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let required = parse_cluster_id(&lines.join(","))
+            .map_err(|text| WebError::bad_input(format!("bad Tercet-Cluster-Id: {text}")))?;
+        // The cached status could be from before a restore.
+        let found = self.tables.take_turn(false, || self.tables.cluster.fetch_id())?;
+        if found == required {
+            return Ok(());
+        }
+        // After a 412, clients would read the row again and retry for ever.
+        let text = format!("this is another cluster: {}", explain_other_id(found, required));
+        Err(WebError::forbidden(text).with_field("cluster_id", found.to_string()))
     }
 
     fn check_allows_publish(&self) -> Result<(), WebError> {

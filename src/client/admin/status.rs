@@ -10,9 +10,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::base::ids::{ClusterId, Offset};
-use crate::client::cluster::Cluster;
 #[cfg(feature = "cli")]
 use crate::client::cluster::Server;
+use crate::client::cluster::{Cluster, explain_other_id};
 use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::requests::question::Question;
@@ -314,8 +314,14 @@ impl Cluster {
                 let last = "its host name has no address";
                 return Err(Error::NoNodeReachable { servers, waited: timeout, last: last.to_owned() });
             };
-            if let Some(other) = round.other_cluster(slot) {
-                return Err(Error::WrongCluster { server, text: round.describe_cluster(slot, other) });
+            let foreign = match self.required_id {
+                Some(required) => {
+                    round.answers[slot].as_ref().and_then(|node| explain_wrong_id(node, required))
+                }
+                None => round.other_cluster(slot).map(|other| round.describe_cluster(slot, other)),
+            };
+            if let Some(text) = foreign {
+                return Err(Error::WrongCluster { server, text });
             }
             let failure = || links.failure_at(slot).unwrap_or(Error::NoAnswer { server, waited: timeout });
             round.answers[slot].clone().ok_or_else(failure)
@@ -324,6 +330,13 @@ impl Cluster {
             .map(|slot| ServerStatus { address: links.tried_address(slot), answer: answer_of(slot) })
             .collect())
     }
+}
+
+/// A text if the node's cluster doesn't have the id that the user's list of servers begins with.
+fn explain_wrong_id(node: &NodeStatus, required: ClusterId) -> Option<String> {
+    // A new node knows only the first half of the id, until it has joined its cluster.
+    let may_join = node.cluster_id == node.formatted_id && node.formatted_id.has_same_origin(required);
+    (node.cluster_id != required && !may_join).then(|| explain_other_id(node.cluster_id, required))
 }
 
 fn known(offset: Offset) -> Option<u64> {

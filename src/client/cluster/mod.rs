@@ -99,6 +99,8 @@ pub struct Cluster {
     pub(crate) leader_silence_limit: Duration,
     /// The expected cluster. `None`: the one that answers first.
     pub(crate) cluster_id: Option<ClusterId>,
+    /// The id that the list of servers begins with. Unlike `cluster_id`, it applies to control connections too.
+    pub(super) required_id: Option<ClusterId>,
     /// The program's function that can interrupt a waiting call.
     pub(crate) check: Option<Check>,
     /// Where the nodes are now. All clients of this cluster use it.
@@ -113,14 +115,23 @@ impl Cluster {
     /// has an address, which can take seconds. The others are used as soon as they have one. If a name has several
     /// addresses, all are tried.
     ///
+    /// The list can begin with the [cluster's id](crate::NodeStatus::cluster_id), as in `ID@host:port,host:port`. All clients then
+    /// refuse another cluster with [`WrongCluster`](Error::WrongCluster). Use this if your program saves offsets or row versions:
+    /// a restored cluster has a new id, and gives old offsets to new events. The nodes need release 0.5.
+    ///
     /// # Errors
-    /// A port is missing or wrong, no name has an address, or the list has more than seven servers.
+    /// The id is invalid, a port is missing or wrong, no name has an address, or the list has more than seven servers.
     pub fn new(servers: &str) -> Result<Self, Error> {
         Self::with_look_up(servers, look_up)
     }
 
-    pub(super) fn with_look_up(servers: &str, look_up: LookUp) -> Result<Self, Error> {
+    pub(super) fn with_look_up(mut servers: &str, look_up: LookUp) -> Result<Self, Error> {
         let mut cluster = Self { look_up, ..Self::of(Vec::new()) };
+        // A URL with a user name has an `@` too, and gets its own advice below.
+        if let Some((id, addresses)) = servers.split_once('@').filter(|(id, _)| !id.contains("://")) {
+            cluster.required_id = Some(parse_cluster_id(id).map_err(|text| Error::BadServers { text })?);
+            servers = addresses;
+        }
         for text in servers.split(',').map(str::trim).filter(|text| !text.is_empty()) {
             let address: Address = text.parse().map_err(|error: AddressError| {
                 // Other programs separate servers with semicolons or spaces, so that mistake gets its own advice.
@@ -164,6 +175,7 @@ impl Cluster {
             connect_timeout: Duration::from_secs(2),
             leader_silence_limit: Duration::from_millis(100),
             cluster_id: None,
+            required_id: None,
             check: None,
             addresses: KnownAddresses::default(),
             system: Arc::new(Os(Instant::now())),
@@ -370,4 +382,26 @@ impl Cluster {
     pub(super) fn for_control(&self) -> Self {
         Self { connect_timeout: self.connect_timeout.min(self.timeout), ..self.clone() }
     }
+}
+
+/// Parses an id as `tercet status --json` prints it. An empty text is an error, so that a script's unset variable can't turn a check off.
+pub(crate) fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
+    const DIGITS: usize = 32;
+    let text = text.trim();
+    let is_complete = text.len() == DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match u128::from_str_radix(text, 16) {
+        Ok(id) if is_complete => Ok(ClusterId(id)),
+        _ => Err(format!(
+            "'{}' is not a cluster id; use the {DIGITS} digits of `cluster_id` in `tercet status --json`",
+            text.escape_debug()
+        )),
+    }
+}
+
+/// The reason to refuse the cluster `found`.
+pub(crate) fn explain_other_id(found: ClusterId, required: ClusterId) -> String {
+    format!(
+        "its id is {found}, not {required}. If the cluster was restored, discard your saved offsets and row versions before you use \
+         the new id"
+    )
 }

@@ -12,6 +12,7 @@ use super::link::{Link, Stage};
 use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::ClusterId;
+use crate::client::cluster::explain_other_id;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::protocol::client::{
@@ -105,6 +106,9 @@ impl Links {
         }
         // Only `status` sets `all_addresses`. It wants the answers of foreign nodes too, and compares the clusters itself.
         if !self.policy.all_addresses {
+            if let Some(reason) = self.check_required_id(link, accept)? {
+                return Ok(Some(reason));
+            }
             if !self.is_expected(link.slot, accept.cluster_id) {
                 let text = format!("cluster {}", accept.cluster_id);
                 return self.refuse(link.slot, Error::WrongCluster { server, text });
@@ -123,6 +127,28 @@ impl Links {
             self.addresses.note_used_cluster(accept.cluster_id, self.stream_id_of(link, accept));
         }
         self.use_connection(link, accept, handler)
+    }
+
+    /// `Some`: the reason to close the connection, because the node has not confirmed the id in the user's list of servers.
+    fn check_required_id(
+        &mut self,
+        link: LinkRef,
+        accept: &ClientHelloAccept<'_>,
+    ) -> Result<Option<String>, Error> {
+        let Some(required) = self.policy.required_id else { return Ok(None) };
+        match self.stream_id_of(link, accept) {
+            Some(found) if found == required => Ok(None),
+            Some(found) => {
+                let server = self.address_of(link);
+                self.refuse(
+                    link.slot,
+                    Error::WrongCluster { server, text: explain_other_id(found, required) },
+                )
+            }
+            None => Ok(Some(format!(
+                "{REFUSED}it can't confirm the cluster id; wait for its first election, or upgrade it to release 0.5"
+            ))),
+        }
     }
 
     /// The cluster's id for publishers and subscribers. A control connection gets it only in `starts`, which an older node doesn't send.

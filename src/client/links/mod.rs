@@ -131,6 +131,8 @@ pub(super) trait Handler {
 
 struct Policy {
     purpose: Purpose,
+    /// The id that the user's list of servers begins with.
+    required_id: Option<ClusterId>,
     look_up: LookUp,
     name: String,
     connect_timeout_ns: u64,
@@ -224,6 +226,7 @@ impl Links {
             check_due_ns: 0,
             policy: Policy {
                 purpose,
+                required_id: cluster.required_id,
                 look_up: cluster.look_up,
                 name: cluster.client_name.clone(),
                 connect_timeout_ns: ns(cluster.connect_timeout),

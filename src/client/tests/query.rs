@@ -65,6 +65,17 @@ fn nodes_of_other_clusters_are_errors() {
     assert!(answers[1].1.is_ok() && answers[3].1.is_ok());
 }
 
+/// Like a node of release 0.4, the fake doesn't name the whole id on a control connection.
+#[test]
+fn unconfirmed_cluster_id_is_not_accepted() {
+    let cluster = FakeCluster::start(1);
+    let servers = format!("{}@{}", cluster.state().cluster_id, cluster.addresses[0]);
+    let client = Cluster::new(&servers).unwrap().with_timeout(SHORT);
+    // On a busy machine, the time can be over before the handshake.
+    let mut errors = (0..100).map(|_| client.last_offset().unwrap_err().to_string());
+    assert!(errors.any(|error| error.contains("can't confirm the cluster id")));
+}
+
 #[test]
 fn silent_node_is_an_error_in_time() {
     let cluster = FakeCluster::start(1);

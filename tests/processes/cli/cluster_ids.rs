@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tercet::{Cluster, Error, Event, Position, StartAt, Subscriber};
+use tercet::{Cluster, Error, Event, Position, StartAt, Subscriber, Transaction};
 
-use crate::cluster::{LIMIT, TestCluster};
+use crate::cluster::{LIMIT, TestCluster, run, wait_for};
 
 const SHORT: Duration = Duration::from_secs(1);
 
@@ -63,4 +63,57 @@ fn saved_position_is_refused_by_a_new_cluster() {
     assert!(matches!(error, Error::WrongPosition { .. }), "{error}");
     let error = cluster.subscribe(StartAt::Position(Position { offset: 32, ..current }), "").unwrap_err();
     assert!(matches!(error, Error::BeyondEnd { last_offset: 30, .. }), "{error}");
+}
+
+fn assert_refused(servers: &str, version: u64) {
+    let cluster = Cluster::new(servers).expect("a valid list").with_timeout(LIMIT);
+    let mut table = cluster.table("t").expect("a valid name");
+    let mut write = Transaction::new();
+    write.require("t", "k", Some(version));
+    write.put("t", "k", "0");
+    let errors = [
+        table.get("k").err(),
+        table.put_if("k", "0", Some(version)).err(),
+        cluster.transactions().commit(&write).err(),
+        cluster.subscribe(StartAt::Offset(version), "").err(),
+        cluster.consumer("c", StartAt::Offset(version), "").err(),
+        cluster.publisher("p").err(),
+        cluster.last_offset().err(),
+    ];
+    assert!(errors.iter().all(|error| matches!(error, Some(Error::WrongCluster { .. }))), "{errors:?}");
+    assert!(cluster.status().expect("sockets").iter().all(|(_, answer)| answer.is_err()));
+    run(&["subscribe", "--servers", servers, "--from", "2"]).expect_code(2).expect_line("discard your saved");
+}
+
+#[test]
+fn id_in_the_list_refuses_other_clusters() {
+    let mut nodes = TestCluster::start(1);
+    let list = |nodes: &TestCluster| format!("{}@{}", nodes.id(), nodes.servers());
+    let open = |servers: &str| Cluster::new(servers).unwrap().with_timeout(LIMIT).table("t").unwrap();
+    let first = list(&nodes);
+    open(&first).put("k", "100").unwrap();
+    let backup = nodes.path("backup").display().to_string();
+    run(&["backup", "--servers", &first, "--output", &backup]).expect_code(0);
+    nodes.kill_and_restart();
+    let version = open(&first).put("k", "1000").unwrap();
+
+    // The ids of two restores differ only in their second half.
+    let mut old = first;
+    for _ in 0..2 {
+        nodes.restore(&backup);
+        let new = list(&nodes);
+        assert_eq!(open(&new).put("k", "5"), Ok(version));
+        assert_refused(&old, version);
+        assert_eq!(open(&new).get("k").unwrap().unwrap().value, b"5");
+        wait_for("a status", || Cluster::new(&new).unwrap().status().unwrap().remove(0).1.ok());
+        old = new;
+    }
+}
+
+#[test]
+fn bad_id_in_the_list_is_refused() {
+    for id in ["", "null", "bb5f7824241862a8", &format!("+{}", "a".repeat(31)), &"a".repeat(33)] {
+        let error = Cluster::new(&format!("{id}@127.0.0.1:1")).unwrap_err();
+        assert!(error.to_string().contains("is not a cluster id"), "{error}");
+    }
 }

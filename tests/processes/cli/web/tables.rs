@@ -9,7 +9,7 @@ use tercet::Cluster;
 use super::protocol::ask_raw;
 use super::webdriver::Browser;
 use super::{Web, read};
-use crate::cluster::{TestCluster, signal_pid, wait_for};
+use crate::cluster::{TestCluster, run, signal_pid, wait_for};
 
 const ROW: &str = "/v1/tables/t/k";
 const EVENT_SOURCE: (&str, &str) = ("Accept", "text/event-stream");
@@ -474,4 +474,28 @@ fn rows_and_events_take_times() {
         let (status, _, answer) = web.ask(method, path, &[], r#"{"k": 1}"#);
         assert!(status == 200 && answer.contains(warning), "{path}: {answer}");
     }
+}
+
+#[test]
+fn tag_of_another_cluster_is_refused() {
+    let (mut cluster, mut web) = start();
+    let old_id = cluster.id();
+    web.ask("PUT", ROW, &[], "100");
+    let backup = cluster.path("backup").display().to_string();
+    run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
+    let (_, tag, _) = web.ask("PUT", ROW, &[("Tercet-Cluster-Id", &old_id)], "1000");
+    cluster.restore(&backup);
+    web.kill_and_restart();
+    assert_eq!(web.ask("PUT", ROW, &[], "5").1, tag);
+
+    let put = |id: &str| web.ask("PUT", ROW, &[("Tercet-Cluster-Id", id), ("If-Match", &tag)], "0");
+    let (status, _, error) = put(&old_id);
+    assert_eq!(status, 403, "{error}");
+    assert_eq!(parse(&error)["cluster_id"], cluster.id());
+    assert_eq!(put("").0, 400);
+    for path in [ROW, "/v1/events?from=2"] {
+        assert_eq!(web.ask("GET", path, &[("Tercet-Cluster-Id", &old_id)], "").0, 403, "{path}");
+    }
+    assert_eq!(web.get(ROW).1, "5");
+    assert_eq!(put(&cluster.id()).0, 200);
 }
