@@ -62,9 +62,9 @@ pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The failure of a command that got no status from any node. If a node has refused this client, the message has the reason.
 pub fn no_answer(rows: &[Row]) -> Failure {
     let nodes = rows.len();
-    let refusal = rows
-        .iter()
-        .find_map(|(_, row)| row.as_ref().err().filter(|error| matches!(error, Error::Refused { .. })));
+    let refusal = rows.iter().find_map(|(_, row)| {
+        row.as_ref().err().filter(|error| matches!(error, Error::Refused { .. } | Error::WrongCluster { .. }))
+    });
     Failure::new(
         UNAVAILABLE,
         match refusal {

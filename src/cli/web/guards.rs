@@ -20,7 +20,7 @@ use crate::http::{Exchange, Request};
 
 /// Pages of other origins may send these headers.
 const REQUEST_HEADERS: &str = "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, \
-                               If-Match, If-None-Match, Last-Event-ID, Tercet-Cluster-Id";
+                               If-Match, If-None-Match, Last-Event-ID";
 
 pub struct Guards {
     /// The origins of the pages that may use this port, as browsers write them in the header `Origin`.

@@ -220,7 +220,7 @@ impl Web {
     }
 
     fn route(&self, exchange: &mut Exchange) -> Result<(), WebError> {
-        self.check_cluster_id(&exchange.request)?;
+        self.check_cluster_id(&mut exchange.request)?;
         if let Some(target) = Target::take(&mut exchange.request)? {
             return self.route_table(exchange, &target);
         }
@@ -286,16 +286,19 @@ impl Web {
         }
     }
 
-    /// Refuses a request whose `Tercet-Cluster-Id` names another cluster, because its offsets and `ETag`s mean other events here.
-    fn check_cluster_id(&self, request: &Request) -> Result<(), WebError> {
-        let lines = Vec::from_iter(request.headers("tercet-cluster-id"));
-        if lines.is_empty() {
+    /// Refuses a request whose `cluster_id` names another cluster, because its offsets and `ETag`s mean other events here. It is a
+    /// parameter, because an older gateway refuses unknown parameters, but would ignore a header.
+    fn check_cluster_id(&self, request: &mut Request) -> Result<(), WebError> {
+        let Some(text) = request.take_bytes("cluster_id").map_err(WebError::bad_input)? else {
             return Ok(());
-        }
-        let required = parse_cluster_id(&lines.join(","))
-            .map_err(|text| WebError::bad_input(format!("bad Tercet-Cluster-Id: {text}")))?;
-        // The cached status could be from before a restore.
-        let found = self.tables.take_turn(false, || self.tables.cluster.fetch_id())?;
+        };
+        let required = parse_cluster_id(&String::from_utf8_lossy(&text)).map_err(WebError::bad_input)?;
+        // Asking the cluster would prove nothing, because the request's other connections could reach a restored cluster.
+        let Some(found) = self.tables.cluster.required_id else {
+            return Err(WebError::bad_input(
+                "this tercet web accepts any cluster, so it can't check cluster_id; start it with --servers ID@HOST:PORT,…",
+            ));
+        };
         if found == required {
             return Ok(());
         }

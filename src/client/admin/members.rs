@@ -433,24 +433,18 @@ impl Admin {
         Ok(members)
     }
 
-    pub(in super::super) fn leader_status(&mut self) -> Result<NodeStatus, Error> {
-        // The first half of the cluster's id comes from the handshake, which may only happen during the request.
-        let mut status = self.ask(
+    pub(super) fn leader_status(&mut self) -> Result<NodeStatus, Error> {
+        let formatted_id = self.cluster_id().unwrap_or(ClusterId(0));
+        self.ask(
             |request_id, _| ClientMessage::StatusQuery { request_id },
             |answer| match answer {
                 ServerMessage::Status(status) if status.role == NodeRole::Leader => {
-                    Some(Verdict::Done(NodeStatus::of(ClusterId(0), status)))
+                    Some(Verdict::Done(NodeStatus::of(formatted_id, status)))
                 }
                 ServerMessage::Status(_) => Some(Verdict::Retry(None)),
                 _ => None,
             },
-        )?;
-        status.formatted_id = self.cluster_id().expect("a node has answered");
-        status.cluster_id = match status.cluster_id {
-            ClusterId(0) => status.formatted_id,
-            ClusterId(random) => status.formatted_id.with_random_half(random as u64),
-        };
-        Ok(status)
+        )
     }
 
     /// Waits until the learner has caught up, and promotes it unless it is a standby node.

@@ -100,7 +100,7 @@ pub struct Cluster {
     /// The expected cluster. `None`: the one that answers first.
     pub(crate) cluster_id: Option<ClusterId>,
     /// The id that the list of servers begins with. Unlike `cluster_id`, it applies to control connections too.
-    pub(super) required_id: Option<ClusterId>,
+    pub(crate) required_id: Option<ClusterId>,
     /// The program's function that can interrupt a waiting call.
     pub(crate) check: Option<Check>,
     /// Where the nodes are now. All clients of this cluster use it.

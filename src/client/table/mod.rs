@@ -148,12 +148,6 @@ impl Cluster {
         Ok(sizes.map(|size| TableStatus { name: size.name, rows: size.rows, bytes: size.bytes }).collect())
     }
 
-    /// Asks the leader for the cluster's id. While a table is open, this needs no new connection.
-    #[cfg(feature = "cli")]
-    pub(crate) fn fetch_id(&self) -> Result<crate::base::ids::ClusterId, Error> {
-        TablePool::of(self).read(RowReader::fetch_cluster_id)
-    }
-
     /// The name of a table that a reader wants. This is only for a hint, so it doesn't wait for tables that are loading.
     fn find_table(&self, is_read: impl Fn(&str) -> bool) -> Option<String> {
         let tables = self.clone().with_timeout(self.timeout.min(HINT_TIMEOUT)).tables().unwrap_or_default();

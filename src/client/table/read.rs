@@ -103,11 +103,6 @@ impl RowReader {
         Ok((page.rows.pop(), page.first_applied))
     }
 
-    #[cfg(feature = "cli")]
-    pub fn fetch_cluster_id(&mut self) -> Result<crate::base::ids::ClusterId, Error> {
-        Ok(self.admin.leader_status()?.cluster_id)
-    }
-
     pub fn has_rows(&mut self, table: &str) -> Result<bool, Error> {
         // The smallest page is enough, because only the first row matters.
         let read = TableRead { bytes_max: 1, ..TableRead::new(ReadKind::Page, table, &[]) };

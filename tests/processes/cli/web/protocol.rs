@@ -103,7 +103,7 @@ fn other_origins_can_use_all_headers() {
     let web = Web::start(&cluster, &["--allow-origin", origin.1]);
     let preflight = web.send("OPTIONS", "/v1/events", &[origin], b"");
     let allowed = preflight.headers()["access-control-allow-headers"].to_str().expect("text");
-    for name in ["Authorization", "Content-Type", "Idempotency-Key", "Last-Event-ID", "Tercet-Cluster-Id"] {
+    for name in ["Authorization", "Content-Type", "Idempotency-Key", "Last-Event-ID"] {
         assert!(allowed.contains(name), "{allowed}");
     }
     for (method, path) in

@@ -479,23 +479,30 @@ fn rows_and_events_take_times() {
 #[test]
 fn tag_of_another_cluster_is_refused() {
     let (mut cluster, mut web) = start();
+    let row_in = |id: &str| format!("{ROW}?cluster_id={id}");
+    let restart_with_id = |web: &mut Web, cluster: &TestCluster| {
+        web.arguments[1] = format!("{}@{}", cluster.id(), cluster.servers());
+        web.kill_and_restart();
+    };
     let old_id = cluster.id();
+    assert_eq!(web.ask("PUT", &row_in(&old_id), &[], "").0, 400, "the gateway accepts any cluster");
+    restart_with_id(&mut web, &cluster);
     web.ask("PUT", ROW, &[], "100");
     let backup = cluster.path("backup").display().to_string();
     run(&["backup", "--servers", &cluster.servers(), "--output", &backup]).expect_code(0);
-    let (_, tag, _) = web.ask("PUT", ROW, &[("Tercet-Cluster-Id", &old_id)], "1000");
+    let (_, tag, _) = web.ask("PUT", &row_in(&old_id), &[], "1000");
+
     cluster.restore(&backup);
-    web.kill_and_restart();
+    assert_eq!(web.post(&format!("/v1/events?topic=e&cluster_id={old_id}"), "").0, 403);
+    restart_with_id(&mut web, &cluster);
     assert_eq!(web.ask("PUT", ROW, &[], "5").1, tag);
 
-    let put = |id: &str| web.ask("PUT", ROW, &[("Tercet-Cluster-Id", id), ("If-Match", &tag)], "0");
-    let (status, _, error) = put(&old_id);
+    let delete = |id: &str| web.ask("DELETE", &row_in(id), &[("If-Match", &tag)], "");
+    let (status, _, error) = delete(&old_id);
     assert_eq!(status, 403, "{error}");
     assert_eq!(parse(&error)["cluster_id"], cluster.id());
-    assert_eq!(put("").0, 400);
-    for path in [ROW, "/v1/events?from=2"] {
-        assert_eq!(web.ask("GET", path, &[("Tercet-Cluster-Id", &old_id)], "").0, 403, "{path}");
-    }
+    assert_eq!(delete("").0, 400);
+    assert_eq!(web.get(&format!("/v1/events?from=2&cluster_id={old_id}")).0, 403);
     assert_eq!(web.get(ROW).1, "5");
-    assert_eq!(put(&cluster.id()).0, 200);
+    assert_eq!(delete(&cluster.id()).0, 200);
 }
