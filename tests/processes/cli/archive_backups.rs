@@ -384,7 +384,7 @@ fn shortening_is_noticed_when_the_rule_has_its_age_again() {
     let backup = back_up(&cluster);
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     tercet(&cluster, "topic keep orders --for 30d --yes").expect_code(0);
-    update(&cluster, "").expect_line("A rule was stopped or shortened after it was made");
+    update(&cluster, "").expect_line("A rule was stopped or shortened since that backup");
     assert!(backup.join("previous-1").exists());
 
     let point = publish(&client, "other", &["bob"]).to_string();

@@ -398,8 +398,7 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
     let caution = format!(
         "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
          {offset}. Before programs start, repeat each `tercet topic keep` and `tercet topic erase` that you ran after this data was \
-         copied. If you erased an event by an offset above {offset}, don't use that offset again; the event can return at a \
-         new offset, for example from a timer"
+         copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset"
     );
     if is_json {
         output::print_json(&json!({

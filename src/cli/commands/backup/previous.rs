@@ -299,18 +299,18 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
             "The rules still keep all its kept events".to_owned()
         }
         true => "So far, that has deleted none of its kept events".to_owned(),
-        false => format!("The cluster's rules don't keep its {}", removals.events),
+        false => format!("The cluster's rules don't keep that backup's {}", removals.events),
     };
     match removals.shortened.is_empty() {
         true if removals.was_shortened => {
             format!(
-                "A rule was stopped or shortened after it was made, or release 0.4 has not recorded what changed. {events}"
+                "A rule was stopped or shortened since that backup, or release 0.4 has not recorded what changed. {events}"
             )
         }
         true => events,
         false => {
             let patterns = list_names(removals.shortened.iter().map(String::as_str));
-            format!("A rule for {patterns} was stopped or shortened after it was made. {events}")
+            format!("A rule for {patterns} was stopped or shortened since that backup. {events}")
         }
     }
 }
