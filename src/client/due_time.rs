@@ -189,10 +189,9 @@ impl Timing<'_> {
         let own = [(KEY_ATTRIBUTE, &name[..]), (ROW_ATTRIBUTE, mark.as_bytes()), time];
         let attributes: Vec<_> = own.into_iter().chain(given).collect();
         if attributes.len() >= ATTRIBUTES_COUNT_MAX {
-            let limit = ATTRIBUTES_COUNT_MAX - own.len() - 1;
-            return Err(Error::BadName(format!(
-                "a delayed event has too many attributes; use at most {limit}"
-            )));
+            // A transaction adds attributes too, so a fixed limit would be wrong there.
+            let excess = attributes.len() + 1 - ATTRIBUTES_COUNT_MAX;
+            return Err(Error::BadName(format!("a delayed event has too many attributes; remove {excess}")));
         }
         send(Event { topic: &table, attributes: &attributes, ..event })
     }

@@ -157,6 +157,8 @@ fn bad_input_needs_no_cluster() {
     refuse("no row has the offset 0", &|write| write.require("t", "k", Some(0)));
     let attributes: [(&str, &[u8]); 64] = [("a", b""); 64];
     refuse("the limit is 64, so remove 1", &|write| write.send(event.with_attributes(&attributes)));
+    let delayed = event.with_attributes(&attributes[..60]);
+    refuse("too many attributes; remove 1", &|write| write.send_later(delayed, Due::after(HOUR)));
     refuse("its id has 0 bytes", &|write| write.id(""));
     refuse("its id has 256 bytes", &|write| write.id([b'x'; 256]));
     refuse("a later event has the attribute", &|write| write.send(with_id));
