@@ -53,7 +53,7 @@ pub use self::admin::topics::TopicStatus;
 pub(crate) use self::admin::write_times::WindowEnd;
 pub use self::cluster::Cluster;
 #[cfg(feature = "cli")]
-pub(crate) use self::cluster::{explain_other_id, parse_cluster_id};
+pub(crate) use self::cluster::parse_cluster_id;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due_time::{Due, DueTime, Timing};
 #[cfg(feature = "cli")]

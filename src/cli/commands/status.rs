@@ -47,13 +47,6 @@ pub struct StatusOptions {
 pub fn run(options: &StatusOptions) -> Outcome {
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet status", ANSWER_TIMEOUT)?;
     let rows = cluster.status_by_name()?;
-    // If no node has the id in `--servers`, the advice for one foreign node would be wrong.
-    if cluster.required_id.is_some() && rows.iter().all(|(_, answer)| answer.is_err()) {
-        let mut errors = rows.iter().filter_map(|(_, answer)| answer.as_ref().err());
-        if let Some(error) = errors.find(|error| matches!(error, Error::WrongCluster { .. })) {
-            return Err(error.clone().into());
-        }
-    }
     let problems = find_problems(&rows);
     let slowest = options.slowest.then(|| cluster.latency().map(|latency| latency.slowest));
     if options.json {

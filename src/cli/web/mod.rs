@@ -55,7 +55,7 @@ use crate::cli::terminal::heap::limit_heaps;
 use crate::cli::terminal::interrupt::{Interrupt, exit_at_second, node_signals};
 use crate::cli::terminal::json::to_json_line;
 use crate::cli::terminal::output::print_stderr;
-use crate::client::{explain_other_id, parse_cluster_id};
+use crate::client::parse_cluster_id;
 use crate::http::{Exchange, HttpServer, Limits, Request, decode_path};
 
 #[derive(Args)]
@@ -294,17 +294,19 @@ impl Web {
         };
         let required = parse_cluster_id(&String::from_utf8_lossy(&text)).map_err(WebError::bad_input)?;
         // Asking the cluster would prove nothing, because the request's other connections could reach a restored cluster.
-        let Some(found) = self.tables.cluster.required_id else {
+        let Some(served) = self.tables.cluster.required_id else {
             return Err(WebError::bad_input(
                 "this tercet web accepts any cluster, so it can't check cluster_id; start it with --servers ID@HOST:PORT,…",
             ));
         };
-        if found == required {
+        if served == required {
             return Ok(());
         }
         // After a 412, clients would read the row again and retry for ever.
-        let text = format!("this is another cluster: {}", explain_other_id(found, required));
-        Err(WebError::forbidden(text).with_field("cluster_id", found.to_string()))
+        Err(WebError::forbidden(format!(
+            "this tercet web serves cluster {served}, but the request names {required}. If the cluster was restored, restart tercet web \
+             with the new id, and discard the offsets and ETags of the old cluster"
+        )))
     }
 
     fn check_allows_publish(&self) -> Result<(), WebError> {

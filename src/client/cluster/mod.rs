@@ -399,7 +399,7 @@ pub(crate) fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
 }
 
 /// The reason to refuse the cluster `found`.
-pub(crate) fn explain_other_id(found: ClusterId, required: ClusterId) -> String {
+pub(super) fn explain_other_id(found: ClusterId, required: ClusterId) -> String {
     format!(
         "its id is {found}, not {required}. If the cluster was restored, discard your saved offsets and row versions before you use \
          the new id"

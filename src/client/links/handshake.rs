@@ -54,6 +54,8 @@ impl Links {
         if self.policy.wants_shared_memory && stream.is_local() {
             offer.features |= REQUEST_SHARED_MEMORY;
         }
+        // The client checks a required id itself, because a node's refusal can name the id of its data directory.
+        let expected = expected.filter(|_| self.policy.required_id.is_none());
         // Cluster id zero accepts any cluster.
         let hello = ClientMessage::Hello(ClientHello {
             offer,

@@ -83,10 +83,10 @@ fn assert_refused(servers: &str, version: u64) {
     assert!(errors.iter().all(|error| matches!(error, Some(Error::WrongCluster { .. }))), "{errors:?}");
     assert!(cluster.status().expect("sockets").iter().all(|(_, answer)| answer.is_err()));
     // On a busy machine, the node can miss the timeout of `status`.
-    let status = wait_for("an answer", || {
-        Some(run(&["status", "--servers", servers])).filter(|it| it.code != Some(3))
+    wait_for("the advice", || {
+        let status = run(&["status", "--servers", servers]).expect_code(3);
+        (status.text().contains("Correct the id") && status.stderr.contains("another cluster")).then_some(())
     });
-    status.expect_code(2).expect_line("belongs to another cluster");
     run(&["subscribe", "--servers", servers, "--from", "2"]).expect_code(2).expect_line("discard your saved");
 }
 

@@ -169,6 +169,18 @@ impl<'a> ClusterView<'a> {
     fn check(&self, (server, answer): &Row) -> Vec<Problem> {
         let (node_id, findings) = match answer {
             Ok(status) => (Some(status.node_id), self.check_node(status)),
+            // No listed node is of the right cluster, so the list is at fault.
+            Err(Error::WrongCluster { text, .. }) if self.answers.is_empty() => {
+                let note = format!("belongs to another cluster: {text}");
+                (
+                    None,
+                    vec![finding(
+                        note,
+                        "Correct the id or the addresses in --servers",
+                        "back-up-and-restore.md",
+                    )],
+                )
+            }
             Err(error) => (None, vec![explain_missing_answer(error)]),
         };
         let problem = |Finding { note, advice, playbook }| Problem {

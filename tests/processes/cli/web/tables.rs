@@ -500,7 +500,7 @@ fn tag_of_another_cluster_is_refused() {
     let delete = |id: &str| web.ask("DELETE", &row_in(id), &[("If-Match", &tag)], "");
     let (status, _, error) = delete(&old_id);
     assert_eq!(status, 403, "{error}");
-    assert_eq!(parse(&error)["cluster_id"], cluster.id());
+    assert!(error.contains(&format!("serves cluster {}", cluster.id())), "{error}");
     assert_eq!(delete("").0, 400);
     assert_eq!(web.get(&format!("/v1/events?from=2&cluster_id={old_id}")).0, 403);
     assert_eq!(web.get(ROW).1, "5");
