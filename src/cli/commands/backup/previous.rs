@@ -299,7 +299,7 @@ fn describe(previous: &Path, rules: &ArchiveRules) -> String {
             "The rules still keep all its kept events".to_owned()
         }
         true => "So far, that has deleted none of its kept events".to_owned(),
-        false => format!("The cluster's rules don't keep that backup's {}", removals.events),
+        false => format!("That backup has events that the cluster's rules don't keep: {}", removals.events),
     };
     match removals.shortened.is_empty() {
         true if removals.was_shortened => {
