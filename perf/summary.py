@@ -81,7 +81,10 @@ def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Itera
         origin = line.series.processor + (f", commit {line.series.commit}" if names_commit else "")
         yield row(line.case, line.cores, line.own, line.others, origin)
     if "--lock-cache" in Series("all-features").text:
-        yield "\nIn the runs with 65,000 events/s, the nodes reused log files that we had locked in memory."
+        yield (
+            "\nThis virtual machine stalls when it drops its page cache. "
+            "So at 65,000 events/s, the nodes reused log files that we had locked in memory."
+        )
 
 
 def list_chart_rows(headlines: Sequence[Headline]) -> Iterator[Latency]:
