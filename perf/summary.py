@@ -82,8 +82,8 @@ def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Itera
         yield row(line.case, line.cores, line.own, line.others, origin)
     if "--lock-cache" in Series("all-features").text:
         yield (
-            "\nThis virtual machine stalls when it drops its page cache. "
-            "So at 65,000 events/s, the nodes reused log files that we had locked in memory."
+            "\nFor the runs at 65,000 events/s, the nodes reused their log files, and we locked these files in memory. "
+            "Otherwise our virtual machine stalls, because it often drops its page cache."
         )
 
 
