@@ -149,9 +149,9 @@ pub struct World {
     now_ns: u64,
     prng: Prng,
     /// The cluster's id, once a publisher or subscriber has received it.
-    cluster_id: Option<ClusterId>,
+    pub cluster_id: Option<ClusterId>,
     /// The ids before each restore.
-    former_ids: Vec<Option<ClusterId>>,
+    pub former_ids: Vec<Option<ClusterId>>,
     pub faults: NetFaults,
     /// Additional delay of everything between nodes.
     pub peer_delay_ns: u64,

@@ -1,7 +1,9 @@
 //! Programs that use the real client through its public API. They crash, and start again after each error.
 
 mod archive;
+mod cluster_id;
 mod consume;
+pub(super) mod draw;
 mod gateway;
 mod history;
 mod kafka;
@@ -75,6 +77,8 @@ pub enum Kind {
     RowEraser,
     /// It checks the warnings of wrong clocks.
     ClockChecker,
+    /// It names a cluster id in its list of servers.
+    IdChecker,
     /// The numbers of these three are their places: of the gateway, or of the topic.
     Gateway,
     KafkaProducer,
@@ -332,6 +336,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
             Kind::Historian => (archive::read_history(machine, &cluster), 200),
             Kind::RowEraser => (history::erase_row(machine, &cluster), 100),
             Kind::ClockChecker => (history::check_clock_steps(machine, &cluster), 100),
+            Kind::IdChecker => (cluster_id::check(machine, &servers), 200),
             Kind::Watcher => (table::watch(machine, &cluster), 50),
             Kind::State { is_shared } => (table::count_changes(machine, &cluster, is_shared), 600),
             _ => (consume::run(machine, &cluster), 600),

@@ -16,7 +16,7 @@ use corosensei::{Coroutine, Yielder};
 
 use super::Record;
 use crate::sim::net::{Causes, Host, Owner, SharedWorld};
-use tercet::base::ids::NodeId;
+use tercet::base::ids::{ClusterId, NodeId};
 use tercet::base::prng::Prng;
 use tercet::client::system::{System, Wakeup};
 
@@ -65,6 +65,15 @@ impl Machine {
 
     pub fn is_slow(&self) -> bool {
         self.world.borrow().client_timeout_ns > tercet::base::clock::NS_PER_S
+    }
+
+    /// `None` until a node has sent the id to a client.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.world.borrow().cluster_id
+    }
+
+    pub fn id_before_restore(&self) -> Option<ClusterId> {
+        self.world.borrow().former_ids.last().copied().flatten()
     }
 
     pub fn causes(&self) -> Causes {
