@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use tercet::config::Settings;
 use tercet::protocol::client::ClientMessage;
 use tercet::protocol::frame::split_frame;
-use tercet::{Cluster, StartAt};
+use tercet::{Cluster, ErrorKind, StartAt};
 
 use crate::certificates::Authority;
 use crate::cluster::{
@@ -91,6 +91,28 @@ pub fn repeated_events_are_written_once(start: Start) {
         driver = Driver::connect(start, &cluster.servers());
     }
     assert_eq!(texts(&mut driver, ""), ["1", "2", "3", "4", "5"]);
+}
+
+pub fn id_in_the_list_refuses_other_clusters(start: Start) {
+    let mut cluster = TestCluster::start(1);
+    let servers = format!("{}@{}", cluster.id(), cluster.servers());
+    let mut driver = Driver::connect(start, &servers);
+    driver.ok("publisher", ["shop"]);
+    driver.ok("publish", event("t", "of the first cluster"));
+    driver.end();
+
+    cluster.format_again();
+    cluster.publish("of the second cluster\n");
+    let mut driver = Driver::connect(start, &servers);
+    for (kind, text) in [
+        driver.error("last_offset", NO_FIELDS),
+        driver.error("publisher", ["shop"]),
+        driver.error("subscriber", ["1", ""]),
+    ] {
+        assert_eq!(kind, ErrorKind::Refused as u8, "{text}");
+        assert!(text.contains("discard your saved offsets"), "{text}");
+    }
+    driver.end();
 }
 
 pub fn known_id_is_a_duplicate(start: Start) {

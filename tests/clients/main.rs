@@ -91,6 +91,7 @@ mod fields;
 mod files;
 mod install;
 mod ledger;
+mod manual;
 mod matcher;
 #[path = "../needs/mod.rs"]
 mod needs;
@@ -158,6 +159,7 @@ cases! {
             failing_event_becomes_a_dead_letter,
             forked_child_needs_clients_of_its_own,
             full_tables_refuse_puts,
+            id_in_the_list_refuses_other_clusters,
             known_id_is_a_duplicate,
             no_delay_sends_each_event_alone,
             repeated_events_are_written_once,

@@ -23,6 +23,26 @@ pub fn code_block(page: &str, name: &str) -> String {
     block.split("```\n").next().expect("an end").to_owned()
 }
 
+/// All code blocks of a page in this language. A block in a list loses the list's indentation.
+pub fn code_blocks(page: &str, language: &str) -> Vec<String> {
+    let page = fs::read_to_string(root().join(page)).expect("the page");
+    let mut lines = page.split_inclusive('\n');
+    let mut blocks = Vec::new();
+    while let Some(line) = lines.next() {
+        if let Some(indentation) = line.strip_suffix(&format!("```{language}\n")) {
+            let block = lines.by_ref().take_while(|line| line.trim() != "```");
+            blocks.push(block.map(|line| line.strip_prefix(indentation).unwrap_or(line)).collect());
+        }
+    }
+    blocks
+}
+
+/// The first code block in this language that contains the text.
+#[track_caller]
+pub fn find_block(page: &str, language: &str, part: &str) -> String {
+    code_blocks(page, language).into_iter().find(|block| block.contains(part)).expect("such a block")
+}
+
 pub fn rust_files(dirs: &[&str]) -> Vec<Source> {
     let found: Vec<Source> = dirs.iter().flat_map(|dir| files(&root().join(dir), "rs")).collect();
     assert!(!found.is_empty());

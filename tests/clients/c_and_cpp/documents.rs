@@ -170,6 +170,19 @@ fn repeated_transfer_counts_once() {
 }
 
 #[test]
+fn c_program_refuses_another_cluster() {
+    let installed = installed();
+    let mut nodes = TestCluster::start(1);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut program = command(installed, &compile(installed, dir.path(), "account.c"), &nodes);
+    program.env("TERCET_SERVERS", format!("{}@{}", nodes.id(), nodes.servers()));
+    assert_eq!(spawn_program(&mut program).wait().expect_code(0).text(), "stored\n");
+    nodes.format_again();
+    let refused = spawn_program(&mut program).wait().expect_code(1);
+    assert!(refused.stderr.contains("another cluster"), "{}", refused.stderr);
+}
+
+#[test]
 fn programs_with_tables_work() {
     let installed = installed();
     let nodes = TestCluster::start(1);

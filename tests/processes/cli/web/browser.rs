@@ -6,6 +6,7 @@ use tercet::{Cluster, StartAt};
 use super::Web;
 use super::webdriver::Browser;
 use crate::cluster::{LIMIT, TestCluster, run, run_with, wait_for};
+use crate::files::find_block;
 
 fn publish(cluster: &TestCluster, producer: &str, events: &[Value]) {
     let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
@@ -159,6 +160,37 @@ fn page_shows_what_is_wrong() {
     assert!(lines.find("is down") < lines.find("slow disk, 10 times (solved)"), "{lines}");
     cluster.nodes[(leader + 1) % 3].kill();
     wait_for_title("bad ⚠ no leader");
+}
+
+#[test]
+fn documented_scripts_work() {
+    let browser = Browser::start();
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let client = Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT);
+    let mut prices = client.table("prices").expect("a valid name");
+    prices.put("EURUSD", "1.0842").expect("a leader");
+    browser.open(&web.url("/"));
+    let wait_for_value = |script: &str, value: &str| {
+        wait_for(script, || (browser.run(&format!("return {script}")) == value).then_some(()));
+    };
+
+    browser.run(&(find_block("docs/HTTP.md", "js", "/v1/tables") + "window.prices = prices"));
+    wait_for_value("[...prices].join()", "EURUSD,1.0842");
+    prices.delete("EURUSD").expect("a leader");
+    wait_for_value("[...prices].join()", "");
+
+    let script = find_block("docs/HTTP.md", "js", "/v1/events");
+    browser
+        .run(&format!("(async (show, order) => {{ {script} }})(event => window.shown = event.body, 'tea')"));
+    let mut subscriber = client.subscribe(StartAt::Earliest, "orders*").expect("a node");
+    let order = subscriber.next(LIMIT).expect("a node").expect("the order");
+    assert_eq!(order.body, b"tea");
+    // The subscription may begin after the script's own order.
+    wait_for("a later order", || {
+        publish(&cluster, "later", &[json!({ "topic": order.topic, "body": "cake" })]);
+        (browser.run("return window.shown") == "cake").then_some(())
+    });
 }
 
 #[test]
