@@ -191,11 +191,15 @@ pub fn run(arguments: &[&str]) -> CommandOutput {
 
 /// Runs a command that starts its own nodes. They get the timeouts of a [`TestCluster`].
 pub fn run_with_own_nodes(arguments: &[&str]) -> CommandOutput {
-    let timeouts = [
+    spawn_program(tercet().args(arguments).envs(patient_timeouts())).wait()
+}
+
+/// The timeouts of a [`TestCluster`], as variables.
+pub fn patient_timeouts() -> [(&'static str, String); 2] {
+    [
         ("TERCET_ELECTION_MISSED_HEARTBEATS", MISSED_HEARTBEATS.to_string()),
         ("TERCET_ELECTION_DISK_STALL_LIMIT", format!("{DISK_STALL_LIMIT_S}s")),
-    ];
-    spawn_program(tercet().args(arguments).envs(timeouts)).wait()
+    ]
 }
 
 pub fn run_with(arguments: &[&str], input: &[u8]) -> CommandOutput {

@@ -130,8 +130,10 @@ fn kafka_logins() {
         renewed.split_whitespace().rfind(|word| word.starts_with("sha256:")).expect("a fingerprint");
     allow(&operator, &find_block(CERTIFICATES, "toml", "sha256:").replace("sha256:9f2c…", fingerprint));
     let read = "tercet subscribe --topic payments --until-end --tls-cert";
-    let with_old_file = format!("{read} billing.pem || echo refused");
-    wait_for("a refusal", || terminal.shell(&with_old_file).text().contains("refused").then_some(()));
+    let with_old_file = format!("{read} billing.pem || true");
+    wait_for("a refusal", || {
+        terminal.shell(&with_old_file).text().contains("not contain this certificate").then_some(())
+    });
     operator.shell(&format!("{read} certs/billing.pem")).expect_text("20\n");
 }
 

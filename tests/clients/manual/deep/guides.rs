@@ -99,7 +99,7 @@ fn tables() {
     terminal.run("table delete prices");
     terminal.shell(count_rows).expect_text("1\n");
     terminal.run("table drop");
-    terminal.shell("tercet table get prices USDJPY || echo gone").expect_part("gone");
+    terminal.shell("tercet table get prices USDJPY || echo exit code $?").expect_part("exit code 1");
 
     terminal.run("put limits");
     terminal.start("watch limits").wait_for_part("caught_up").expect_part("5000");
@@ -147,8 +147,9 @@ fn retention() {
     terminal.shell("echo 1.0842 | tercet publish --topic prices");
     terminal.start("tercet subscribe").wait_for_part("1.0842").expect_part("customer-17");
     terminal.start("topic erase").wait_for_part("this deletes 1 event");
-    terminal.run("topic erase").expect_part("erased");
-    terminal.run("topic erase").expect_part("erased");
+    // The event is still in the log.
+    terminal.run("topic erase").expect_part("being erased");
+    terminal.run("topic erase").expect_part("being erased");
     terminal.assert_all_used_except(&[]);
 }
 
@@ -187,7 +188,11 @@ fn request_and_reply() {
     terminal.run("order.py").expect_text(&first.text());
     drop(desk);
     let _desk = terminal.start("-- desk");
-    terminal.run("-- call").expect_text(&first.text());
+    // The new worker must execute a new request. The caller in Python waits longer for the takeover.
+    terminal.shell("id=new-$id");
+    let second = terminal.shell(&terminal.adapt("python order.py $id 20"));
+    assert_ne!(second.text(), first.text());
+    terminal.run("-- call").expect_text(&second.text());
     terminal.assert_all_used_except(&[]);
 }
 

@@ -132,7 +132,16 @@ fn disk_full() {
     let mut terminal = open("disk-full", &cluster);
     terminal.run("--for 90d");
     terminal.shell("tercet topic keep").expect_part("90d");
-    terminal.run("topic erase").expect_part("erased");
+    let is_readable = |terminal: &Terminal| {
+        terminal
+            .shell("tercet subscribe --topic orders.old --until-end")
+            .text()
+            .lines()
+            .any(|line| line == "tea")
+    };
+    assert!(is_readable(&terminal));
+    terminal.run("topic erase");
+    wait_for("the erasure", || (!is_readable(&terminal)).then_some(()));
     terminal.run("--stop");
     assert!(!terminal.shell("tercet topic keep").text().contains("90d"));
     terminal.assert_all_used_except(&[]);

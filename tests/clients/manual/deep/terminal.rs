@@ -9,10 +9,14 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process_group};
-
-use crate::cluster::{TERCET, TestCluster, unused_address, wait_for};
+use crate::cluster::{TERCET, TestCluster, patient_timeouts, unused_address, wait_for};
 use crate::files::{code_blocks, root};
+
+/// Hosts, ports and paths of the pages. They can exist on a developer's machine, so no test may use them.
+const REAL_PLACES: [&str; 9] =
+    ["tercet-1:", "tercet-2:", "10.0.0.", ":8080", ":9001", ":9092", " /backup", " /etc/", " /var/lib/"];
+/// Kills all processes of a command when its input closes. That also happens if the test is killed.
+const WATCHDOG: &str = "exec 3<&0 < /dev/null; { read -u 3 || kill -KILL 0; } &";
 
 #[derive(Default)]
 struct Example {
@@ -116,7 +120,7 @@ impl Terminal {
     #[track_caller]
     pub fn start(&mut self, part: &str) -> Job {
         let example = self.take(part);
-        self.spawn(example, "trap wait EXIT")
+        self.spawn(example, "")
     }
 
     /// Like [`start`](Self::start), but waits for the command's success.
@@ -164,14 +168,23 @@ impl Terminal {
     }
 
     fn spawn(&self, example: Example, trap: &str) -> Job {
+        let (code, _comment) = example.command.split_once("  # ").unwrap_or((&example.command, ""));
+        for place in REAL_PLACES {
+            assert!(!code.contains(place), "replace '{place}' in: {code}");
+        }
         let output = tempfile::NamedTempFile::new().expect("a temporary file");
         let append = || File::options().append(true).open(&output).expect("a writable file");
-        let script = format!("source ./variables; set -o allexport; {trap}\n{}", example.command);
+        let script = format!("{WATCHDOG} source ./variables; set -o allexport; {trap}\n{}", example.command);
         let mut bash = Command::new("bash");
         bash.args(["-o", "errexit", "-o", "pipefail", "-c", &script]);
         bash.current_dir(&self.dir).env("TEST_DIR", self.dir.path());
-        bash.env_remove("TERCET_CONFIG").env_remove("TERCET_TLS_CERT");
-        bash.stdin(Stdio::null()).stdout(append()).stderr(append()).process_group(0);
+        for (name, _) in std::env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"TERCET_") {
+                bash.env_remove(name);
+            }
+        }
+        bash.envs(patient_timeouts());
+        bash.stdin(Stdio::piped()).stdout(append()).stderr(append()).process_group(0);
         Job { shell: bash.spawn().expect("Bash"), example, output }
     }
 }
@@ -243,10 +256,8 @@ impl Drop for Job {
         if std::thread::panicking() {
             eprintln!("$ {}\n{}", self.example.command.trim_end(), self.text());
         }
-        if let Ok(None) = self.shell.try_wait() {
-            let _ = kill_process_group(Pid::from_child(&self.shell), Signal::KILL);
-            let _ = self.shell.wait();
-        }
+        // This first closes the input, for the watchdog.
+        let _ = self.shell.wait();
     }
 }
 
