@@ -72,7 +72,7 @@ def read_maximum() -> Headline:
         f"NATS JetStream: {rate('NATS JetStream, 3 nodes, sync always')}, "
         f"or {rate('NATS JetStream, 3 nodes, default sync')} without a flush"
     )
-    return Headline("maximum rate, with a flush", cores, rate("Tercet, 3 nodes"), others, series)
+    return Headline("maximum rate of a new log, with a flush", cores, rate("Tercet, 3 nodes"), others, series)
 
 
 def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Iterator[str]:
