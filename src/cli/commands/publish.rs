@@ -218,7 +218,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let mut engine = Engine::new(&mut publisher, input, duplicates, job);
     if options.is_json() && !options.rows {
         // A copied row can lose its due time. If the input is a regular file, this counts such rows in advance, for the warning.
-        engine.lost_times = LostTimes::count_in(&options.input, rules, topic, producer);
+        engine.lost_times = LostTimes::count_in(&options.input, rules, topic);
     }
     let (tally, outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
     bar.finish_and_clear();

@@ -385,9 +385,8 @@ impl<'a> Engine<'a> {
             row.inspect(|row| self.tally.record_row(row));
             self.tally.imported_times.note(&parsed);
 
-            // A copied row's due time is valid only for its original producer. With `fields.due`, the row gets a new time anyway.
-            let is_time_lost =
-                fields.due.is_none() && row.is_some_and(|row| loses_time(&row, self.job.producer));
+            // With `fields.due`, a copied row gets a new time anyway.
+            let is_time_lost = fields.due.is_none() && row.is_some_and(|row| loses_time(&row));
             self.copies_ids |= parsed.is_copy && fields.id.is_none();
             let copy_warnings = parsed.copy_warnings;
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {

@@ -1,7 +1,7 @@
 //! Warns if rows lose their due time because the output of `subscribe --json` is published again.
 //!
-//! The attribute with a row's due time is valid only for the producer that has set it. A copy from another producer therefore never
-//! expires.
+//! A copied row never expires. Its due time is valid only for the producer that has set it, and the publisher also removes the time
+//! from a copy under that producer's name (`disarm_copy`).
 //!
 //! `publish` counts such copies in advance if the input is a file, so that the first warning has their number. A pipe can be read only
 //! once, so its copies are counted while they are sent. This file only reads the input and returns warnings. The rows are still published.
@@ -28,19 +28,19 @@ pub struct LostTimes {
     sent: u64,
 }
 
-/// Whether the row is a put with a due time that is not valid for `producer`. No copied time is valid for an anonymous producer.
-pub fn loses_time(row: &RowChange<'_>, producer: Option<&str>) -> bool {
-    row.time.is_some() && row.value.is_some() && producer.and_then(|name| row.time_of(name)).is_none()
+/// Whether the copied row is a put with a due time.
+pub const fn loses_time(row: &RowChange<'_>) -> bool {
+    row.time.is_some() && row.value.is_some()
 }
 
 impl LostTimes {
     /// Counts the affected rows in a regular file with events in JSON. Errors are ignored, because the read that publishes reports them.
-    pub fn count_in(path: &Path, rules: Rules, topic: &str, producer: Option<&str>) -> Self {
+    pub fn count_in(path: &Path, rules: Rules, topic: &str) -> Self {
         let path = if path == Path::new("-") { Path::new("/dev/stdin") } else { path };
         let Some(Ok(file)) = path.is_file().then(|| File::open(path)) else { return Self::default() };
         let is_lost = |line: &[u8]| {
             let event = InputEvent::parse(topic, line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)).ok()?;
-            Some(loses_time(&RowChange::find(&event.topic, event.attributes(), &event.body)?, producer))
+            Some(loses_time(&RowChange::find(&event.topic, event.attributes(), &event.body)?))
         };
         let mut reader = BufReader::new(file);
         let mut line = String::new();

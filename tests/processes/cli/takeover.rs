@@ -109,7 +109,7 @@ fn later_erasure_explains_another_cluster_id() {
 #[test]
 fn publish_counts_the_rows_that_lose_their_time() {
     let cluster = TestCluster::start(1);
-    command(&cluster, "publish --topic reminders --after 1h30m", b"call\n").expect_code(0);
+    command(&cluster, "publish --topic reminders --after 1h30m --producer shop", b"call\n").expect_code(0);
     command(&cluster, "table put sessions alice 1 --expire 1w", b"").expect_code(0);
     command(&cluster, "table put prices EURUSD 1", b"").expect_code(0);
     let [backup, file] = ["backup", "lost.ndjson"].map(|name| cluster.path(name).display().to_string());
@@ -117,10 +117,17 @@ fn publish_counts_the_rows_that_lose_their_time() {
     let lost = run(&["log", "export", "--data-dir", &backup]).expect_code(0).text();
     fs::write(&file, &lost).unwrap();
 
-    let of_file = command(&cluster, &format!("publish --input-format json --input {file}"), b"").stderr;
-    assert!(of_file.starts_with("warning: 2 rows of the input lose their due time"), "{of_file}");
-    let of_pipe = command(&cluster, "publish --input-format json", lost.as_bytes()).stderr;
-    assert!(of_pipe.contains("from line 1 on") && of_pipe.contains("2 rows were sent without"), "{of_pipe}");
+    // A copy under the name of the timer's producer loses the time too.
+    for producer in ["", " --producer shop --first-sequence next"] {
+        let publish = format!("publish --input-format json{producer}");
+        let of_file = command(&cluster, &format!("{publish} --input {file}"), b"").stderr;
+        assert!(of_file.starts_with("warning: 2 rows of the input lose their due time"), "{of_file}");
+        let of_pipe = command(&cluster, &publish, lost.as_bytes()).stderr;
+        assert!(
+            of_pipe.contains("from line 1 on") && of_pipe.contains("2 rows were sent without"),
+            "{of_pipe}"
+        );
+    }
 }
 
 #[test]
