@@ -433,7 +433,8 @@ pub fn shared_memory_mode() -> Option<String> {
 static ADDED_CERTIFICATES: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
 
 pub fn added_certificate(servers: &str) -> Option<PathBuf> {
-    ADDED_CERTIFICATES.lock().expect("no panic").get(servers).cloned()
+    let addresses = servers.split_once('@').map_or(servers, |(_cluster_id, addresses)| addresses);
+    ADDED_CERTIFICATES.lock().expect("no panic").get(addresses).cloned()
 }
 
 fn settings(
@@ -610,7 +611,10 @@ impl TestCluster {
 
     /// The id that clients see.
     pub fn id(&self) -> String {
-        let client = tercet::Cluster::new(&self.servers()).expect("addresses").with_timeout(LIMIT);
+        let mut client = tercet::Cluster::new(&self.servers()).expect("addresses").with_timeout(LIMIT);
+        if let Some(file) = added_certificate(&self.servers()) {
+            client = client.with_tls_cert(file).expect("a certificate");
+        }
         let subscriber = client.subscribe(tercet::StartAt::Latest, "").expect("a node");
         subscriber.position().cluster_id.to_string()
     }

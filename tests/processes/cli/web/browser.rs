@@ -5,7 +5,7 @@ use tercet::{Cluster, StartAt};
 
 use super::Web;
 use super::webdriver::Browser;
-use crate::cluster::{LIMIT, TestCluster, run, run_with, wait_for};
+use crate::cluster::{LIMIT, TestCluster, run, run_with, spawn, wait_for};
 use crate::files::find_block;
 
 fn publish(cluster: &TestCluster, producer: &str, events: &[Value]) {
@@ -205,19 +205,21 @@ fn event_source_continues_after_failures() {
          new EventSource('/v1/events?topic=t').onmessage = event => bodies.push(JSON.parse(event.data).body);",
     );
     let received = || browser.run("return bodies.length").as_u64().expect("a number") as usize;
-    let lines: String = (0..EVENTS).map(|number| format!("{number}\n")).collect();
-    let servers = cluster.servers();
-    let publisher = std::thread::spawn(move || {
-        let arguments = ["publish", "--servers", &servers, "--topic", "t", "--rate", "500"];
-        run_with(&arguments, lines.as_bytes()).expect_code(0)
-    });
-    wait_for("events", || (received() > EVENTS / 10).then_some(()));
+    let mut publisher = spawn(&["publish", "--servers", &cluster.servers(), "--topic", "t", "--rate", "500"]);
+    // With its whole input, the publisher could be done before a slow test causes the failures.
+    let mut feed_third = |third: usize| {
+        let first = third * EVENTS / 3;
+        let lines: String = (first..first + EVENTS / 3).map(|number| format!("{number}\n")).collect();
+        publisher.feed(lines.as_bytes());
+        wait_for("some of these events", || (received() > first + EVENTS / 10).then_some(()));
+    };
+    feed_third(0);
     let leader = cluster.leader();
     cluster.nodes[leader].kill();
-    let before = received();
-    wait_for("events of the new leader", || (received() > before + EVENTS / 10).then_some(()));
+    feed_third(1);
     web.kill_and_restart();
-    publisher.join().expect("no panic");
+    feed_third(2);
+    publisher.wait().expect_code(0);
     wait_for("all events", || (received() >= EVENTS).then_some(()));
     let expected: Vec<String> = (0..EVENTS).map(|number| number.to_string()).collect();
     assert_eq!(browser.run("return bodies"), json!(expected));
