@@ -206,7 +206,15 @@ pub(crate) fn explain_direct_write(table: &str) -> Option<String> {
     ))
 }
 
-/// Cancels and copies of timers get no warning.
+/// A warning for a put that brings a due time in its attributes, as a copied event does.
+pub(crate) fn explain_lost_time(row: &RowChange<'_>) -> Option<String> {
+    let table = row.table;
+    (row.time.is_some() && row.value.is_some()).then(|| {
+        format!("a copied row of '{table}' loses its due time, so it never expires or fires; set the time again if you need it")
+    })
+}
+
+/// Cancels get no warning, and copies of timers get that of [`disarm_copy`].
 #[inline]
 pub(super) fn warn_of_direct_write(topic: &str, row: Option<&RowChange<'_>>) {
     if topic.starts_with(LATER_PREFIX) && row.is_none_or(|row| row.value.is_some() && row.time.is_none()) {
@@ -216,12 +224,14 @@ pub(super) fn warn_of_direct_write(topic: &str, row: Option<&RowChange<'_>>) {
 }
 
 /// The attributes for a copy of a row, if its time would count: a mirror can have the name of the original's producer. That copy must
-/// not fire, because the copy of the delayed event will follow.
+/// not fire, because the copy of the delayed event will follow. Each other copy loses its time anyway, and gets the same warning.
 pub(super) fn disarm_copy<'a>(
     event: &Event<'a>,
     row: &RowChange<'a>,
     producer: &str,
 ) -> Option<Vec<(&'a str, &'a [u8])>> {
+    static LOST_TIMES: GivenWarnings = GivenWarnings::new();
+    LOST_TIMES.warn_once(explain_lost_time(row)?);
     let attribute = row.time_of(producer)?.clock.attribute();
     let mut attributes = event.attributes.to_vec();
     let (_, value) = attributes.iter_mut().find(|(name, _)| *name == attribute)?;

@@ -57,7 +57,9 @@ pub(crate) use self::cluster::parse_cluster_id;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due_time::{Due, DueTime, Timing};
 #[cfg(feature = "cli")]
-pub(crate) use self::due_time::{UNNAMED_PREFIX, check_timer_name, explain_direct_write, later_table};
+pub(crate) use self::due_time::{
+    UNNAMED_PREFIX, check_timer_name, explain_direct_write, explain_lost_time, later_table,
+};
 #[cfg(feature = "cli")]
 pub(crate) use self::end::End;
 pub use self::error::Error;

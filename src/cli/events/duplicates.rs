@@ -245,7 +245,7 @@ pub struct Duplicates {
     with_ids: VecDeque<Line>,
     readers: Readers,
     /// The user has got the warning that a line can't be compared.
-    is_reported: bool,
+    pub is_reported: bool,
     /// The stored event of an id or a row couldn't be read, for another reason than its deletion. Further ids and rows then no longer get a
     /// comparison each, because each could wait for a timeout.
     is_unreadable: bool,

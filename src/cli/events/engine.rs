@@ -157,11 +157,10 @@ impl<'a> Engine<'a> {
 
     /// A duplicate doesn't restore a row that was deleted or changed since its first run.
     fn warn_of_old_rows(&mut self) {
-        if self.duplicates.fields.are_rows && self.tally.duplicates > 0 && self.tally.warning.is_none() {
+        if self.duplicates.fields.are_rows && self.tally.duplicates > 0 && !self.duplicates.is_reported {
             let warning = "warning: duplicates are not put again; if their rows were deleted or changed since, publish the lines \
                            without a producer and without ids";
-            self.print(warning);
-            self.tally.warning = Some(warning.to_owned());
+            self.warn(Some(warning));
         }
     }
 
@@ -195,16 +194,13 @@ impl<'a> Engine<'a> {
         outcome
     }
 
-    fn warn_of_copy(&mut self, warning: &'static str) {
-        if self.tally.copy_warnings.insert(warning) {
-            self.print(&format!("warning: {warning}"));
-        }
-    }
-
-    fn warn(&mut self, warning: Option<String>) {
-        if let Some(warning) = warning {
-            self.print(&warning);
-            self.tally.warning = Some(warning);
+    /// Prints a warning, unless the run has given it before.
+    fn warn(&mut self, warning: Option<impl AsRef<str>>) {
+        let Some(warning) = warning else { return };
+        let text = warning.as_ref().trim_start_matches("warning: ");
+        if !self.tally.warnings.iter().any(|given| given == text) {
+            self.print(&format!("warning: {text}"));
+            self.tally.warnings.push(text.to_owned());
         }
     }
 
@@ -383,6 +379,7 @@ impl<'a> Engine<'a> {
             self.duplicates.record_sent(sequence, &event, timing);
             let row = RowChange::find(event.topic, attributes.iter().copied(), event.body);
             row.inspect(|row| self.tally.record_row(row));
+            self.tally.record_direct_write(event.topic, row.as_ref());
             self.tally.imported_times.note(&parsed);
 
             // With `fields.due`, a copied row gets a new time anyway.
@@ -392,7 +389,7 @@ impl<'a> Engine<'a> {
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {
                 self.print(STORED_AS_TEXT);
             }
-            copy_warnings.into_iter().for_each(|warning| self.warn_of_copy(warning));
+            copy_warnings.into_iter().for_each(|warning| self.warn(Some(warning)));
             let warning = if is_time_lost { self.lost_times.add(number) } else { None };
             self.warn(warning);
             self.input.advance();
@@ -415,7 +412,7 @@ impl<'a> Engine<'a> {
             self.ack_log.record(&ack, now);
         }
         if has_known_id && self.copies_ids {
-            self.warn_of_copy(COPY_OF_KNOWN_IDS);
+            self.warn(Some(COPY_OF_KNOWN_IDS));
         }
         self.ack_log.flush_due().map_err(Stop::AckLog)
     }

@@ -2,7 +2,7 @@
 //!
 //! `table import`, `demo` and `web` use it too. A [`Tally`] changes only itself, and prints nothing.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::imported_times::ImportedTimes;
 use crate::Ack;
 use crate::base::units::counted;
+use crate::client::explain_direct_write;
 use crate::entry::RowChange;
 
 /// The maximum number of counted keys, so that an endless input can't fill the memory. Tables of the default size have at most a quarter of
@@ -34,10 +35,10 @@ pub struct Tally {
     /// The hashes of the keys of rows.
     keys: HashSet<u64>,
     pub imported_times: ImportedTimes,
-    /// The last warning, for example why a duplicate could not be compared.
-    pub warning: Option<String>,
-    /// The warnings about copies of rows, transactions, dead letters and retried events.
-    pub copy_warnings: BTreeSet<&'static str>,
+    /// Each warning of the run, once.
+    pub warnings: Vec<String>,
+    /// The warning about the first write to a table of timers, for clients of HTTP. A command gets the library's warning.
+    pub direct_write: Option<String>,
     /// The lowest acknowledged offset. `None` also if the cluster has forgotten the offset of a line.
     pub first_offset: Option<u64>,
     /// An acknowledgement had no offset, so the lowest offset stays unknown.
@@ -64,6 +65,13 @@ impl Tally {
     pub fn record_row(&mut self, row: &RowChange<'_>) {
         if self.keys.len() < KEYS_MAX {
             self.keys.insert(self.keys.hasher().hash_one((row.table, row.key)));
+        }
+    }
+
+    /// A delete only cancels its timer, and needs no warning.
+    pub fn record_direct_write(&mut self, topic: &str, row: Option<&RowChange<'_>>) {
+        if self.direct_write.is_none() && row.is_none_or(|row| row.value.is_some()) {
+            self.direct_write = explain_direct_write(topic);
         }
     }
 

@@ -140,19 +140,23 @@ pub fn publish(
 
     let mut answer = tally.to_json();
     answer["complete"] = true.into();
-    let explain = if options.are_rows { explain_instant_expiry } else { explain_overdue_event };
-    add_warning(&mut answer, options.due.and_then(|due| explain(due.time)));
-    add_warning(&mut answer, explain_direct_write(&options.topic));
-    for warning in tally.copy_warnings {
-        add_warning(&mut answer, Some(warning.to_owned()));
-    }
-    add_warning(&mut answer, tally.warning);
+    add_warning(&mut answer, join_warnings(tally, &options));
     if ["if-match", "if-none-match"].iter().any(|name| exchange.request.header(name).is_some()) {
         let warning =
             "If-Match and If-None-Match have no effect on events; for a row, use PUT /v1/tables/NAME/KEY";
         add_warning(&mut answer, Some(warning.to_owned()));
     }
     Ok(answer)
+}
+
+/// All warnings about the sent events, as one text. An upload that fails in the middle needs them too.
+fn join_warnings(tally: Tally, options: &Options) -> Option<String> {
+    let explain = if options.are_rows { explain_instant_expiry } else { explain_overdue_event };
+    let mut warnings = Vec::from_iter(options.due.as_ref().and_then(|due| explain(due.time)));
+    warnings.extend(explain_direct_write(&options.topic).or(tally.direct_write));
+    warnings.extend(tally.warnings);
+    let texts = Vec::from_iter(warnings.iter().map(|warning| warning.trim_start_matches("warning: ")));
+    (!texts.is_empty()).then(|| texts.join(". Also, "))
 }
 
 fn publish_one(
@@ -171,13 +175,14 @@ fn publish_one(
         Some(source) => publishers.publish_named(source, event, timing)?,
         None => Published { ack: publishers.publish(event, timing)?, warning: None },
     };
-    tally.warning = match (&options.source, ack.offset) {
+    let warning = match (&options.source, ack.offset) {
         // Only a duplicate with an id needs another comparison. `publish_named` has compared a duplicate by sequence.
         _ if !ack.is_duplicate || id.is_none() => warning,
         // The sequence is used, but its event can't be found. Nothing shows that this event is stored, so the request fails.
         (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
         _ => compare_by_id(&event, timing, &ack, publishers)?.or(warning),
     };
+    tally.warnings.extend(warning);
     tally.record_sent(started);
     tally.record_ack(&ack, Instant::now());
     Ok(tally)
@@ -299,7 +304,7 @@ fn run_engine(
         stored = done;
         shares.release(done);
     });
-    tally.warning = tally.warning.or_else(|| publisher.owner_warning(topic));
+    tally.warnings.extend(publisher.owner_warnings());
 
     let Err(stop) = outcome else { return Ok(tally) };
     if let Stop::Different(difference) = &stop {
@@ -307,8 +312,8 @@ fn run_engine(
         stored = difference.line - 1;
     }
     let mut error = explain(stop, &tally, options, next).with_field("acknowledged", stored);
-    if !tally.copy_warnings.is_empty() {
-        error = error.with_field("warning", Vec::from_iter(tally.copy_warnings).join(". Also, "));
+    if let Some(warning) = join_warnings(tally, options) {
+        error = error.with_field("warning", warning);
     }
     Err(error)
 }

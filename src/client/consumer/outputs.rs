@@ -271,7 +271,7 @@ impl Outputs {
         if let Some(row) = row {
             check_key(row.key)?;
             // The program has copied a row with a due time. The copy must not fire, so it is added with a time that doesn't count.
-            if let Some(attributes) = disarm_copy(&event, &row, &self.writer).filter(|_| !has_time) {
+            if !has_time && let Some(attributes) = disarm_copy(&event, &row, &self.writer) {
                 return self.add(event.with_attributes(&attributes), false);
             }
             let state = self.state.as_ref().filter(|own| own.table() == row.table);

@@ -337,6 +337,12 @@ impl Publisher {
         self.handle.lock().ok()?.queue.requests.owners.warning(table)
     }
 
+    /// These warnings for all tables that this publisher has written.
+    #[cfg(feature = "cli")]
+    pub(crate) fn owner_warnings(&self) -> Vec<String> {
+        self.handle.lock().map(|core| core.queue.requests.owners.all_warnings()).unwrap_or_default()
+    }
+
     /// The first sequence since the last call that counts as a duplicate, although the node knows that its event is not stored.
     #[cfg(feature = "cli")]
     pub(crate) fn take_not_stored(&self) -> Option<u64> {

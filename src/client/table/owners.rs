@@ -79,6 +79,11 @@ impl OwnerCheck {
         self.warnings.insert(table, text);
     }
 
+    #[cfg(feature = "cli")]
+    pub fn all_warnings(&self) -> Vec<String> {
+        self.given.iter().cloned().collect()
+    }
+
     pub fn warning(&self, table: &str) -> Option<String> {
         self.warnings.get(table).cloned()
     }

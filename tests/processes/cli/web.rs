@@ -8,6 +8,7 @@ mod protocol;
 mod selections;
 mod tables;
 mod transactions;
+mod warnings;
 mod webdriver;
 
 use std::io::{BufRead, BufReader, Read, Write};

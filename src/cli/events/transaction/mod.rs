@@ -14,7 +14,7 @@ use self::compare::{Comparison, compare};
 pub use self::parse::{JSON_BYTES_MAX, parse};
 use super::event::id_prefix;
 use super::rows::{escape, explain_instant_expiry, explain_overdue_event};
-use crate::client::explain_direct_write;
+use crate::client::{explain_direct_write, explain_lost_time};
 use crate::entry::RowChange;
 use crate::{Cluster, Committed, Error, Event, Timing, Transaction};
 
@@ -50,8 +50,7 @@ pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Answer, Er
     transaction.with_events(0, |writes| {
         for (event, timing) in writes {
             stored.warnings.extend(explain_past_time(*timing));
-            let is_delete = find_row(event).is_some_and(|row| row.value.is_none());
-            stored.logged_warnings.extend(explain_direct_write(event.topic).filter(|_| !is_delete));
+            stored.logged_warnings.extend(explain_write(event, *timing));
         }
         if !stored.committed.is_duplicate {
             return Ok(Answer::Stored(stored));
@@ -84,6 +83,15 @@ pub fn has_puts(transaction: &Transaction) -> bool {
 
 fn find_row<'a>(event: &Event<'a>) -> Option<RowChange<'a>> {
     RowChange::find(event.topic, event.attributes.iter().copied(), event.body)
+}
+
+/// The library's warning about a copied due time, or about a write to a table of timers.
+fn explain_write(event: &Event<'_>, timing: Timing<'_>) -> Option<String> {
+    match find_row(event) {
+        Some(row) if row.value.is_none() => None,
+        Some(row) if row.time.is_some() && matches!(timing, Timing::Now) => explain_lost_time(&row),
+        _ => explain_direct_write(event.topic),
+    }
 }
 
 fn explain_past_time(timing: Timing<'_>) -> Option<String> {

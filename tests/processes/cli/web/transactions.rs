@@ -273,11 +273,14 @@ fn both_doors_give_each_warning_once() {
     let put = |table: &str| json!({ "put": { "table": table, "key": "k", "value": "" } });
     let expired = |key: &str| json!({ "put": { "table": "t", "key": key, "value": "", "expire": "0s" } });
     let overdue = json!({ "send": { "topic": "t", "body": "", "at": "2020-01-01T00:00:00Z" } });
+    let copy = json!({ "send": super::warnings::copied_row("locks") });
     let input =
-        json!({ "events": [expired("a"), overdue, expired("b"), put("totals"), put("tercet.later.t")] })
+        json!({ "events": [expired("a"), overdue, expired("b"), put("totals"), put("tercet.later.t"), copy] })
             .to_string();
     for text in [doors.run(&input, &[]).expect_code(0).stderr, doors.web.post(PATH, &input).1.to_string()] {
-        for part in ["an expiry of 0", "is not delayed", "the consumer 'sums'", "only for timers"] {
+        for part in
+            ["an expiry of 0", "is not delayed", "the consumer 'sums'", "only for timers", "its due time"]
+        {
             assert_eq!(text.matches(part).count(), 1, "{part}: {text}");
         }
     }

@@ -1,0 +1,55 @@
+//! The answer to an upload has all its warnings.
+
+use serde_json::{Value, json};
+use tercet::StartAt;
+
+use super::Web;
+use crate::cli::tables::client;
+use crate::cluster::TestCluster;
+
+/// A row that expires, as `subscribe --json` prints it.
+pub fn copied_row(table: &str) -> Value {
+    let attributes = json!([
+        ["key", { "text": "k" }],
+        ["tercet.row", { "text": format!("put {table}") }],
+        ["tercet.after", { "text": "3600000000000 f500ae27" }],
+    ]);
+    json!({ "topic": table, "body": "", "attributes": attributes })
+}
+
+#[track_caller]
+fn assert_warns(answer: &Value, parts: &[&str]) {
+    let warning = answer["warning"].as_str().unwrap_or_default();
+    for part in parts {
+        assert!(warning.contains(part), "'{part}' is not in {answer}");
+    }
+}
+
+#[test]
+fn failed_upload_has_the_warnings_of_stored_lines() {
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let state = client(&cluster).table("totals").expect("a name");
+    let mut consumer = state.consumer("sums", StartAt::Earliest, &["none"]).expect("a leader");
+    consumer.flush().expect("a leader");
+    let lines = format!("{}\n{}\n", copied_row("totals"), json!({ "topic": "tercet.later.t", "body": "" }));
+    for (last_line, expected) in [("", 200), ("no event\n", 400)] {
+        let (status, answer) = web.post("/v1/events", lines.clone() + last_line);
+        assert_eq!(status, expected, "{answer}");
+        assert_warns(&answer, &["without its due time", "the consumer 'sums'", "only for timers"]);
+    }
+}
+
+#[test]
+fn later_warning_replaces_no_earlier_one() {
+    let cluster = TestCluster::start_with(1, |settings| {
+        settings.log.retention_bytes = Some(8 << 20);
+        settings.log.retention_slack_bytes = Some(0);
+    });
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let upload = |table| web.post("/v1/events?producer=p&sequence=1", copied_row(table).to_string()).1;
+    assert_eq!(upload("first")["first_offset"], 1);
+    cluster.publish(("x".repeat(1_000_000) + "\n").repeat(35));
+    cluster.wait_deleted(1);
+    assert_warns(&upload("second"), &["not stored now", "without its due time"]);
+}
