@@ -141,7 +141,7 @@ impl<'a> Engine<'a> {
 
     /// Publishes all lines and waits for all acknowledgements. The tally is valid also after an error, which says how to continue.
     pub fn run(mut self) -> (Tally, Result<(), Failure>) {
-        let outcome = self.publish().map(|()| self.warn_of_old_rows()).map_err(|stop| self.explain(stop));
+        let outcome = self.publish().map_err(|stop| self.explain(stop));
         // The acknowledgement log must be complete, also after an error.
         let flushed = self.ack_log.flush();
         (self.tally, outcome.and(flushed))
@@ -151,7 +151,7 @@ impl<'a> Engine<'a> {
     /// acknowledged or skipped. They need no memory any more.
     pub fn run_for_program(mut self, on_done: &'a mut dyn FnMut(u64)) -> (Tally, Result<(), Stop>) {
         self.on_done = Some(on_done);
-        let outcome = self.publish().map(|()| self.warn_of_old_rows());
+        let outcome = self.publish();
         (self.tally, outcome)
     }
 
@@ -191,6 +191,10 @@ impl<'a> Engine<'a> {
         self.warn(self.lost_times.warn_at_start());
         let outcome = self.publish_lines();
         self.warn(self.lost_times.warn_at_end());
+        // The error about a different line already says that a duplicate is not stored.
+        if !matches!(outcome, Err(Stop::Different(_))) {
+            self.warn_of_old_rows();
+        }
         outcome
     }
 
@@ -390,8 +394,9 @@ impl<'a> Engine<'a> {
                 self.print(STORED_AS_TEXT);
             }
             copy_warnings.into_iter().for_each(|warning| self.warn(Some(warning)));
-            let warning = if is_time_lost { self.lost_times.add(number) } else { None };
-            self.warn(warning);
+            if is_time_lost && let Some(early_warning) = self.lost_times.add(number) {
+                self.print(&early_warning);
+            }
             self.input.advance();
             self.tally.record_sent(now);
         }

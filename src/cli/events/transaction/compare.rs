@@ -12,8 +12,8 @@ use std::time::Instant;
 
 use crate::cli::events::duplicates::READ_TIMEOUT;
 use crate::client::UNNAMED_PREFIX;
-use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, WRITES_ATTRIBUTE, is_time_attribute};
-use crate::{Cluster, Error, Event, StartAt, Timing};
+use crate::entry::{KEY_ATTRIBUTE, ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
+use crate::{Cluster, Error, Event, StartAt, StoredEvent, Timing};
 
 /// The filter that selects all topics.
 const ALL: &str = "";
@@ -37,6 +37,7 @@ struct Content {
     is_unnamed: bool,
     /// Says whether the event is a put, a delete, or no row.
     row_mark: Option<Vec<u8>>,
+    /// A copied row has the attribute of a due time too, but never becomes due.
     has_due_time: bool,
     /// The number of writes, if there are several.
     write_count: Option<Vec<u8>>,
@@ -48,8 +49,19 @@ impl Content {
         // `apply` turns a delayed event into its timer. The placeholders affect only the due time and a generated name.
         timing.apply(event, "", u64::MAX, String::new, |applied| {
             let is_unnamed = matches!(timing, Timing::Later(due) if due.name.is_none());
-            Ok(Self::new(applied.topic, applied.attributes, applied.body, is_unnamed))
+            let has_due_time = !matches!(timing, Timing::Now);
+            Ok(Self {
+                has_due_time,
+                ..Self::new(applied.topic, applied.attributes, applied.body, is_unnamed)
+            })
         })
+    }
+
+    fn of_stored(event: &StoredEvent<'_>, is_unnamed: bool) -> Self {
+        let row = RowChange::find(event.topic, event.attributes(), event.body);
+        let has_due_time = row.is_some_and(|row| row.time_of(event.producer).is_some());
+        let attributes = Vec::from_iter(event.attributes());
+        Self { has_due_time, ..Self::new(event.topic, &attributes, event.body, is_unnamed) }
     }
 
     fn new(topic: &str, attributes: &[(&str, &[u8])], body: &[u8], is_unnamed: bool) -> Self {
@@ -65,7 +77,7 @@ impl Content {
             keys,
             is_unnamed,
             row_mark: values_of(ROW_ATTRIBUTE).next(),
-            has_due_time: attributes.iter().any(|(name, _)| is_time_attribute(name)),
+            has_due_time: false,
             write_count: values_of(WRITES_ATTRIBUTE).next(),
             body: body.to_vec(),
         }
@@ -141,8 +153,7 @@ fn find_difference(
     for (place, offset) in (0..=last_place).zip(first_offset..) {
         let is_passed = subscriber.position().offset > offset;
         if !is_passed && let Some(event) = subscriber.look_up(offset, READ_TIMEOUT)? {
-            let attributes = Vec::from_iter(event.attributes());
-            let stored = Content::new(event.topic, &attributes, event.body, expected[place].is_unnamed);
+            let stored = Content::of_stored(&event, expected[place].is_unnamed);
             if stored.write_count != expected[place].write_count {
                 return Ok(Some(OTHER_COUNT.to_owned()));
             }

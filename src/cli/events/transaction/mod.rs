@@ -12,10 +12,11 @@ use serde_json::{Value, json};
 
 use self::compare::{Comparison, compare};
 pub use self::parse::{JSON_BYTES_MAX, parse};
+use super::copies::COPY_OF_ROWS;
 use super::event::id_prefix;
 use super::rows::{escape, explain_instant_expiry, explain_overdue_event};
 use crate::client::{explain_direct_write, explain_lost_time};
-use crate::entry::RowChange;
+use crate::entry::{ROW_ATTRIBUTE, RowChange};
 use crate::{Cluster, Committed, Error, Event, Timing, Transaction};
 
 /// The result of a transaction that the cluster has acknowledged.
@@ -50,6 +51,10 @@ pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Answer, Er
     transaction.with_events(0, |writes| {
         for (event, timing) in writes {
             stored.warnings.extend(explain_past_time(*timing));
+            let was_row = event.attributes.iter().any(|(name, _)| *name == ROW_ATTRIBUTE);
+            if was_row && find_row(event).is_none() {
+                stored.warnings.insert(COPY_OF_ROWS.to_owned());
+            }
             stored.logged_warnings.extend(explain_write(event, *timing));
         }
         if !stored.committed.is_duplicate {

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use tercet::StartAt;
 use tercet::base::limits::{BATCH_EVENTS_MAX, CONDITIONS_MAX, EVENT_BODY_BYTES_MAX};
 
+use super::warnings::copied_row;
 use super::{Web, read};
 use crate::cli::permissions;
 use crate::cli::tables::{client, printed, table};
@@ -273,7 +274,7 @@ fn both_doors_give_each_warning_once() {
     let put = |table: &str| json!({ "put": { "table": table, "key": "k", "value": "" } });
     let expired = |key: &str| json!({ "put": { "table": "t", "key": key, "value": "", "expire": "0s" } });
     let overdue = json!({ "send": { "topic": "t", "body": "", "at": "2020-01-01T00:00:00Z" } });
-    let copy = json!({ "send": super::warnings::copied_row("locks") });
+    let copy = json!({ "send": copied_row("locks") });
     let input =
         json!({ "events": [expired("a"), overdue, expired("b"), put("totals"), put("tercet.later.t"), copy] })
             .to_string();
@@ -284,6 +285,20 @@ fn both_doors_give_each_warning_once() {
             assert_eq!(text.matches(part).count(), 1, "{part}: {text}");
         }
     }
+}
+
+#[test]
+fn copied_row_is_not_one_that_expires() {
+    let doors = Doors::open(TestCluster::start(1));
+    let mut copy = json!({ "send": copied_row("locks") });
+    let input = with_id(&[copy.clone()]);
+    doors.run(&input, &[]).expect_code(0).expect_line("loses its due time");
+    doors.repeat(&input, 1);
+    let corrected = json!({ "put": { "table": "locks", "key": "k", "value": "", "expire": "1h" } });
+    doors.refuse(&with_id(&[corrected]), 2, 422, "events[0] differs");
+
+    copy["send"]["topic"] = "other".into();
+    doors.run(&json!({ "events": [copy] }).to_string(), &[]).expect_code(0).expect_line("makes no rows");
 }
 
 #[test]

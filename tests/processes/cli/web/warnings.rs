@@ -41,6 +41,17 @@ fn failed_upload_has_the_warnings_of_stored_lines() {
 }
 
 #[test]
+fn failed_upload_warns_of_duplicate_rows() {
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let path = "/v1/events?topic=t&lines=true&rows=true&key=k&producer=p&sequence=1";
+    assert_eq!(web.post(path, "{\"k\":1}\n").0, 200);
+    let (status, answer) = web.post(path, "{\"k\":1}\nno row\n");
+    assert_eq!(status, 400, "{answer}");
+    assert_warns(&answer, &["duplicates are not put again"]);
+}
+
+#[test]
 fn later_warning_replaces_no_earlier_one() {
     let cluster = TestCluster::start_with(1, |settings| {
         settings.log.retention_bytes = Some(8 << 20);
