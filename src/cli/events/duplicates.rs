@@ -21,12 +21,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use super::event::Fields;
 use super::input::trim_line;
+use super::role::{Role, is_generated};
 use crate::base::units::duration_text;
 use crate::cli::terminal::exit::Failure;
-use crate::client::UNNAMED_PREFIX;
-use crate::entry::{
-    ArchiveRules, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, RowChange, is_time_attribute, target_topic,
-};
+use crate::entry::{ArchiveRules, ID_ATTRIBUTE, POSITION_ATTRIBUTE, is_time_attribute};
 use crate::{Ack, Cluster, Due, DueTime, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
 
 /// How many of the first duplicates by sequence are compared. Duplicate rows are compared in groups of this size.
@@ -46,15 +44,8 @@ const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is lon
 /// Longer lines are compared only by their hashes, which need less memory.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
-/// The effect of `--key`, `--name` and `--rows` on an event.
-#[derive(Clone, Copy)]
-struct Role {
-    /// The hash of its key.
-    key: Option<u64>,
-    /// The hash of its timer's name, unless that is generated.
-    timer_name: Option<u64>,
-    is_row: bool,
-}
+/// The placeholder for the producer in the due time of a sent line.
+const ANY_PRODUCER: &str = "";
 
 /// The id of a line.
 #[derive(Clone)]
@@ -108,13 +99,6 @@ struct Line {
 }
 
 impl Line {
-    /// Whether the event was stored with other options. A line without a key matches an event with any key.
-    fn lacks_role(&self, stored: Role, has_same_body: bool) -> bool {
-        let has_other_key = self.role.key.is_some() && self.role.key != stored.key;
-        let has_other_name = self.role.timer_name.is_some() && self.role.timer_name != stored.timer_name;
-        self.role.is_row != stored.is_row || (has_same_body && (has_other_key || has_other_name))
-    }
-
     /// Removes a final CR from `body` if this line has an id, so that files with other line ends compare as equal.
     fn trim<'a>(&self, body: &'a [u8]) -> &'a [u8] {
         body.strip_suffix(b"\r").filter(|_| self.id.is_some()).unwrap_or(body)
@@ -170,7 +154,7 @@ pub struct Difference {
     stored_topic: String,
     /// The stored event is the beginning of the line.
     is_incomplete: bool,
-    /// Either the line or the stored event is a row, but not both. Or the stored event has the same body under another key.
+    /// Either the line or the stored event is a row, but not both. Or the stored event has the same body, but another key or a lost due time.
     pub has_other_role: bool,
     /// The line is a duplicate by this id.
     pub id: Option<String>,
@@ -352,7 +336,7 @@ impl Duplicates {
         };
         // `apply` adds the attributes of the due time, as the publisher did. The other arguments are placeholders: the comparison ignores
         // the producer's part and a generated name, and the publisher has checked the time.
-        timing.apply(*event, "", u64::MAX, String::new, record).expect("the event was sent");
+        timing.apply(*event, ANY_PRODUCER, u64::MAX, String::new, record).expect("the event was sent");
     }
 
     /// Remembers a sent line if it may need a comparison. `event` has the form in which the cluster would store it.
@@ -367,7 +351,7 @@ impl Duplicates {
             sequence,
             topic: event.topic.to_owned(),
             hash: 0,
-            role: self.role_of_event(event.topic, event.attributes.iter().copied()),
+            role: self.role_of_event(event.topic, event.attributes.iter().copied(), ANY_PRODUCER),
             text: Vec::new(),
             has_timestamp: event.timestamp_unix_ns.is_some(),
             id: id.map(|(_, id)| LineId { bytes: id.to_vec(), body_hash: self.hash_body(event.body) }),
@@ -605,7 +589,7 @@ impl Duplicates {
             if let Some((_, id)) = event.attributes().find(|(name, _)| *name == ID_ATTRIBUTE) {
                 let id_hash = self.hasher.hash_one((event.topic, id));
                 let body_hash = self.hash_body(event.body);
-                let role = self.role_of_event(event.topic, event.attributes());
+                let role = self.role_of_event(event.topic, event.attributes(), event.producer);
                 search.ids.insert(id_hash, EventWithId { offset: event.offset, body_hash, role });
             }
             if event.producer == self.producer {
@@ -630,7 +614,7 @@ impl Duplicates {
                 search.ids.get(&self.hasher.hash_one((&*line.topic, &id[..])))
         {
             let id = Some(String::from_utf8_lossy(id).into_owned());
-            let has_other_role = line.lacks_role(role, stored_hash == *body_hash);
+            let has_other_role = line.role.is_missing_in(role, stored_hash == *body_hash);
             let difference =
                 Difference { line: number, sequence, offset, id, has_other_role, ..Difference::default() };
             return Ok(if stored_hash == *body_hash && !has_other_role {
@@ -661,8 +645,8 @@ impl Duplicates {
             Some(_) => line.id.as_ref().is_some_and(|id| id.body_hash == self.hash_body(event.body)),
             None => self.hash(event.topic, line.trim(event.body), event.attributes(), timestamp) == line.hash,
         };
-        let role = self.role_of_event(event.topic, event.attributes());
-        let has_other_role = is_same_topic && line.lacks_role(role, is_same);
+        let role = self.role_of_event(event.topic, event.attributes(), event.producer);
+        let has_other_role = is_same_topic && line.role.is_missing_in(role, is_same);
         if is_same_topic && is_same && !has_other_role {
             return Ok(Ok(()));
         }
@@ -692,7 +676,9 @@ impl Duplicates {
             ));
         }
         if difference.has_other_role {
-            let option = if self.fields.due.is_some() { "--key or --name" } else { "--key" };
+            let has_times = self.fields.due.is_some();
+            let option = if has_times { "--key or --name" } else { "--key" };
+            let copy = if has_times { ", or as a copy that has lost its due time" } else { "" };
             let (reason, advice) = match difference.id {
                 Some(_) if self.fields.id.is_none() => {
                     ("its id is known", "remove tercet.id from them, and use another --producer")
@@ -702,7 +688,7 @@ impl Duplicates {
             };
             return Failure::usage(format!(
                 "line {number} would be ignored because {reason}, but the event at offset {offset} was stored with another {option}, or \
-                 without --rows, or with it. To store the lines again with these options, {advice}"
+                 without --rows, or with it{copy}. To store the lines again with these options, {advice}"
             ));
         }
         if *is_incomplete {
@@ -735,16 +721,10 @@ impl Duplicates {
         &self,
         topic: &'e str,
         attributes: impl Iterator<Item = (&'e str, &'e [u8])>,
+        producer: &str,
     ) -> Role {
-        let attributes = Vec::from_iter(attributes);
-        let hash = |(_, value): (&str, &[u8])| self.hasher.hash_one(value);
-        let is_row = RowChange::find(topic, attributes.iter().copied(), &[]).is_some();
-        let mut keys = attributes.into_iter().filter(|(name, _)| *name == KEY_ATTRIBUTE);
-        // The first key of a timer is its name, and the second is the key of its event.
-        let name = target_topic(topic).and_then(|_| keys.next());
         let is_named = self.fields.due.as_ref().is_some_and(|due| due.name.is_some());
-        let timer_name = name.filter(|name| is_named || !is_generated(topic, *name)).map(hash);
-        Role { key: keys.next().map(hash), timer_name, is_row }
+        Role::of_event(topic, &Vec::from_iter(attributes), producer, is_named, &self.hasher)
     }
 
     /// Hashes the body of a duplicate by id. A final CR is ignored, because the line may come from a file with other line ends.
@@ -775,11 +755,6 @@ impl Duplicates {
         }
         hasher.finish()
     }
-}
-
-/// Whether the attribute is the generated name of an unnamed timer. Each run generates another name.
-fn is_generated(topic: &str, (name, value): (&str, &[u8])) -> bool {
-    name == KEY_ATTRIBUTE && value.starts_with(UNNAMED_PREFIX.as_bytes()) && target_topic(topic).is_some()
 }
 
 /// A text as one word of a shell command.

@@ -14,6 +14,7 @@ pub mod lost_times;
 pub mod place;
 pub mod print;
 pub mod retry;
+mod role;
 pub mod rows;
 pub mod tally;
 pub mod transaction;

@@ -131,6 +131,24 @@ fn publish_counts_the_rows_that_lose_their_time() {
 }
 
 #[test]
+fn copied_timer_is_no_duplicate_of_a_real_one() {
+    let first = TestCluster::start(1);
+    let second = TestCluster::start(1);
+    let line = b"{\"id\":17}\n";
+    for (topic, options) in [("a", "--id id"), ("b", "--producer b")] {
+        let delay = format!("publish --topic {topic} --after 1h --name n {options}");
+        command(&first, &delay, line).expect_code(0);
+        command(&first, &delay, line).expect_code(0);
+        let row =
+            command(&first, &format!("subscribe --json --count 1 --topic tercet.later.{topic}"), b"").stdout;
+        let copy = format!("publish --input-format json --producer {topic}");
+        command(&second, &copy, &row).expect_code(0);
+        command(&second, &copy, &row).expect_code(0);
+        command(&second, &delay, line).expect_code(2).expect_line("has lost its due time");
+    }
+}
+
+#[test]
 fn playbook_leaves_out_fired_timers() {
     let cluster = TestCluster::start(1);
     command(&cluster, "publish --topic orders", b"lost\n").expect_code(0);
