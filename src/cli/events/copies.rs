@@ -7,7 +7,7 @@ use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, LETTER_OFFSET_ATTRIBUTE, ROW_ATTRIBUTE, WRITES_ATTRIBUTE,
 };
 
-pub const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks the rows whose events retention has deleted, and it replaces \
+const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks the rows whose events retention has deleted, and it replaces \
     newer values. Under another topic it makes no rows, or with --rows no deletes. To copy a table, use `tercet table export` and \
     `tercet table import`";
 const COPY_OF_TRANSACTIONS: &str = "the input has writes of transactions, which are copied one by one. If it lacks some of their writes, \

@@ -154,7 +154,7 @@ pub struct Difference {
     stored_topic: String,
     /// The stored event is the beginning of the line.
     is_incomplete: bool,
-    /// Either the line or the stored event is a row, but not both. Or the stored event has the same body, but another key or a lost due time.
+    /// Either the line or the stored event is a row, but not both. Or the stored event has the same body, but another key or no due time.
     pub has_other_role: bool,
     /// The line is a duplicate by this id.
     pub id: Option<String>,
@@ -678,7 +678,7 @@ impl Duplicates {
         if difference.has_other_role {
             let has_times = self.fields.due.is_some();
             let option = if has_times { "--key or --name" } else { "--key" };
-            let copy = if has_times { ", or as a copy that has lost its due time" } else { "" };
+            let time = if has_times { ", or without a due time, as a copy is" } else { "" };
             let (reason, advice) = match difference.id {
                 Some(_) if self.fields.id.is_none() => {
                     ("its id is known", "remove tercet.id from them, and use another --producer")
@@ -688,7 +688,7 @@ impl Duplicates {
             };
             return Failure::usage(format!(
                 "line {number} would be ignored because {reason}, but the event at offset {offset} was stored with another {option}, or \
-                 without --rows, or with it{copy}. To store the lines again with these options, {advice}"
+                 without --rows, or with it{time}. To store the lines again with these options, {advice}"
             ));
         }
         if *is_incomplete {

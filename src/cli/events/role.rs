@@ -7,14 +7,6 @@ use std::hash::{BuildHasher, RandomState};
 use crate::client::UNNAMED_PREFIX;
 use crate::entry::{KEY_ATTRIBUTE, RowChange, target_topic};
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Time {
-    None,
-    Valid,
-    /// The event is the copy of a row with a due time, and never becomes due.
-    Lost,
-}
-
 #[derive(Clone, Copy)]
 pub struct Role {
     /// The hash of its key.
@@ -22,7 +14,8 @@ pub struct Role {
     /// The hash of its timer's name, unless that is generated.
     timer_name: Option<u64>,
     pub is_row: bool,
-    time: Time,
+    /// A copied row has the attribute of a due time too, but never becomes due.
+    has_due_time: bool,
 }
 
 impl Role {
@@ -36,24 +29,20 @@ impl Role {
     ) -> Self {
         let hash = |(_, value): (&str, &[u8])| hasher.hash_one(value);
         let row = RowChange::find(topic, attributes.iter().copied(), &[]);
-        let time = match row {
-            Some(row) if row.time_of(producer).is_some() => Time::Valid,
-            Some(row) if row.time.is_some() => Time::Lost,
-            _ => Time::None,
-        };
+        let has_due_time = row.is_some_and(|row| row.time_of(producer).is_some());
         let mut keys = attributes.iter().copied().filter(|(name, _)| *name == KEY_ATTRIBUTE);
         // The first key of a timer is its name, and the second is the key of its event.
         let name = target_topic(topic).and_then(|_| keys.next());
         let timer_name = name.filter(|name| is_named || !is_generated(topic, *name)).map(hash);
-        Self { key: keys.next().map(hash), timer_name, is_row: row.is_some(), time }
+        Self { key: keys.next().map(hash), timer_name, is_row: row.is_some(), has_due_time }
     }
 
     /// Whether the event was stored with other options. A line without a key matches an event with any key.
     pub fn is_missing_in(self, stored: Self, has_same_body: bool) -> bool {
         let has_other_key = self.key.is_some() && self.key != stored.key;
         let has_other_name = self.timer_name.is_some() && self.timer_name != stored.timer_name;
-        let has_lost_time = self.time == Time::Valid && stored.time == Time::Lost;
-        self.is_row != stored.is_row || (has_same_body && (has_other_key || has_other_name || has_lost_time))
+        let lacks_due_time = self.has_due_time && !stored.has_due_time;
+        self.is_row != stored.is_row || (has_same_body && (has_other_key || has_other_name || lacks_due_time))
     }
 }
 

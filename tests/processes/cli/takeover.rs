@@ -131,7 +131,7 @@ fn publish_counts_the_rows_that_lose_their_time() {
 }
 
 #[test]
-fn copied_timer_is_no_duplicate_of_a_real_one() {
+fn duplicate_cannot_add_a_due_time() {
     let first = TestCluster::start(1);
     let second = TestCluster::start(1);
     let line = b"{\"id\":17}\n";
@@ -144,7 +144,13 @@ fn copied_timer_is_no_duplicate_of_a_real_one() {
         let copy = format!("publish --input-format json --producer {topic}");
         command(&second, &copy, &row).expect_code(0);
         command(&second, &copy, &row).expect_code(0);
-        command(&second, &delay, line).expect_code(2).expect_line("has lost its due time");
+        command(&second, &delay, line).expect_code(2).expect_line("without a due time");
+    }
+    for (table, timed) in [("tercet.later.c", "c --after 1h"), ("d", "d --rows --key id --expire 1h")] {
+        command(&first, &format!("publish --id id --rows --key id --topic {table}"), line).expect_code(0);
+        command(&first, &format!("publish --id id --topic {timed}"), line)
+            .expect_code(2)
+            .expect_line("without a due time");
     }
 }
 

@@ -198,9 +198,9 @@ fn explain_stop(stop: Stop) -> Failure {
             Failure::usage(format!("{ending}. To skip such lines, use --skip-bad-keys"))
         }
         Stop::Input(ending) => Failure::usage(ending),
-        Stop::Different(_) => {
-            Failure::usage("a timer was imported before with another body; to set it again, add --again")
-        }
+        Stop::Different(_) => Failure::usage(
+            "a timer was imported before with another body, or copied without its due time; to set it again, add --again",
+        ),
         Stop::AckLog(_) => unreachable!("an import has no such log"),
     }
 }

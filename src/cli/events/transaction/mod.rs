@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 
 use self::compare::{Comparison, compare};
 pub use self::parse::{JSON_BYTES_MAX, parse};
-use super::copies::COPY_OF_ROWS;
+use super::copies;
 use super::event::id_prefix;
 use super::rows::{escape, explain_instant_expiry, explain_overdue_event};
 use crate::client::{explain_direct_write, explain_lost_time};
-use crate::entry::{ROW_ATTRIBUTE, RowChange};
+use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
 use crate::{Cluster, Committed, Error, Event, Timing, Transaction};
 
 /// The result of a transaction that the cluster has acknowledged.
@@ -51,10 +51,7 @@ pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Answer, Er
     transaction.with_events(0, |writes| {
         for (event, timing) in writes {
             stored.warnings.extend(explain_past_time(*timing));
-            let was_row = event.attributes.iter().any(|(name, _)| *name == ROW_ATTRIBUTE);
-            if was_row && find_row(event).is_none() {
-                stored.warnings.insert(COPY_OF_ROWS.to_owned());
-            }
+            stored.warnings.extend(list_copy_warnings(event).into_iter().map(str::to_owned));
             stored.logged_warnings.extend(explain_write(event, *timing));
         }
         if !stored.committed.is_duplicate {
@@ -88,6 +85,15 @@ pub fn has_puts(transaction: &Transaction) -> bool {
 
 fn find_row<'a>(event: &Event<'a>) -> Option<RowChange<'a>> {
     RowChange::find(event.topic, event.attributes.iter().copied(), event.body)
+}
+
+/// The warnings of `publish` for a copied event, except for the attributes that a transaction adds itself.
+fn list_copy_warnings(event: &Event<'_>) -> Vec<&'static str> {
+    let is_row = find_row(event).is_some();
+    let is_own = |name: &str| name == WRITES_ATTRIBUTE || (name == ROW_ATTRIBUTE && is_row);
+    let copied = event.attributes.iter().filter(|(name, _)| !is_own(name));
+    let copied = Vec::from_iter(copied.map(|(name, value)| ((*name).to_owned(), value.to_vec())));
+    copies::list_warnings(event.topic, &copied)
 }
 
 /// The library's warning about a copied due time, or about a write to a table of timers.

@@ -299,6 +299,8 @@ fn copied_row_is_not_one_that_expires() {
 
     copy["send"]["topic"] = "other".into();
     doors.run(&json!({ "events": [copy] }).to_string(), &[]).expect_code(0).expect_line("makes no rows");
+    copy["send"]["attributes"] = json!([["tercet.dead_letter", { "text": "2" }]]);
+    doors.run(&json!({ "events": [copy] }).to_string(), &[]).expect_code(0).expect_line("consumer retry");
 }
 
 #[test]
