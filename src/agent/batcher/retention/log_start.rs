@@ -154,9 +154,10 @@ impl Retention {
         self.pending_trim = None;
     }
 
-    /// Moves the log's start forward. False if it is there already.
-    fn trim(&mut self, log_start: LogStart) -> bool {
-        self.pending_trim = None;
+    /// Applies the trim entry at `index`, which moves the log's start forward. False if it is there already.
+    fn trim(&mut self, index: LogIndex, log_start: LogStart) -> bool {
+        // A new leader can append its own trim before it applies a trim of its predecessor.
+        self.pending_trim = self.pending_trim.filter(|own| own.index > index);
         if log_start.index <= self.log_start.index {
             return false;
         }
@@ -366,7 +367,7 @@ impl Retention {
     pub fn apply_trim(&mut self, index: LogIndex, log_start: LogStart, cx: &mut Context) {
         let before = self.log_start.offset;
         let own = self.pending_trim.filter(|trim| trim.index == index);
-        if !self.trim(log_start) {
+        if !self.trim(index, log_start) {
             return;
         }
         cx.raft.log_trimmed(log_start.index.prev());
@@ -400,7 +401,7 @@ impl Retention {
 
 #[cfg(test)]
 mod tests {
-    use super::Retention;
+    use super::{Excess, Retention};
     use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
     use crate::entry::LogStart;
     use crate::log::SegmentStart;
@@ -510,7 +511,7 @@ mod tests {
         assert!(needs(&log, 25, 1000), "the last segment has events, so it must be closed");
         assert!(needs(&log, 21, 210));
         assert!(!needs(&log, 21, 211), "all events are too old, also for a member that is behind");
-        assert!(log.trim(LogStart { index: LogIndex(21), offset: Offset(21) }));
+        assert!(log.trim(LogIndex(200), LogStart { index: LogIndex(21), offset: Offset(21) }));
         assert!(!needs(&log, 21, 10), "all events are deleted");
         assert!(needs(&log, 22, 1000), "there is a new one");
     }
@@ -558,6 +559,18 @@ mod tests {
         assert_eq!(log.marks.iter().map(|mark| mark.log_start.index.0).collect::<Vec<_>>(), [90]);
     }
 
+    /// Otherwise a new service could begin at entries that the leader's own trim then deletes.
+    #[test]
+    fn own_trim_outlasts_an_older_one() {
+        let start_at = |index| LogStart { index: LogIndex(index), offset: Offset(index) };
+        let mut log = retention(5);
+        log.trim_appended(LogIndex(50), Excess::Bytes(100));
+        assert!(log.trim(LogIndex(45), start_at(11)));
+        assert_eq!(log.trim_in_progress(), Some(LogIndex(50)));
+        assert!(log.trim(LogIndex(50), start_at(21)));
+        assert_eq!(log.trim_in_progress(), None);
+    }
+
     #[test]
     fn truncation_and_trim_remove_marks() {
         let mut log = retention(5);
@@ -568,8 +581,11 @@ mod tests {
         };
         log.add_segment(mark);
         assert_eq!(log.marks.iter().map(|mark| mark.log_start.index.0).collect::<Vec<_>>(), [11, 21, 25]);
-        assert!(log.trim(LogStart { index: LogIndex(21), offset: Offset(21) }));
-        assert!(!log.trim(LogStart { index: LogIndex(11), offset: Offset(11) }), "it never moves back");
+        assert!(log.trim(LogIndex(200), LogStart { index: LogIndex(21), offset: Offset(21) }));
+        assert!(
+            !log.trim(LogIndex(201), LogStart { index: LogIndex(11), offset: Offset(11) }),
+            "it never moves back"
+        );
         assert_eq!(log.marks.iter().map(|mark| mark.log_start.index.0).collect::<Vec<_>>(), [25]);
     }
 }
