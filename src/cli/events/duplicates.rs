@@ -154,7 +154,7 @@ pub struct Difference {
     stored_topic: String,
     /// The stored event is the beginning of the line.
     is_incomplete: bool,
-    /// Either the line or the stored event is a row, but not both. Or the stored event has the same body, but another key or no due time.
+    /// Either the line or the stored event is a row, but not both. Or the stored event lacks the due time, or has the same body under another key.
     pub has_other_role: bool,
     /// The line is a duplicate by this id.
     pub id: Option<String>,

@@ -42,7 +42,7 @@ impl Role {
         let has_other_key = self.key.is_some() && self.key != stored.key;
         let has_other_name = self.timer_name.is_some() && self.timer_name != stored.timer_name;
         let lacks_due_time = self.has_due_time && !stored.has_due_time;
-        self.is_row != stored.is_row || (has_same_body && (has_other_key || has_other_name || lacks_due_time))
+        self.is_row != stored.is_row || lacks_due_time || (has_same_body && (has_other_key || has_other_name))
     }
 }
 
