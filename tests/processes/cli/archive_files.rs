@@ -173,9 +173,9 @@ mod deep {
             erase(&nodes, &format!("key-{}", prng.below(4 * mib)));
             std::thread::sleep(Duration::from_secs(number + 1).saturating_sub(started.elapsed()));
             let state = nodes.archive_state().unwrap();
-            let find_gap =
-                |place: usize| Some(state.members.get(place)?.report.find_gap(state.rules.first_offset()));
-            find_gap(1) >= Some(state.log_start)
+            // A node that has not reported yet has no gaps either.
+            let new = state.members.get(1).filter(|member| member.report.rules_index.0 > 0);
+            new.is_some_and(|member| member.report.find_gap(state.rules.first_offset()) >= state.log_start)
         };
         let erasures = (0..600).find(is_copied_after_erasure).expect("the new node finishes its copy");
         println!("the copy has taken {:?}, beside {erasures} erasures", started.elapsed());
