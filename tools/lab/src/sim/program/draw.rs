@@ -1,4 +1,4 @@
-//! Chooses the programs of a run, and their hosts. The other clients have the hosts below 500.
+//! Chooses the programs of a run, and their hosts.
 
 use super::Kind;
 use crate::sim::net::Host;
