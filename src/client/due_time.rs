@@ -209,7 +209,7 @@ pub(crate) fn explain_direct_write(table: &str) -> Option<String> {
 /// A warning for a put that brings a due time in its attributes, as a copied event does.
 pub(crate) fn explain_lost_time(row: &RowChange<'_>) -> Option<String> {
     let table = row.table;
-    (row.time.is_some() && row.value.is_some()).then(|| {
+    row.is_timed_put().then(|| {
         format!("a copied row of '{table}' loses its due time, so it never expires or fires; set the time again if you need it")
     })
 }

@@ -96,6 +96,11 @@ pub fn target_topic(table: &str) -> Option<&str> {
 }
 
 impl RowChange<'_> {
+    /// Whether this is a put with the attribute of a due time. A copy of such a put loses the time.
+    pub(crate) const fn is_timed_put(&self) -> bool {
+        self.time.is_some() && self.value.is_some()
+    }
+
     /// The due time of a put that this producer has written.
     pub fn time_of(&self, producer: &str) -> Option<RowTime> {
         let TimeAttribute { clock, value } = self.time.filter(|_| self.value.is_some())?;

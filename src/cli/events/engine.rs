@@ -19,7 +19,7 @@ use super::copies::COPY_OF_KNOWN_IDS;
 use super::duplicates::{Difference, Duplicates, quote};
 use super::event::{FieldError, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
-use super::lost_times::{LostTimes, loses_time};
+use super::lost_times::LostTimes;
 use super::tally::Tally;
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::base::units::counted;
@@ -387,7 +387,7 @@ impl<'a> Engine<'a> {
             self.tally.imported_times.note(&parsed);
 
             // With `fields.due`, a copied row gets a new time anyway.
-            let is_time_lost = fields.due.is_none() && row.is_some_and(|row| loses_time(&row));
+            let is_time_lost = fields.due.is_none() && row.is_some_and(|row| row.is_timed_put());
             self.copies_ids |= parsed.is_copy && fields.id.is_none();
             let copy_warnings = parsed.copy_warnings;
             if std::mem::take(&mut self.notes_format) && is_printed_event(line) {

@@ -28,11 +28,6 @@ pub struct LostTimes {
     sent: u64,
 }
 
-/// Whether the copied row is a put with a due time.
-pub const fn loses_time(row: &RowChange<'_>) -> bool {
-    row.time.is_some() && row.value.is_some()
-}
-
 impl LostTimes {
     /// Counts the affected rows in a regular file with events in JSON. Errors are ignored, because the read that publishes reports them.
     pub fn count_in(path: &Path, rules: Rules, topic: &str) -> Self {
@@ -40,7 +35,7 @@ impl LostTimes {
         let Some(Ok(file)) = path.is_file().then(|| File::open(path)) else { return Self::default() };
         let is_lost = |line: &[u8]| {
             let event = InputEvent::parse(topic, line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)).ok()?;
-            Some(loses_time(&RowChange::find(&event.topic, event.attributes(), &event.body)?))
+            Some(RowChange::find(&event.topic, event.attributes(), &event.body)?.is_timed_put())
         };
         let mut reader = BufReader::new(file);
         let mut line = String::new();
