@@ -150,7 +150,6 @@ pub struct Difference {
     pub sequence: u64,
     /// The offset of the stored event. Zero: the line's topic has no such event, although the sequence is used.
     pub offset: u64,
-    topic: String,
     stored_topic: String,
     /// The stored event is the beginning of the line.
     is_incomplete: bool,
@@ -311,9 +310,11 @@ impl Duplicates {
                 format!(" --{at} @{}.{:09}", since.as_secs(), since.subsec_nanos())
             }
         });
+        let name = due.as_ref().and_then(|due| due.name.as_ref());
         fields
             .chain(switches.filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()))
             .chain(time)
+            .chain(name.map(|name| format!(" --name={}", quote(&String::from_utf8_lossy(name)))))
             .collect()
     }
 
@@ -654,7 +655,6 @@ impl Duplicates {
             line: self.number(line.sequence),
             sequence: line.sequence,
             offset: event.offset,
-            topic: line.topic.clone(),
             stored_topic: event.topic.to_owned(),
             is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
             id: id.map(|(_, id)| String::from_utf8_lossy(id).into_owned()),
@@ -665,8 +665,7 @@ impl Duplicates {
 
     /// Tells a user of `tercet publish` how to continue.
     pub fn explain(&self, difference: &Difference) -> Failure {
-        let Difference { line: number, sequence, offset, topic, stored_topic, is_incomplete, .. } =
-            difference;
+        let Difference { line: number, sequence, offset, stored_topic, is_incomplete, .. } = difference;
         let producer = &self.producer;
         if *offset == 0 {
             return Failure::usage(format!(
@@ -678,7 +677,7 @@ impl Duplicates {
         if difference.has_other_role {
             let has_times = self.fields.due.is_some();
             let option = if has_times { "--key or --name" } else { "--key" };
-            let time = if has_times { ", or without a due time, as a copy is" } else { "" };
+            let time = if has_times { ", or without a due time (a copied event has none)" } else { "" };
             let (reason, advice) = match difference.id {
                 Some(_) if self.fields.id.is_none() => {
                     ("its id is known", "remove tercet.id from them, and use another --producer")
@@ -698,7 +697,7 @@ impl Duplicates {
                  sed -n {number}p {} | tercet publish --topic {}{}. To prevent this, use --complete-lines",
                 self.rest_command(*number, sequence + 1),
                 quote(&self.file),
-                quote(topic),
+                quote(&self.topic),
                 self.field_flags(),
             ));
         }

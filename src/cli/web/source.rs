@@ -69,7 +69,7 @@ impl Source {
 pub fn explain_other_role(Difference { line, offset, id, .. }: &Difference) -> WebError {
     let text = format!(
         "event {line} of this request repeats the one at offset {offset}, but that was stored with another key, or without rows=true, or with it, \
-         or without a due time, as a copy is; use a new {}",
+         or without a due time (a copied event has none); use a new {}",
         if id.is_some() { "id" } else { "sequence" }
     );
     if id.is_some() { WebError::new(OTHER_EVENT, "Conflict", text) } else { WebError::wrong_sequence(text) }
