@@ -294,6 +294,37 @@ fn imported_timers_keep_their_order_and_keys() {
 }
 
 #[test]
+fn imported_timers_with_rounded_timestamps_get_a_warning() {
+    const EXACT: u64 = 1_798_882_137_586_268_123;
+    const ROUNDED: u64 = 1_798_882_137_586_268_200;
+    const MILLISECONDS: u64 = 1_798_882_137_586_000_000;
+    let cluster = TestCluster::start(1);
+    let warns = |timestamps: &[u64]| {
+        let lines = Vec::from_iter(timestamps.iter().map(|timestamp| {
+            let event = json!({ "attributes": [], "priority": 0, "timestamp_unix_ns": timestamp });
+            json!({ "key": "k", "value": "v", "expires_in_ms": 3_600_000, "event": event }).to_string()
+        }));
+        let import = command(&cluster, "table import tercet.later.due --timers", lines.join("\n"));
+        import.expect_code(0).stderr.contains("looks rounded")
+    };
+    assert!(warns(&[ROUNDED]));
+    assert!(warns(&[ROUNDED, EXACT, MILLISECONDS]));
+    assert!(!warns(&[EXACT]));
+    assert!(!warns(&[MILLISECONDS]));
+    assert!(!warns(&[ROUNDED, EXACT, EXACT + 1]), "some exact timestamps look rounded");
+}
+
+#[test]
+fn advice_for_an_incomplete_line_keeps_its_timer() {
+    let cluster = TestCluster::start(1);
+    let publish = |lines| command(&cluster, "publish --topic due --after 1h --name n --producer p", lines);
+    publish("thr").expect_code(0);
+    publish("three\n")
+        .expect_code(2)
+        .expect_line("1p 'FILE' | tercet publish --topic 'due' --after 1h --name='n'.");
+}
+
+#[test]
 fn times_that_have_passed_get_a_warning() {
     let cluster = TestCluster::start(1);
     let run = |words: &str| command(&cluster, words, r#"{"k": 1}"#).expect_code(0).stderr;
