@@ -226,6 +226,20 @@ fn random_lines(count: usize) -> Vec<u8> {
     lines.repeat(count / 16)
 }
 
+/// Plays another program that takes what is left. It waits while the archive has borrowed the reserve, because that space is free too.
+fn take_unreserved_space(node: &TestNode) {
+    wait_for("the reserve", || {
+        node.signal(Signal::STOP);
+        let has_reserve = node.data_dir.join("group-0/reserve-0").exists();
+        if has_reserve {
+            let mut ballast = fs::File::create(node.data_dir.join("ballast")).expect("a new file");
+            while ballast.write_all(&[1; 64 << 10]).is_ok() {}
+        }
+        node.signal(Signal::CONT);
+        has_reserve.then_some(())
+    });
+}
+
 /// Fills the disks with kept orders, between events that must stay. The command must then make space for the waiting publisher.
 fn free_full_disks(mebibytes: &[u32], command: &str) {
     require(&["mount"]);
@@ -251,11 +265,7 @@ fn free_full_disks(mebibytes: &[u32], command: &str) {
         }
         tercet(&cluster, &format!("publish --topic orders --timeout 3s --input {}", input.display()));
     }
-    // Another program takes what is left.
-    for node in &cluster.nodes {
-        let mut ballast = fs::File::create(node.data_dir.join("ballast")).expect("a new file");
-        while ballast.write_all(&[1; 64 << 10]).is_ok() {}
-    }
+    cluster.nodes.iter().for_each(take_unreserved_space);
     let mut waiting = spawn(&["publish", "--servers", &servers, "--topic", "prices"]);
     waiting.feed(b"1.0842\n");
 
