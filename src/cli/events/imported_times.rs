@@ -34,9 +34,11 @@ pub fn sort_timers(rows: &mut [Row]) {
     rows.sort_by_key(|row| Some(Rank::new(row.expiry?, row.offset)));
 }
 
-/// Whether a tool that reads JSON numbers as `f64` would print this number unchanged. That holds for 1 in 256 exact timestamps.
+/// Whether a tool that reads JSON numbers as `f64` can print this number. That also holds for about 1 in 128 exact timestamps.
 fn looks_rounded(timestamp_unix_ns: u64) -> bool {
-    (timestamp_unix_ns as f64).to_string().parse() == Ok(timestamp_unix_ns)
+    let float = timestamp_unix_ns as f64;
+    // Some tools print all digits of the `f64`, and others only as many as identify it.
+    float as u64 == timestamp_unix_ns || float.to_string().parse() == Ok(timestamp_unix_ns)
 }
 
 /// Counts the imported lines whose results would surprise the user.
@@ -46,7 +48,8 @@ pub struct ImportedTimes {
     overdue_timers: u64,
     /// Ordinary rows in a table of timers.
     other_rows: u64,
-    /// A timer's id contains its timestamp, so a rounded copy of a timer is no duplicate.
+    /// A timer's id contains its offset and its timestamp. So a line in which they were changed is no duplicate of the original.
+    missing_offsets: u64,
     rounded_timestamps: u64,
     exact_timestamps: u64,
     /// The name of the previous timer in the input.
@@ -69,6 +72,7 @@ impl ImportedTimes {
                 self.has_falling_rank |= rank < self.last_rank;
                 self.last_name.clone_from(name);
                 self.last_rank = rank;
+                self.missing_offsets += u64::from(line.exported_offset == 0);
                 self.note_timestamp(line.timestamp_unix_ns.unwrap_or(0));
             }
             _ if target_topic(&line.topic).is_some() => self.other_rows += 1,
@@ -108,11 +112,12 @@ impl ImportedTimes {
             self.other_rows,
             "no `event`, unlike an exported timer; without a time, such a row never fires. Check `tercet timer list`",
         );
+        let risk = "If you import both an export and a changed copy of it, a timer can fire twice; import only one of them";
+        add(self.missing_offsets, &format!("no `offset`, unlike an exported timer. {risk}"));
         if self.rounded_timestamps >= self.exact_timestamps {
             add(
                 self.rounded_timestamps,
-                "a `timestamp_unix_ns` that looks rounded, as by jq 1.6. If you import both the original and the changed file, a \
-                 timer can fire twice; import only one of them",
+                &format!("a `timestamp_unix_ns` that looks rounded, as by jq 1.6. {risk}"),
             );
         }
         // An export rounds times to milliseconds, so a correct export can seem unsorted too. Only input sorted by name gets the warning.
