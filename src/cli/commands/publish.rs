@@ -206,8 +206,8 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let producer = options.producer.as_deref();
     let name = producer.unwrap_or_default();
     // The cluster recognizes a duplicate without its contents. `Duplicates` compares such lines with the stored events.
-    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, first_sequence, expected)
-        .with_input(&options.input, options.is_json());
+    let mut duplicates =
+        Duplicates::new(cluster.clone(), name, first_sequence, expected).with_json(options.is_json());
     duplicates.fields = fields.into();
     duplicates.keeps_first = options.keep_first;
     let bar = output::progress_bar("acknowledged");

@@ -15,17 +15,15 @@ use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Write;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
-use std::path::Path;
 use std::rc::Rc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use super::event::Fields;
 use super::input::trim_line;
 use super::role::{Role, is_generated};
-use crate::base::units::duration_text;
 use crate::cli::terminal::exit::Failure;
 use crate::entry::{ArchiveRules, ID_ATTRIBUTE, POSITION_ATTRIBUTE, is_time_attribute};
-use crate::{Ack, Cluster, Due, DueTime, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
+use crate::{Ack, Cluster, Due, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
 
 /// How many of the first duplicates by sequence are compared. Duplicate rows are compared in groups of this size.
 const FIRST: usize = 1000;
@@ -197,11 +195,7 @@ impl Readers {
 /// Call `record_sent` and `record_ack` for each line, and `compare` whenever all sent lines are acknowledged.
 pub struct Duplicates {
     cluster: Cluster,
-    /// Empty: each line has its own topic.
-    topic: String,
     producer: String,
-    /// The name of the input file, for the commands that error messages suggest.
-    file: String,
     /// The lines contain all parts of an event.
     is_json: bool,
     pub fields: Rc<Fields>,
@@ -236,18 +230,10 @@ pub struct Duplicates {
 
 impl Duplicates {
     /// This run begins at `first_sequence`. `next_sequence` is the first sequence that the cluster lacks.
-    pub fn new(
-        cluster: Cluster,
-        topic: &str,
-        producer: &str,
-        first_sequence: u64,
-        next_sequence: u64,
-    ) -> Self {
+    pub fn new(cluster: Cluster, producer: &str, first_sequence: u64, next_sequence: u64) -> Self {
         Self {
             cluster: cluster.with_timeout(READ_TIMEOUT),
-            topic: topic.to_owned(),
             producer: producer.to_owned(),
-            file: "FILE".to_owned(),
             is_json: false,
             fields: Rc::default(),
             keeps_first: false,
@@ -267,55 +253,13 @@ impl Duplicates {
         }
     }
 
-    /// Where the lines come from, and whether they are events in JSON.
-    pub fn with_input(mut self, file: &Path, is_json: bool) -> Self {
-        if file != Path::new("-") {
-            self.file = file.display().to_string();
-        }
+    /// Says whether the lines are events in JSON.
+    pub fn with_json(self, is_json: bool) -> Self {
         Self { is_json, ..self }
     }
 
     pub const fn is_json(&self) -> bool {
         self.is_json
-    }
-
-    /// The shell command that publishes the lines after the line with the number `line`. It can be repeated when the file has grown.
-    pub fn rest_command(&self, line: u64, first_sequence: u64) -> String {
-        let mut command = format!("tail -n +{} {} | tercet publish", line + 1, quote(&self.file));
-        // Writing to a string cannot fail.
-        if !self.topic.is_empty() {
-            let _ = write!(command, " --topic {}", quote(&self.topic));
-        }
-        if self.is_json {
-            command += " --input-format json";
-        }
-        command += &self.field_flags();
-        if self.keeps_first {
-            command += " --keep-first";
-        }
-        let _ = write!(command, " --producer {} --first-sequence {first_sequence}", quote(&self.producer));
-        command + " --complete-lines"
-    }
-
-    fn field_flags(&self) -> String {
-        let Fields { key, id, are_rows, skips_bad_keys, due, .. } = &*self.fields;
-        let fields = [("key", key), ("id", id)].into_iter();
-        let fields = fields.filter_map(|(flag, field)| Some(format!(" --{flag} {}", quote(field.as_ref()?))));
-        let switches = [(" --rows", *are_rows), (" --skip-bad-keys", *skips_bad_keys)].into_iter();
-        let [after, at] = if *are_rows { ["expire", "expire-at"] } else { ["after", "at"] };
-        let time = due.iter().map(|Due { time, .. }| match time {
-            DueTime::After(delay) => format!(" --{after} {}", duration_text(delay.as_nanos() as u64)),
-            DueTime::At(time) => {
-                let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-                format!(" --{at} @{}.{:09}", since.as_secs(), since.subsec_nanos())
-            }
-        });
-        let name = due.as_ref().and_then(|due| due.name.as_ref());
-        fields
-            .chain(switches.filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()))
-            .chain(time)
-            .chain(name.map(|name| format!(" --name={}", quote(&String::from_utf8_lossy(name)))))
-            .collect()
     }
 
     /// Whether earlier lines must be compared before the line with this sequence is sent.
@@ -670,8 +614,8 @@ impl Duplicates {
         if *offset == 0 {
             return Failure::usage(format!(
                 "line {number} is not in the log, but producer '{producer}' has used its sequence ({sequence}), for example for an \
-                 event with a known id; no new line was published. Publish this line without --producer. To continue after it: {}",
-                self.rest_command(*number, sequence + 1),
+                 event with a known id; no new line was published. Publish this line without --producer. To continue after it, {}",
+                describe_rest(*number, sequence + 1),
             ));
         }
         if difference.has_other_role {
@@ -691,14 +635,21 @@ impl Duplicates {
             ));
         }
         if *is_incomplete {
+            let rest =
+                format!("To continue, now and in later runs, {}", describe_rest(*number, sequence + 1));
+            let advice = match &self.fields.due {
+                // The input of a named timer has only one line.
+                Some(Due { name: Some(_), .. }) => "That replaces the timer, unless it has fired".to_owned(),
+                Some(_) if !self.fields.are_rows => {
+                    format!("The incomplete line fires too, unless you use `tercet timer cancel`. {rest}")
+                }
+                _ => rest,
+            };
             return Failure::usage(format!(
                 "line {number} was incomplete when producer '{producer}' stored it at offset {offset}, because its file was still \
-                 being written; no new line was published. To continue, now and in later runs: {}. The complete line: \
-                 sed -n {number}p {} | tercet publish --topic {}{}. To prevent this, use --complete-lines",
-                self.rest_command(*number, sequence + 1),
-                quote(&self.file),
-                quote(&self.topic),
-                self.field_flags(),
+                 being written; no new line was published. To publish the complete line too, pipe this run's input through \
+                 `sed -n {number}p` into the same command, without --input, --producer and --first-sequence. {advice}. To prevent \
+                 incomplete lines, use --complete-lines"
             ));
         }
         let time = if self.fields.due.is_some() { ", or it has another time" } else { "" };
@@ -759,6 +710,17 @@ impl Duplicates {
 /// A text as one word of a shell command.
 pub fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Says how to publish the lines after the line with the number `line`. The user can repeat that when the file has grown.
+///
+/// The advice is no complete command: all other options must stay, and the input can be a pipe that has already left lines out.
+pub fn describe_rest(line: u64, first_sequence: u64) -> String {
+    format!(
+        "pipe this run's input through `tail -n +{}` into the same command, without --input, and with \
+         `--first-sequence {first_sequence} --complete-lines`",
+        line + 1
+    )
 }
 
 /// Whether the stored event is an incomplete form of the line.

@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 
 use super::ack_log::AckLog;
 use super::copies::COPY_OF_KNOWN_IDS;
-use super::duplicates::{Difference, Duplicates, quote};
+use super::duplicates::{Difference, Duplicates, describe_rest, quote};
 use super::event::{FieldError, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
 use super::lost_times::LostTimes;
@@ -267,8 +267,8 @@ impl<'a> Engine<'a> {
         Failure::usage(match self.job.producer {
             Some(_) => format!(
                 "{conflict}. Such a line is not stored, but uses up its sequence. {advice}. If it is a new event, publish it with \
-                 another id, and without --producer. The input was sent up to line {line}; to publish the rest: {}",
-                self.duplicates.rest_command(line, self.job.first_sequence + sent)
+                 another id, and without --producer. The input was sent up to line {line}; to publish the rest, {}",
+                describe_rest(line, self.job.first_sequence + sent)
             ),
             None => format!(
                 "{conflict}. Such a line is not stored. {advice}. If it is a new event, publish it with another id. The input was \
@@ -313,9 +313,10 @@ impl<'a> Engine<'a> {
     /// Says how to leave out a line, because each later run would stop there too.
     fn how_to_skip(&self, line: u64) -> String {
         let sequence = self.job.first_sequence + self.tally.published;
-        let command = self.duplicates.rest_command(line, sequence);
         match self.job.producer {
-            Some(_) => format!(". To leave the line out, now and in later runs: {command}"),
+            Some(_) => {
+                format!(". To leave the line out, now and in later runs, {}", describe_rest(line, sequence))
+            }
             None => String::new(),
         }
     }

@@ -7,7 +7,6 @@
 //! failed request can have stored some lines, and its error has their number. A request with lines opens its named producer again, which
 //! ends any other publisher with that name.
 
-use std::path::Path;
 use std::time::Instant;
 
 use serde_json::Value;
@@ -218,7 +217,7 @@ fn compare_by_id(
     publishers: &Publishers,
 ) -> Result<Option<String>, WebError> {
     // With 1 as the next sequence, each sequence counts as new. So the event is compared as a duplicate by its id.
-    let mut duplicates = Duplicates::new(publishers.cluster.clone(), event.topic, "", ack.sequence, 1);
+    let mut duplicates = Duplicates::new(publishers.cluster.clone(), "", ack.sequence, 1);
     duplicates.record_sent(ack.sequence, event, timing);
     duplicates.record_ack(ack);
     // With `true`, no event is left for a later comparison.
@@ -290,9 +289,7 @@ fn run_engine(
     let rules = Rules { is_json, needs_objects: is_json || fields.are_used(), ..Rules::default() };
     let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
     let input = Input::spawn_for(lines, rules, publisher);
-    // The path `-` means that the input has no file name.
-    let mut duplicates = Duplicates::new(cluster.clone(), topic, name, first_sequence, next)
-        .with_input(Path::new("-"), is_json);
+    let mut duplicates = Duplicates::new(cluster.clone(), name, first_sequence, next).with_json(is_json);
     duplicates.fields = fields.into();
     duplicates.keeps_first = options.keeps_first;
 

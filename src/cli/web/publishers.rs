@@ -287,7 +287,7 @@ pub fn compare(
     publishers: &Publishers,
 ) -> Result<Option<String>, WebError> {
     let mut duplicates =
-        Duplicates::new(publishers.cluster.clone(), event.topic, &source.name, source.sequence, named.next);
+        Duplicates::new(publishers.cluster.clone(), &source.name, source.sequence, named.next);
     duplicates.record_sent(source.sequence, event, timing);
     duplicates.record_ack(ack);
     duplicates.record_not_stored(named.publisher.take_not_stored());

@@ -131,7 +131,7 @@ fn repeated_file_shows_the_same_conflict() {
         run_with(&arguments, b"{\"id\":2}\n{\"id\":1}\n{\"id\":1,\"cents\":5}\n")
             .expect_code(2)
             .expect_line("line 3: id '1' belongs to another event, at offset 1. Such a line is not stored, but uses up")
-            .expect_line("--producer 'p' --first-sequence 4");
+            .expect_line("`tail -n +4` into the same command, without --input, and with `--first-sequence 4 ");
     }
 }
 

@@ -235,26 +235,34 @@ fn growing_files_can_end_in_the_middle_of_a_line() {
     publish("web1", &[], "one\ntwo\nthr").expect_code(0);
     let refused = publish("web1", &[], "one\ntwo\nthree\nfour\n").expect_code(2);
     let refused = refused.expect_line("line 3 was incomplete when producer 'web1' stored it at offset 3");
-    let advice = "tail -n +4 'FILE' | tercet publish --topic 'logs' --producer 'web1' --first-sequence 4";
+    let advice = "`tail -n +4` into the same command, without --input, and with `--first-sequence 4 ";
     assert!(refused.stderr.contains(advice), "{}", refused.stderr);
     for lines in ["four\n", "four\nfive\n"] {
         publish("web1", &["--first-sequence", "4", "--complete-lines"], lines).expect_code(0);
     }
     assert_log(&cluster, b"one\ntwo\nthr\nfour\nfive\n");
+    // The advice counts the lines of the pipe, which are not those of the file.
+    let refused = publish("web1", &["--first-sequence", "4"], "four\nfive more\n").expect_code(2);
+    refused.expect_line("this run's input through `tail -n +3`").expect_line("`--first-sequence 6 ");
 
     let cut = publish("web2", &["--complete-lines"], "1\n2").expect_code(0).text();
     assert!(cut.starts_with("1 of 1") && cut.contains("left out the last line"), "{cut}");
     publish("web2", &["--complete-lines"], "1\n23\n").expect_code(0);
     assert_eq!(cluster.read(0, "logs"), b"one\ntwo\nthr\nfour\nfive\n1\n23\n");
 
-    let file = cluster.path("it's.log");
+    let file = cluster.path("web3.log");
     let publish_file = |text: &str| {
         fs::write(&file, text).expect("a file");
         publish("web3", &["--input", file.to_str().expect("UTF-8")], "")
     };
     publish_file("a\nb").expect_code(0);
-    let refused = publish_file("a\nbcd\n").expect_code(2);
-    assert_eq!(refused.stderr.matches(r"/it'\''s.log' | tercet publish").count(), 2, "{}", refused.stderr);
+    let refused = publish_file("a\nbcd\ne\n").expect_code(2);
+    let filters = refused.stderr.split("through `").skip(1).map(|rest| rest.split('`').next().unwrap());
+    let selected = filters.map(|filter| {
+        let input = fs::File::open(&file).expect("the file");
+        std::process::Command::new("sh").args(["-c", filter]).stdin(input).output().expect("a shell").stdout
+    });
+    assert_eq!(Vec::from_iter(selected), [&b"bcd\n"[..], b"e\n"]);
 }
 
 /// The events without what belongs to their place in the log.

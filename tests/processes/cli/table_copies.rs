@@ -65,7 +65,7 @@ fn corrected_options_are_no_duplicates() {
         refused.expect_code(2).expect_line("stored with another --key, or without --rows");
     }
     let long = prices(1) + &"x".repeat(1 << 21);
-    feed(&cluster, IMPORT, long).expect_code(2).expect_line("--key 'symbol' --rows --producer");
+    feed(&cluster, IMPORT, long).expect_code(2).expect_line("` into the same command, without --input");
 }
 
 #[test]

@@ -294,7 +294,7 @@ fn imported_timers_keep_their_order_and_keys() {
 }
 
 #[test]
-fn imported_timers_with_rounded_timestamps_get_a_warning() {
+fn imported_timers_with_changed_ids_get_a_warning() {
     const EXACT: u64 = 1_798_882_137_586_268_123;
     const ROUNDED: u64 = 1_798_882_137_586_268_200;
     const MILLISECONDS: u64 = 1_798_882_137_586_000_000;
@@ -305,9 +305,11 @@ fn imported_timers_with_rounded_timestamps_get_a_warning() {
             json!({ "key": "k", "value": "v", "expires_in_ms": 3_600_000, "event": event }).to_string()
         }));
         let import = command(&cluster, "table import tercet.later.due --timers", lines.join("\n"));
+        assert!(import.stderr.contains("no `offset`"), "{}", import.stderr);
         import.expect_code(0).stderr.contains("looks rounded")
     };
     assert!(warns(&[ROUNDED]));
+    assert!(warns(&[EXACT as f64 as u64]));
     assert!(warns(&[ROUNDED, EXACT, MILLISECONDS]));
     assert!(!warns(&[EXACT]));
     assert!(!warns(&[MILLISECONDS]));
@@ -315,13 +317,19 @@ fn imported_timers_with_rounded_timestamps_get_a_warning() {
 }
 
 #[test]
-fn advice_for_an_incomplete_line_keeps_its_timer() {
+fn advice_for_an_incomplete_line_covers_its_timer() {
     let cluster = TestCluster::start(1);
-    let publish = |lines| command(&cluster, "publish --topic due --after 1h --name n --producer p", lines);
+    let anonymous = "publish --topic due --after 1h --name n";
+    let publish = |lines| command(&cluster, &format!("{anonymous} --producer p"), lines);
     publish("thr").expect_code(0);
-    publish("three\n")
-        .expect_code(2)
-        .expect_line("1p 'FILE' | tercet publish --topic 'due' --after 1h --name='n'.");
+    let refused = publish("three\n").expect_code(2).expect_line("`sed -n 1p` into the same command");
+    assert!(!refused.stderr.contains("tail"), "{}", refused.stderr);
+    command(&cluster, anonymous, "three\n").expect_code(0);
+    assert_eq!(table(&cluster, "export tercet.later.due").json()["value"], "three");
+
+    let unnamed = |lines| command(&cluster, "publish --topic due --after 1h --producer q", lines);
+    unnamed("thr").expect_code(0);
+    unnamed("three\n").expect_code(2).expect_line("The incomplete line fires too").expect_line("tail -n +2");
 }
 
 #[test]

@@ -110,7 +110,7 @@ impl<'a> Demo<'a> {
         });
         // The first sequence and the first missing sequence are both 1, so no line is compared with a stored event. The demo reads all
         // events back instead.
-        let duplicates = Duplicates::new(self.client()?, QUAKES_TOPIC, QUAKES_PRODUCER, 1, 1);
+        let duplicates = Duplicates::new(self.client()?, QUAKES_PRODUCER, 1, 1);
         let job = Job {
             topic: QUAKES_TOPIC,
             producer: Some(QUAKES_PRODUCER),

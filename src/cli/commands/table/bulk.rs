@@ -108,7 +108,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     let rules = Rules { is_json: true, needs_objects: true, ..Rules::default() };
     let input = Input::spawn_for(source, rules, &publisher);
     // The import has no named producer. Its sequences begin at 1, and the cluster has none of them.
-    let mut duplicates = Duplicates::new(cluster.clone(), table, "", 1, 1);
+    let mut duplicates = Duplicates::new(cluster.clone(), "", 1, 1);
     let fields = Fields {
         are_exported: true,
         repeats_timers: options.again,
@@ -171,7 +171,8 @@ fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> R
     let mut warnings = tally.imported_times.warnings();
     if is_complete && tally.duplicates > 0 {
         warnings.push(format!(
-            "{} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again",
+            "{} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again. A line with \
+             a changed `key`, `offset` or `timestamp_unix_ns` counts as a new timer",
             counted(tally.duplicates, "timer was", "timers were")
         ));
     }
