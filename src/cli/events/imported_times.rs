@@ -9,7 +9,6 @@ use std::time::{Duration, SystemTime};
 
 use super::event::InputEvent;
 use super::rows::is_long_overdue;
-use crate::base::clock::NS_PER_MS;
 use crate::base::units::counted;
 use crate::entry::target_topic;
 use crate::{Due, DueTime, Row};
@@ -34,13 +33,6 @@ pub fn sort_timers(rows: &mut [Row]) {
     rows.sort_by_key(|row| Some(Rank::new(row.expiry?, row.offset)));
 }
 
-/// Whether a tool that reads JSON numbers as `f64` can print this number. That also holds for about 1 in 128 exact timestamps.
-fn looks_rounded(timestamp_unix_ns: u64) -> bool {
-    let float = timestamp_unix_ns as f64;
-    // Some tools print all digits of the `f64`, and others only as many as identify it.
-    float as u64 == timestamp_unix_ns || float.to_string().parse() == Ok(timestamp_unix_ns)
-}
-
 /// Counts the imported lines whose results would surprise the user.
 #[derive(Clone, Debug, Default)]
 pub struct ImportedTimes {
@@ -48,10 +40,6 @@ pub struct ImportedTimes {
     overdue_timers: u64,
     /// Ordinary rows in a table of timers.
     other_rows: u64,
-    /// A timer's id contains its offset and its timestamp. So a line in which they were changed is no duplicate of the original.
-    missing_offsets: u64,
-    rounded_timestamps: u64,
-    exact_timestamps: u64,
     /// The name of the previous timer in the input.
     last_name: Vec<u8>,
     last_rank: Option<Rank>,
@@ -72,24 +60,10 @@ impl ImportedTimes {
                 self.has_falling_rank |= rank < self.last_rank;
                 self.last_name.clone_from(name);
                 self.last_rank = rank;
-                self.missing_offsets += u64::from(line.exported_offset == 0);
-                self.note_timestamp(line.timestamp_unix_ns.unwrap_or(0));
             }
             _ if target_topic(&line.topic).is_some() => self.other_rows += 1,
             Some(expiry) => self.expired_rows += u64::from(expiry.time.remaining().is_zero()),
             None => {}
-        }
-    }
-
-    fn note_timestamp(&mut self, unix_ns: u64) {
-        // Whole milliseconds prove nothing: rounding doesn't change them, and many programs set such timestamps.
-        if unix_ns.is_multiple_of(NS_PER_MS) {
-            return;
-        }
-        if looks_rounded(unix_ns) {
-            self.rounded_timestamps += 1;
-        } else {
-            self.exact_timestamps += 1;
         }
     }
 
@@ -112,14 +86,6 @@ impl ImportedTimes {
             self.other_rows,
             "no `event`, unlike an exported timer; without a time, such a row never fires. Check `tercet timer list`",
         );
-        let risk = "If you import both an export and a changed copy of it, a timer can fire twice; import only one of them";
-        add(self.missing_offsets, &format!("no `offset`, unlike an exported timer. {risk}"));
-        if self.rounded_timestamps >= self.exact_timestamps {
-            add(
-                self.rounded_timestamps,
-                &format!("a `timestamp_unix_ns` that looks rounded, as by jq 1.6. {risk}"),
-            );
-        }
         // An export rounds times to milliseconds, so a correct export can seem unsorted too. Only input sorted by name gets the warning.
         if self.has_falling_rank && !self.has_falling_name {
             let warning = "the timers are listed by name, so those with close times can fire in another order; to keep their \

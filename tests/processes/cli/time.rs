@@ -278,7 +278,8 @@ fn imported_timers_keep_their_order_and_keys() {
     let import = |words: &str, lines: &str| {
         command(&cluster, &format!("table import --timers tercet.later.{words}"), lines).expect_code(0)
     };
-    assert_eq!(import("new", &by_time).stderr, "");
+    let warnings = import("new", &by_time).expect_line("to repeat this import, use the same file").stderr;
+    assert_eq!(warnings.lines().count(), 1, "{warnings}");
     assert_eq!(keys("new"), numbers);
 
     printed(&cluster, "drop tercet.later.new --yes");
@@ -294,26 +295,14 @@ fn imported_timers_keep_their_order_and_keys() {
 }
 
 #[test]
-fn imported_timers_with_changed_ids_get_a_warning() {
-    const EXACT: u64 = 1_798_882_137_586_268_123;
-    const ROUNDED: u64 = 1_798_882_137_586_268_200;
-    const MILLISECONDS: u64 = 1_798_882_137_586_000_000;
+fn import_names_the_timer_with_another_body() {
     let cluster = TestCluster::start(1);
-    let warns = |timestamps: &[u64]| {
-        let lines = Vec::from_iter(timestamps.iter().map(|timestamp| {
-            let event = json!({ "attributes": [], "priority": 0, "timestamp_unix_ns": timestamp });
-            json!({ "key": "k", "value": "v", "expires_in_ms": 3_600_000, "event": event }).to_string()
-        }));
-        let import = command(&cluster, "table import tercet.later.due --timers", lines.join("\n"));
-        assert!(import.stderr.contains("no `offset`"), "{}", import.stderr);
-        import.expect_code(0).stderr.contains("looks rounded")
-    };
-    assert!(warns(&[ROUNDED]));
-    assert!(warns(&[EXACT as f64 as u64]));
-    assert!(warns(&[ROUNDED, EXACT, MILLISECONDS]));
-    assert!(!warns(&[EXACT]));
-    assert!(!warns(&[MILLISECONDS]));
-    assert!(!warns(&[ROUNDED, EXACT, EXACT + 1]), "some exact timestamps look rounded");
+    command(&cluster, "publish --topic due --after 1h", "first\nsecond\nthird").expect_code(0);
+    let exported = printed(&cluster, "export tercet.later.due");
+    let import = |lines: &str| command(&cluster, "table import tercet.later.new --timers", lines);
+    import(&exported).expect_code(0);
+    let refused = import(&exported.replace("second", "other")).expect_code(2);
+    refused.expect_line("the timer in line 2 was imported before").expect_line("At least 1 line is imported");
 }
 
 #[test]

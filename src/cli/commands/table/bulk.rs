@@ -138,6 +138,8 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         ));
     }
     outcome.map_err(|stop| {
+        // The cluster acknowledges a different line too, but doesn't store it.
+        let lines = if let Stop::Different(difference) = &stop { difference.sequence - 1 } else { lines };
         let Failure { code, line, .. } = explain_stop(stop);
         let stored = counted(lines, "line is", "lines are");
         let advice = if options.again {
@@ -148,6 +150,10 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         Failure::new(code, format!("{line}. At least {stored} imported; {advice}"))
     })
 }
+
+/// These fields make a timer's id. An import can't tell whether a tool has changed them.
+const CHANGED_TIMERS: &str = "to repeat this import, use the same file. A line with another `key`, `offset` or `timestamp_unix_ns` is \
+                              a new timer, and fires again. jq 1.6 changes timestamps";
 
 /// Prints the result and the warnings. Only timers count as duplicates; other rows are put again.
 fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> Result<(), Failure> {
@@ -171,8 +177,7 @@ fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> R
     let mut warnings = tally.imported_times.warnings();
     if is_complete && tally.duplicates > 0 {
         warnings.push(format!(
-            "{} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again. A line with \
-             a changed `key`, `offset` or `timestamp_unix_ns` counts as a new timer",
+            "{} imported before, and not set again; if `tercet timer list` lacks timers that must still fire, add --again",
             counted(tally.duplicates, "timer was", "timers were")
         ));
     }
@@ -181,6 +186,8 @@ fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> R
             "the cluster doesn't remember an import with --again, so any later import can repeat its timers"
                 .to_owned(),
         );
+    } else if options.timers && tally.published > tally.duplicates {
+        warnings.push(CHANGED_TIMERS.to_owned());
     }
     for warning in warnings {
         output::print_stderr(format_args!("warning: {warning}"));
@@ -199,9 +206,11 @@ fn explain_stop(stop: Stop) -> Failure {
             Failure::usage(format!("{ending}. To skip such lines, use --skip-bad-keys"))
         }
         Stop::Input(ending) => Failure::usage(ending),
-        Stop::Different(_) => Failure::usage(
-            "a timer was imported before with another body, or copied without its due time; to set it again, add --again",
-        ),
+        Stop::Different(difference) => Failure::usage(format!(
+            "the timer in line {} was imported before with another body or key, or copied without its due time; to set it again, move \
+             that line to another file, and import that file with --again",
+            difference.line
+        )),
         Stop::AckLog(_) => unreachable!("an import has no such log"),
     }
 }
