@@ -132,7 +132,7 @@ pub struct PublishOptions {
     #[arg(long, default_value = "30s", value_parser = parse_timeout)]
     pub timeout: Duration,
     /// Write a line `sequence offset` to this file for each acknowledged event. Offset 0: the cluster had the event, but has
-    /// forgotten its offset
+    /// forgotten its offset. Each run replaces the file
     #[arg(long)]
     pub ack_log: Option<PathBuf>,
     /// Print the result as one JSON object. Without --topic and --input-format, the input is JSON too
@@ -180,7 +180,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let rules = options.to_input_rules(&fields);
     let source = open_input(&options.input)?;
     let source = if options.name.is_some() { read_only_line(source, rules)? } else { source };
-    let ack_log = AckLog::create(options.ack_log.as_deref())?;
+    let ack_log = AckLog::create(options.ack_log.as_deref(), &options.input)?;
     let interrupt = Interrupt::install(GRACE)?;
 
     let opened = match &options.producer {
@@ -220,7 +220,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
         // A copied row can lose its due time. If the input is a regular file, this counts such rows in advance, for the warning.
         engine.lost_times = LostTimes::count_in(&options.input, rules, topic);
     }
-    let (tally, outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
+    let (tally, mut outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
     bar.finish_and_clear();
     // This closes the publisher without waiting, because the engine has all acknowledgements, or has given up.
     publisher.abandon();
@@ -241,6 +241,12 @@ pub fn run(options: &PublishOptions) -> Outcome {
     } else if !is_usage_error || tally.acknowledged > tally.duplicates {
         let end = if outcome.is_err() { "; stopped early" } else { "" };
         output::print_stdout(format_args!("{}{end}\n", tally.to_line()))?;
+    }
+    if let Err(failure) = &mut outcome
+        && options.ack_log.is_some()
+        && tally.acknowledged > 0
+    {
+        failure.line += ". Another run replaces the ack log, unless you name another file";
     }
     outcome.map(|()| ExitCode::SUCCESS)
 }

@@ -3,8 +3,9 @@
 //! The file shows other programs which events are stored, while the command still runs. Lines are buffered, to avoid a system call for each
 //! event. [`AckLog::create`] truncates an existing file, and nothing syncs it to the disk. The offset 0 means that the offset is unknown.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,12 @@ struct OpenFile {
     path: PathBuf,
 }
 
+/// The device and the inode of a regular file.
+fn identify_file(path: &Path) -> Option<(u64, u64)> {
+    let file = path.metadata().ok().filter(Metadata::is_file)?;
+    Some((file.dev(), file.ino()))
+}
+
 /// The acknowledgement log. Does nothing if no file is given.
 #[derive(Default)]
 pub struct AckLog {
@@ -35,8 +42,13 @@ pub struct AckLog {
 }
 
 impl AckLog {
-    pub fn create(path: Option<&Path>) -> Result<Self, Failure> {
+    /// `input` is the value of `--input`.
+    pub fn create(path: Option<&Path>, input: &Path) -> Result<Self, Failure> {
+        let input = identify_file(if input == Path::new("-") { Path::new("/dev/stdin") } else { input });
         let open = |path: &Path| {
+            if input.is_some() && identify_file(path) == input {
+                return Err(Failure::usage("--ack-log would overwrite the input; choose another file"));
+            }
             let file = File::create(path).map_err(|error| {
                 Failure::usage(format!("cannot create the ack log {}: {error}", path.display()))
             })?;

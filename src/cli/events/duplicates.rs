@@ -157,9 +157,16 @@ pub struct Difference {
     pub id: Option<String>,
     /// Later lines whose ids belong to other events too.
     later: Vec<u64>,
+    /// The warning about another duplicate whose stored event can't be read.
+    pub warning: Option<String>,
 }
 
 impl Difference {
+    /// Whether the line differs only because its id belongs to an event with another body.
+    pub const fn is_id_conflict(&self) -> bool {
+        self.id.is_some() && !self.has_other_role
+    }
+
     pub fn describe_id(&self) -> String {
         let id = self.id.as_deref().unwrap_or_default().escape_debug();
         let mut text =
@@ -358,6 +365,11 @@ impl Duplicates {
         }
     }
 
+    /// The first sequence that waits for [`Self::compare`]. It may be unacknowledged.
+    pub fn first_uncompared(&self) -> Option<u64> {
+        self.first.iter().chain(&self.last).map(|line| line.sequence).chain(self.not_stored).min()
+    }
+
     /// Compares the remembered lines with the stored events, and forgets them. All sent lines must be acknowledged. `is_last` includes
     /// `self.last`, which otherwise waits for a newer duplicate to replace it. Returns a warning if a line can't be compared.
     pub fn compare(&mut self, is_last: bool) -> Result<Option<String>, Box<Difference>> {
@@ -369,46 +381,53 @@ impl Duplicates {
         lines.sort_by_key(|line| line.offset.filter(|_| line.is_new));
 
         let mut readers = std::mem::take(&mut self.readers);
-        let unreadable = self.compare_lines(&lines, &mut readers)?;
+        let (difference, unreadable) = self.compare_lines(&lines, &mut readers);
         self.readers = readers;
-        if let Some(sequence) = self.not_stored {
-            return Err(Box::new(Difference {
-                line: self.number(sequence),
-                sequence,
-                ..Difference::default()
-            }));
+        let warning = unreadable.and_then(|line| self.warn_once(line));
+        let missing = self.not_stored.map(|sequence| Difference {
+            line: self.number(sequence),
+            sequence,
+            ..Difference::default()
+        });
+        if let Some(difference) = difference.or(missing) {
+            return Err(Box::new(Difference { warning, ..difference }));
         }
         // No line waits for a comparison, so only the numbers of the last sent line and of later lines are needed. Two items cover them.
         if self.last.is_none() && self.skipped.len() > 1 {
             self.skipped.drain(..self.skipped.len() - 2);
         }
-
-        // The user gets only one such warning.
-        if unreadable.is_none() || self.is_reported {
-            return Ok(None);
-        }
-        self.is_reported = true;
-        Ok(unreadable.map(|UncomparedLine { line, is_duplicate_by_id, reason }| {
-            if is_duplicate_by_id {
-                return format!("warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now");
-            }
-            format!(
-                "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
-                 It is not stored now: lines with sequences below {end} are ignored as duplicates; if they are new, begin at \
-                 sequence {end} (--first-sequence next)",
-                self.producer,
-                end = self.end
-            )
-        }))
+        Ok(warning)
     }
 
-    /// Fails if a line differs. Otherwise returns the first line that can't be compared. After such a line, this can turn off later
+    /// The warning about a line that can't be compared, unless the user has got one.
+    fn warn_once(
+        &mut self,
+        UncomparedLine { line, is_duplicate_by_id, reason }: UncomparedLine,
+    ) -> Option<String> {
+        if std::mem::replace(&mut self.is_reported, true) {
+            return None;
+        }
+        if is_duplicate_by_id {
+            return Some(format!(
+                "warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now"
+            ));
+        }
+        Some(format!(
+            "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
+             It is not stored now: lines with sequences below {end} are ignored as duplicates; if they are new, begin at \
+             sequence {end} (--first-sequence next)",
+            self.producer,
+            end = self.end
+        ))
+    }
+
+    /// Returns the first line that differs, and the first that can't be compared. After the latter, this can turn off later
     /// comparisons, through `is_unreadable` and `first_left`.
     fn compare_lines(
         &mut self,
         lines: &[Line],
         readers: &mut Readers,
-    ) -> Result<Option<UncomparedLine>, Box<Difference>> {
+    ) -> (Option<Difference>, Option<UncomparedLine>) {
         let mut at = 0;
         let mut unreadable = None;
         let mut conflicts = Vec::new();
@@ -416,11 +435,13 @@ impl Duplicates {
             at += 1;
             match self.compare_line(line, readers) {
                 Ok(Ok(())) => {}
-                Err(difference) if difference.has_other_role => return Err(difference),
-                Err(difference) if difference.id.is_some() && self.keeps_first => self.conflicts += 1,
+                Err(difference) if difference.is_id_conflict() && self.keeps_first => self.conflicts += 1,
                 // Later lines are sent already, so the error must list all conflicting ids.
                 Err(difference) if line.is_new => conflicts.push(difference),
-                Err(difference) => return Err(difference),
+                Err(difference) => {
+                    conflicts.push(difference);
+                    break;
+                }
                 Ok(Err(reason)) => {
                     // Retention deletes only old events, so later ids and rows can still be compared.
                     let is_always_compared = line.is_new || line.role.is_row;
@@ -442,9 +463,9 @@ impl Duplicates {
 
         conflicts.sort_by_key(|difference| difference.line);
         let mut conflicts = conflicts.into_iter();
-        let Some(mut first) = conflicts.next() else { return Ok(unreadable) };
-        first.later = conflicts.map(|difference| difference.line).collect();
-        Err(first)
+        let first = conflicts.next();
+        let later = conflicts.map(|difference| difference.line).collect();
+        (first.map(|first| Difference { later, ..*first }), unreadable)
     }
 
     fn compare_line(&self, line: &Line, readers: &mut Readers) -> Compared {
@@ -603,7 +624,7 @@ impl Duplicates {
             is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
             id: id.map(|(_, id)| String::from_utf8_lossy(id).into_owned()),
             has_other_role,
-            later: Vec::new(),
+            ..Difference::default()
         }))
     }
 
@@ -646,10 +667,10 @@ impl Duplicates {
                 _ => rest,
             };
             return Failure::usage(format!(
-                "line {number} was incomplete when producer '{producer}' stored it at offset {offset}, because its file was still \
-                 being written; no new line was published. To publish the complete line too, pipe this run's input through \
-                 `sed -n {number}p` into the same command, without --input, --producer and --first-sequence. {advice}. To prevent \
-                 incomplete lines, use --complete-lines"
+                "line {number} was incomplete when producer '{producer}' stored it at offset {offset}, or has changed since; no new line \
+                 was published. If this input is new, use --first-sequence next. If its file was still being written, publish the \
+                 complete line: pipe this run's input through `sed -n {number}p` into the same command, without --input, --producer and \
+                 --first-sequence, and with --complete-lines. {advice}. To prevent incomplete lines, always use --complete-lines"
             ));
         }
         let time = if self.fields.due.is_some() { ", or it has another time" } else { "" };

@@ -174,9 +174,7 @@ impl<'a> Engine<'a> {
             }
             Stop::Client(error) => error.into(),
             Stop::Input(ending) => self.explain_input(&ending),
-            Stop::Different(difference) if difference.id.is_some() && !difference.has_other_role => {
-                self.explain_id(&difference)
-            }
+            Stop::Different(difference) if difference.is_id_conflict() => self.explain_id(&difference),
             Stop::Different(difference) => self.duplicates.explain(&difference),
             Stop::AckLog(failure) => failure,
         };
@@ -194,8 +192,25 @@ impl<'a> Engine<'a> {
         // The error about a different line already says that a duplicate is not stored.
         if !matches!(outcome, Err(Stop::Different(_))) {
             self.warn_of_old_rows();
+            self.warn_of_uncompared_lines();
         }
         outcome
+    }
+
+    /// The sequence of the first acknowledged duplicate that an early end has left uncompared.
+    fn first_uncompared(&self) -> Option<u64> {
+        let unacknowledged = self.job.first_sequence + self.tally.acknowledged;
+        self.duplicates.first_uncompared().filter(|sequence| *sequence < unacknowledged)
+    }
+
+    fn warn_of_uncompared_lines(&mut self) {
+        self.duplicates.record_not_stored(self.publisher.take_not_stored());
+        let Some(sequence) = self.first_uncompared() else { return };
+        let line = self.duplicates.number(sequence);
+        self.warn(Some(format!(
+            "from line {line} on, duplicates are not compared with the stored events, so a different event may be missing; to compare \
+             them, send them again with the same ids or sequences"
+        )));
     }
 
     /// Prints a warning, unless the run has given it before.
@@ -249,9 +264,9 @@ impl<'a> Engine<'a> {
         self.duplicates.record_not_stored(self.publisher.take_not_stored());
         let compared = self.duplicates.compare(is_last);
         self.tally.id_conflicts = self.duplicates.conflicts;
-        let warning = compared.map_err(Stop::Different)?;
-        self.warn(warning);
-        Ok(())
+        let warning = compared.as_ref().unwrap_or_else(|difference| &difference.warning);
+        self.warn(warning.as_ref());
+        compared.map(drop).map_err(Stop::Different)
     }
 
     /// The line number of this run's `nth` event. Both count from 1, and differ by the skipped lines.
@@ -261,18 +276,22 @@ impl<'a> Engine<'a> {
 
     fn explain_id(&self, difference: &Difference) -> Failure {
         let conflict = difference.describe_id();
-        let sent = self.tally.acknowledged;
-        let line = self.line_of(sent);
-        let advice = "If it only repeats that event, for example with another delivery counter, run the command again with --keep-first";
+        // Among used sequences, the comparison ends at the first difference. So the next run must compare the later lines.
+        let next_sequence = match self.duplicates.is_new(difference.sequence) {
+            true => self.job.first_sequence + self.tally.acknowledged,
+            false => difference.sequence + 1,
+        };
+        let line = self.duplicates.number(next_sequence - 1);
+        let advice = "If it only repeats that event, for example with another delivery counter, publish the rest with --keep-first";
         Failure::usage(match self.job.producer {
             Some(_) => format!(
                 "{conflict}. Such a line is not stored, but uses up its sequence. {advice}. If it is a new event, publish it with \
-                 another id, and without --producer. The input was sent up to line {line}; to publish the rest, {}",
-                describe_rest(line, self.job.first_sequence + sent)
+                 another id, and without --producer. The input is done up to line {line}; to publish the rest, {}",
+                describe_rest(line, next_sequence)
             ),
             None => format!(
-                "{conflict}. Such a line is not stored. {advice}. If it is a new event, publish it with another id. The input was \
-                 sent up to line {line}"
+                "{conflict}. Such a line is not stored. {advice}. If it is a new event, publish it with another id. The input is \
+                 done up to line {line}; publish only the lines after that one"
             ),
         })
     }
@@ -296,17 +315,17 @@ impl<'a> Engine<'a> {
         }
         let how = match self.job.producer {
             Some(name) => {
-                format!(
-                    " with --producer {} --first-sequence {}",
-                    quote(name),
-                    self.job.first_sequence + acknowledged
-                )
+                let sequence = self.first_uncompared().unwrap_or(self.job.first_sequence + acknowledged);
+                let first = self.duplicates.number(sequence);
+                format!("line {first} on with --producer {} --first-sequence {sequence}", quote(name))
             }
-            None if sent > acknowledged => format!(" (the lines {line} to {last} may be stored already)"),
-            None => String::new(),
+            None if sent > acknowledged => {
+                format!("there on (the lines {line} to {last} may be stored already)")
+            }
+            None => "there on".to_owned(),
         };
         format!(
-            "line {line} is the first without an acknowledgement. To continue, publish the input from there on{how}"
+            "line {line} is the first without an acknowledgement. To continue, publish the input from {how}"
         )
     }
 

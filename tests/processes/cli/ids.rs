@@ -3,7 +3,7 @@
 use tercet::{Ack, Cluster, Error, Event, Publisher};
 
 use super::permissions;
-use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate};
+use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certificate, wait_for};
 
 fn client(cluster: &TestCluster) -> Cluster {
     Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT)
@@ -133,6 +133,44 @@ fn repeated_file_shows_the_same_conflict() {
             .expect_line("line 3: id '1' belongs to another event, at offset 1. Such a line is not stored, but uses up")
             .expect_line("`tail -n +4` into the same command, without --input, and with `--first-sequence 4 ");
     }
+}
+
+#[test]
+fn advice_after_an_early_end_passes_no_conflict() {
+    let cluster = TestCluster::start(1);
+    publish_lines(&cluster, "{\"id\":2}\n{\"id\":4}\n").expect_code(0);
+    let servers = cluster.servers();
+    let publish_from = |first: u64, more: &[&str]| {
+        let lines = String::from_iter((first..=5).map(|id| format!("{{\"id\":{id},\"cents\":5}}\n")));
+        let arguments = ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--producer", "p"];
+        run_with(
+            &[&arguments[..], &["--first-sequence", &first.to_string()], more].concat(),
+            lines.as_bytes(),
+        )
+    };
+    // The full ack log can end the run before the comparison.
+    let stderr = publish_from(1, &["--ack-log", "/dev/full"]).stderr;
+    assert!(["line 2: id '2'", "from line 2 on with"].iter().any(|text| stderr.contains(text)), "{stderr}");
+    assert!(stderr.contains("Another run replaces the ack log"), "{stderr}");
+
+    publish_from(1, &["--keep-first"]).expect_code(0);
+    publish_from(1, &[]).expect_code(2).expect_line("line 2: id '2'").expect_line("--first-sequence 3 ");
+    publish_from(3, &[]).expect_code(2).expect_line("line 2: id '4'").expect_line("--first-sequence 5 ");
+    publish_from(5, &[]).expect_code(0);
+}
+
+#[test]
+fn conflict_hides_no_warning_about_another_line() {
+    let cluster = TestCluster::start_trimmed();
+    let first = publish_lines(&cluster, "{\"id\":1}\n").expect_code(0).json()["last_offset"].as_u64();
+    wait_for("retention", || {
+        cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat());
+        (cluster.status()[0]["first_offset"].as_u64() > first).then_some(())
+    });
+    publish_lines(&cluster, "{\"id\":2}\n").expect_code(0);
+    let stderr =
+        publish_lines(&cluster, "{\"id\":1,\"cents\":5}\n{\"id\":2,\"cents\":5}\n").expect_code(2).stderr;
+    assert!(stderr.contains("cannot compare line 1") && stderr.contains("line 2: id '2'"), "{stderr}");
 }
 
 #[test]

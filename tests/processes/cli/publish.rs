@@ -265,6 +265,18 @@ fn growing_files_can_end_in_the_middle_of_a_line() {
     assert_eq!(Vec::from_iter(selected), [&b"bcd\n"[..], b"e\n"]);
 }
 
+#[test]
+fn ack_log_cannot_replace_the_input() {
+    let cluster = TestCluster::start(1);
+    let path = cluster.path("input");
+    fs::write(&path, "one\n").expect("a file");
+    let file = path.to_str().expect("UTF-8");
+    let arguments =
+        ["publish", "--servers", &cluster.servers(), "--topic", "t", "--input", file, "--ack-log", file];
+    run_with(&arguments, b"").expect_code(2).expect_line("would overwrite the input");
+    assert_eq!(fs::read(&path).expect("the input"), b"one\n");
+}
+
 /// The events without what belongs to their place in the log.
 fn contents(events: &str) -> Vec<Value> {
     let strip = |line: &str| {
