@@ -13,7 +13,6 @@
 
 use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
-use std::fmt::Write;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -155,10 +154,10 @@ pub struct Difference {
     pub has_other_role: bool,
     /// The line is a duplicate by this id.
     pub id: Option<String>,
-    /// Later lines whose ids belong to other events too.
-    later: Vec<u64>,
+    /// The later lines that were sent already, and that differ too.
+    later: Vec<Self>,
     /// The warning about another duplicate whose stored event can't be read.
-    pub warning: Option<String>,
+    warning: Option<String>,
 }
 
 impl Difference {
@@ -171,10 +170,29 @@ impl Difference {
         let id = self.id.as_deref().unwrap_or_default().escape_debug();
         let mut text =
             format!("line {}: id '{id}' belongs to another event, at offset {}", self.line, self.offset);
-        for (at, line) in self.later.iter().enumerate() {
-            let _ = write!(text, "{} {line}", if at == 0 { "; so do the ids of these lines:" } else { "," });
+        if let Some(lines) = self.list_later(true) {
+            text += &format!("; so do the ids of these lines: {lines}");
         }
         text
+    }
+
+    /// The numbers of the later lines that are id conflicts, or of those that are not.
+    fn list_later(&self, is_id_conflict: bool) -> Option<String> {
+        let later = self.later.iter().filter(|later| later.is_id_conflict() == is_id_conflict);
+        let lines = Vec::from_iter(later.map(|later| later.line.to_string()));
+        (!lines.is_empty()).then(|| lines.join(", "))
+    }
+
+    /// Warnings about the other lines that are not stored, but that the error for this line doesn't name.
+    pub fn warnings(&self) -> Vec<String> {
+        let other_kind = self.list_later(!self.is_id_conflict()).map(|lines| {
+            let reason = match self.is_id_conflict() {
+                true => "their events were stored with other options for keys, rows or times",
+                false => "their ids belong to events with other bodies",
+            };
+            format!("these lines are not stored either, because {reason}: {lines}. To store them, publish them without ids")
+        });
+        self.warning.iter().cloned().chain(other_kind).collect()
     }
 }
 
@@ -409,13 +427,14 @@ impl Duplicates {
         }
         if is_duplicate_by_id {
             return Some(format!(
-                "warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now"
+                "warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now. Later duplicates may \
+                 go uncompared too"
             ));
         }
         Some(format!(
             "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
              It is not stored now: lines with sequences below {end} are ignored as duplicates; if they are new, begin at \
-             sequence {end} (--first-sequence next)",
+             sequence {end} (--first-sequence next). Later duplicates may go uncompared too",
             self.producer,
             end = self.end
         ))
@@ -443,17 +462,16 @@ impl Duplicates {
                     break;
                 }
                 Ok(Err(reason)) => {
-                    // Retention deletes only old events, so later ids and rows can still be compared.
-                    let is_always_compared = line.is_new || line.role.is_row;
-                    self.is_unreadable |=
-                        is_always_compared && !reason.starts_with(DELETED) && reason != NOT_ARCHIVED;
+                    // Retention deletes only old events, so later lines can still be compared.
+                    let is_deleted = reason.starts_with(DELETED) || reason == NOT_ARCHIVED;
+                    self.is_unreadable |= (line.is_new || line.role.is_row) && !is_deleted;
                     unreadable.get_or_insert(UncomparedLine {
                         line: self.number(line.sequence),
                         is_duplicate_by_id: line.is_new,
                         reason,
                     });
-                    if line.offset.is_some() && (!is_always_compared || self.is_unreadable) {
-                        // Each further line could wait for a timeout, so skip to the last line. Retention deletes its event last.
+                    if line.offset.is_some() && !is_deleted {
+                        // Each further line could wait for a timeout, so skip to the last line.
                         self.first_left = 0;
                         at = at.max(lines.len() - 1);
                     }
@@ -464,7 +482,7 @@ impl Duplicates {
         conflicts.sort_by_key(|difference| difference.line);
         let mut conflicts = conflicts.into_iter();
         let first = conflicts.next();
-        let later = conflicts.map(|difference| difference.line).collect();
+        let later = conflicts.map(|difference| *difference).collect();
         (first.map(|first| Difference { later, ..*first }), unreadable)
     }
 
@@ -650,9 +668,13 @@ impl Duplicates {
                 Some(_) => ("its id is known", "run the command without --id, and with another --producer"),
                 None => ("its sequence is used", "use another --producer, or --first-sequence next"),
             };
+            let later = difference
+                .list_later(false)
+                .map(|lines| format!(". The same holds for these lines: {lines}"));
+            let later = later.unwrap_or_default();
             return Failure::usage(format!(
                 "line {number} would be ignored because {reason}, but the event at offset {offset} was stored with another {option}, or \
-                 without --rows, or with it{time}. To store the lines again with these options, {advice}"
+                 without --rows, or with it{time}{later}. To store such lines again with these options, {advice}"
             ));
         }
         if *is_incomplete {

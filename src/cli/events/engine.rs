@@ -144,6 +144,9 @@ impl<'a> Engine<'a> {
         let outcome = self.publish().map_err(|stop| self.explain(stop));
         // The acknowledgement log must be complete, also after an error.
         let flushed = self.ack_log.flush();
+        if let (Err(_), Err(failure)) = (&outcome, &flushed) {
+            self.warn(Some(&failure.line));
+        }
         (self.tally, outcome.and(flushed))
     }
 
@@ -175,6 +178,7 @@ impl<'a> Engine<'a> {
             Stop::Client(error) => error.into(),
             Stop::Input(ending) => self.explain_input(&ending),
             Stop::Different(difference) if difference.is_id_conflict() => self.explain_id(&difference),
+            Stop::Different(difference) if difference.id.is_some() => self.explain_role(&difference),
             Stop::Different(difference) => self.duplicates.explain(&difference),
             Stop::AckLog(failure) => failure,
         };
@@ -264,8 +268,10 @@ impl<'a> Engine<'a> {
         self.duplicates.record_not_stored(self.publisher.take_not_stored());
         let compared = self.duplicates.compare(is_last);
         self.tally.id_conflicts = self.duplicates.conflicts;
-        let warning = compared.as_ref().unwrap_or_else(|difference| &difference.warning);
-        self.warn(warning.as_ref());
+        match &compared {
+            Ok(warning) => self.warn(warning.as_ref()),
+            Err(difference) => difference.warnings().into_iter().for_each(|warning| self.warn(Some(warning))),
+        }
         compared.map(drop).map_err(Stop::Different)
     }
 
@@ -274,13 +280,28 @@ impl<'a> Engine<'a> {
         self.duplicates.number(self.job.first_sequence + nth - 1)
     }
 
-    fn explain_id(&self, difference: &Difference) -> Failure {
-        let conflict = difference.describe_id();
+    /// The sequence with which a run can continue after this difference.
+    const fn sequence_after(&self, difference: &Difference) -> u64 {
         // Among used sequences, the comparison ends at the first difference. So the next run must compare the later lines.
-        let next_sequence = match self.duplicates.is_new(difference.sequence) {
+        match self.duplicates.is_new(difference.sequence) {
             true => self.job.first_sequence + self.tally.acknowledged,
             false => difference.sequence + 1,
-        };
+        }
+    }
+
+    /// Without their ids, the lines that don't differ would be stored twice.
+    fn explain_role(&self, difference: &Difference) -> Failure {
+        let explanation = self.duplicates.explain(difference).line;
+        let line = self.duplicates.number(self.sequence_after(difference) - 1);
+        Failure::usage(format!(
+            "{explanation}. Do that only for the named lines. The input is done up to line {line}; publish the rest with its ids, and \
+             without --producer and --first-sequence"
+        ))
+    }
+
+    fn explain_id(&self, difference: &Difference) -> Failure {
+        let conflict = difference.describe_id();
+        let next_sequence = self.sequence_after(difference);
         let line = self.duplicates.number(next_sequence - 1);
         let advice = "If it only repeats that event, for example with another delivery counter, publish the rest with --keep-first";
         Failure::usage(match self.job.producer {

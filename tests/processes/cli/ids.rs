@@ -160,7 +160,7 @@ fn advice_after_an_early_end_passes_no_conflict() {
 }
 
 #[test]
-fn conflict_hides_no_warning_about_another_line() {
+fn deleted_event_and_conflict_are_both_reported() {
     let cluster = TestCluster::start_trimmed();
     let first = publish_lines(&cluster, "{\"id\":1}\n").expect_code(0).json()["last_offset"].as_u64();
     wait_for("retention", || {
@@ -168,9 +168,36 @@ fn conflict_hides_no_warning_about_another_line() {
         (cluster.status()[0]["first_offset"].as_u64() > first).then_some(())
     });
     publish_lines(&cluster, "{\"id\":2}\n").expect_code(0);
-    let stderr =
-        publish_lines(&cluster, "{\"id\":1,\"cents\":5}\n{\"id\":2,\"cents\":5}\n").expect_code(2).stderr;
-    assert!(stderr.contains("cannot compare line 1") && stderr.contains("line 2: id '2'"), "{stderr}");
+    let arguments =
+        ["publish", "--servers", &cluster.servers(), "--topic", "t", "--id", "id", "--producer", "p"];
+    // The second run has used sequences.
+    for _ in 0..2 {
+        let stderr =
+            run_with(&arguments, b"{\"id\":1}\n{\"id\":2,\"cents\":5}\n{\"id\":3}\n").expect_code(2).stderr;
+        assert!(stderr.contains("cannot compare line 1") && stderr.contains("line 2: id '2'"), "{stderr}");
+    }
+}
+
+#[test]
+fn each_kind_of_difference_is_named() {
+    let cluster = TestCluster::start(1);
+    let servers = cluster.servers();
+    let put = |lines: &str| {
+        let arguments =
+            ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--key", "id", "--rows"];
+        run_with(&arguments, lines.as_bytes())
+    };
+    put("{\"id\":1}\n").expect_code(0);
+    let no_row = "{\"id\":2}\n";
+    publish_lines(&cluster, no_row).expect_code(0);
+    let other_body = "{\"id\":1,\"cents\":5}\n";
+    for (lines, warning) in
+        [([other_body, no_row], "rows or times: 2."), ([no_row, other_body], "other bodies: 2.")]
+    {
+        let stderr = put(&lines.concat()).expect_code(2).stderr;
+        // The run can end before it has sent the second line.
+        assert!(stderr.contains(warning) || stderr.contains("done up to line 1;"), "{stderr}");
+    }
 }
 
 #[test]
