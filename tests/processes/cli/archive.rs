@@ -395,6 +395,26 @@ fn erasure_names_its_readers_and_copies() {
 }
 
 #[test]
+fn erasure_says_how_to_publish_its_events_again() {
+    let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    let count_duplicates = |producer: &str, id: u64| {
+        let servers = cluster.servers();
+        let publish = format!("publish --topic t --id id --json --producer {producer} --servers {servers}");
+        let line = json!({ "id": id }).to_string();
+        let ended = crate::cluster::run_with(&Vec::from_iter(publish.split(' ')), line.as_bytes());
+        ended.expect_code(0).json()["duplicates"].take()
+    };
+    assert_eq!(count_duplicates("first", 1), 0);
+
+    let advice = "use new ids and new sequences";
+    tercet(&cluster, "topic erase t --all").expect_code(2).expect_line(advice);
+    tercet(&cluster, "topic erase t --all --yes").expect_code(0).expect_line(advice);
+    assert_eq!(count_duplicates("first", 1), 1, "a retry must not undo the erasure");
+    assert_eq!(count_duplicates("second", 1), 1, "the id is still known");
+    assert_eq!(count_duplicates("third", 2), 0);
+}
+
+#[test]
 fn retry_leaves_out_erased_letters() {
     let cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada", "bob", "cyd"]);

@@ -38,6 +38,9 @@ use crate::{Cluster, Error};
 /// The longest wait for each answer about consumers and other copies. The erasure doesn't depend on them.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// A retry must not bring an erased event back. But a user who erases a faulty import expects that a second import stores it again.
+const STAY_DUPLICATES: &str =
+    "To publish erased events again, use new ids and new sequences; otherwise they can count as duplicates";
 
 #[derive(Args)]
 #[command(
@@ -393,7 +396,9 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
 
     // Without `--yes`, a first erasure is refused here. After an earlier erasure, the command reports its progress instead.
     match (earlier, to_erase.may_exist(), yes) {
-        (_, true, true) => output::print_stderr(format_args!("erasing {}", to_erase.describe(topic))),
+        (_, true, true) => {
+            output::print_stderr(format_args!("erasing {}. {STAY_DUPLICATES}", to_erase.describe(topic)));
+        }
         (Some(_), false, true) => {
             output::print_stderr(format_args!(
                 "'{topic}' has no further such event. If the first erasure found none either, check the topic, and its key or offset"
@@ -401,7 +406,9 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         }
         (None, true, false) => {
             let events = to_erase.describe(topic);
-            return Err(Failure::usage(format!("this deletes {events}, for ever; to do that, add --yes")));
+            return Err(Failure::usage(format!(
+                "this deletes {events}, for ever; to do that, add --yes. {STAY_DUPLICATES}"
+            )));
         }
         (None, false, true) if affected.rows.may_exist() => {
             let line = format!(
