@@ -62,7 +62,9 @@ The cluster stores each sequence number of a producer only once, over all topics
 - If you repeat a command with the same --producer, no event is stored twice.\n\
 - If the file has grown, the same command adds the new lines. While a program writes to it, also use --complete-lines.\n\
 - Other new lines need --first-sequence next. If you repeat such a command, for example after a crash, its lines can be stored \
-twice."
+twice.\n\
+- A changed line is not stored. To notice changes, the command compares the first 1,000 repeated lines, the last one, and all rows \
+with the stored events. The result counts unchecked lines (`uncompared` in JSON)."
 )]
 pub struct PublishOptions {
     /// Client addresses of one or more nodes, comma-separated

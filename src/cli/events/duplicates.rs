@@ -228,6 +228,8 @@ pub struct Duplicates {
     pub keeps_first: bool,
     /// The number of lines that were counted because of `keeps_first`.
     pub conflicts: u64,
+    /// The number of lines that were compared, whether they differ or not.
+    pub compared: u64,
     /// Needed to compute the number of a line from its sequence.
     skipped: Vec<SkippedLines>,
     /// The first sequence that counts as a duplicate, although a node knows that its event is not stored.
@@ -263,6 +265,7 @@ impl Duplicates {
             fields: Rc::default(),
             keeps_first: false,
             conflicts: 0,
+            compared: 0,
             skipped: Vec::new(),
             not_stored: None,
             start: first_sequence,
@@ -452,7 +455,10 @@ impl Duplicates {
         let mut conflicts = Vec::new();
         while let Some(line) = lines.get(at) {
             at += 1;
-            match self.compare_line(line, readers) {
+            let compared = self.compare_line(line, readers);
+            let is_unreadable = matches!(compared, Ok(Err(_)));
+            self.compared += u64::from(!is_unreadable);
+            match compared {
                 Ok(Ok(())) => {}
                 Err(difference) if difference.is_id_conflict() && self.keeps_first => self.conflicts += 1,
                 // Later lines are sent already, so the error must list all conflicting ids.

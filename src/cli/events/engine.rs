@@ -192,6 +192,7 @@ impl<'a> Engine<'a> {
     fn publish(&mut self) -> Result<(), Stop> {
         self.warn(self.lost_times.warn_at_start());
         let outcome = self.publish_lines();
+        self.tally.uncompared = self.tally.duplicates.saturating_sub(self.duplicates.compared);
         self.warn(self.lost_times.warn_at_end());
         // The error about a different line already says that a duplicate is not stored.
         if !matches!(outcome, Err(Stop::Different(_))) {

@@ -28,6 +28,8 @@ pub struct Tally {
     pub duplicates: u64,
     /// Duplicates whose ids belong to events with other bodies.
     pub id_conflicts: u64,
+    /// Duplicates that were not compared with their stored events. Such a line may differ, and is not stored.
+    pub uncompared: u64,
     /// Lines that were skipped because they have no valid key.
     pub skipped: u64,
     /// Why the first of the skipped lines has no valid key.
@@ -115,7 +117,7 @@ impl Tally {
     }
 
     pub fn to_json(&self) -> Value {
-        json!({
+        let mut result = json!({
             "published": self.published,
             "acknowledged": self.acknowledged,
             "duplicates": self.duplicates,
@@ -125,7 +127,11 @@ impl Tally {
             "first_offset": self.first_offset.unwrap_or(0),
             "last_offset": self.last_offset.unwrap_or(0),
             "elapsed_ms": (self.elapsed().as_secs_f64() * 1e6).round() / 1e3,
-        })
+        });
+        if self.uncompared > 0 {
+            result["uncompared"] = self.uncompared.into();
+        }
+        result
     }
 
     pub fn to_line(&self) -> String {
@@ -140,8 +146,14 @@ impl Tally {
             0 => String::new(),
             count => format!(" ({count} with another body than the first event)"),
         };
+        let uncompared = match self.uncompared {
+            0 => String::new(),
+            count => {
+                format!("; {} not checked for changes", counted(count, "duplicate was", "duplicates were"))
+            }
+        };
         format!(
-            "{} of {} events acknowledged{offsets}, {} of them duplicates{conflicts}, in {:.3} s ({:.0}/s){}{rest}",
+            "{} of {} events acknowledged{offsets}, {} of them duplicates{conflicts}, in {:.3} s ({:.0}/s){}{uncompared}{rest}",
             self.acknowledged,
             self.published,
             self.duplicates,

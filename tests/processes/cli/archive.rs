@@ -401,7 +401,7 @@ fn erasure_says_how_to_publish_its_events_again() {
         let servers = cluster.servers();
         let publish = format!("publish --topic t --id id --json --producer {producer} --servers {servers}");
         let line = json!({ "id": id }).to_string();
-        let ended = crate::cluster::run_with(&Vec::from_iter(publish.split(' ')), line.as_bytes());
+        let ended = run_with(&Vec::from_iter(publish.split(' ')), line.as_bytes());
         ended.expect_code(0).json()["duplicates"].take()
     };
     assert_eq!(count_duplicates("first", 1), 0);

@@ -209,6 +209,22 @@ fn the_last_duplicate_is_compared_before_new_lines() {
     assert_eq!((&more["duplicates"], &more["acknowledged"]), (&json!(5000), &json!(5001)));
 }
 
+#[test]
+fn result_counts_duplicates_that_were_not_compared() {
+    let cluster = TestCluster::start(1);
+    let as_json = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--producer", "p", "--json"];
+    let as_text = &as_json[..as_json.len() - 1];
+    let publish = |arguments: &[&str], count: u64| {
+        let lines: String = (1..=count).map(|n| format!("{n}\n")).collect();
+        run_with(arguments, lines.as_bytes()).expect_code(0)
+    };
+    assert_eq!(publish(&as_json, 1500).json().get("uncompared"), None);
+    assert_eq!(publish(&as_json, 1001).json().get("uncompared"), None);
+    assert_eq!(publish(&as_json, 1600).json()["uncompared"], 499);
+    let summary = publish(as_text, 1002).text();
+    assert!(summary.ends_with("; 1 duplicate was not checked for changes\n"), "{summary}");
+}
+
 /// Earlier versions stored byte order marks, like `--raw`.
 #[test]
 fn files_that_an_earlier_version_stored_are_recognized() {
@@ -388,6 +404,7 @@ fn deleted_events_are_not_compared() {
     let ended = running.wait().expect_code(0).expect_line("retention has deleted it");
     assert!(ended.stderr.contains("--first-sequence next"), "{}", ended.stderr);
     assert_eq!((&ended.json()["duplicates"], &ended.json()["acknowledged"]), (&json!(1), &json!(2)));
+    assert_eq!(ended.json()["uncompared"], 1);
 }
 
 #[test]
