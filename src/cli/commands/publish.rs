@@ -63,7 +63,7 @@ The cluster stores each sequence number of a producer only once, over all topics
 - If the file has grown, the same command adds the new lines. While a program writes to it, also use --complete-lines.\n\
 - Other new lines need --first-sequence next. If you repeat such a command, for example after a crash, its lines can be stored \
 twice.\n\
-- A changed line is not stored. To notice changes, the command compares the first 1,000 repeated lines, the last one, and all rows \
+- A changed line is not stored. To notice changes, the command compares at least the first 1,000 repeated lines, the last one, and all rows \
 with the stored events. The result counts unchecked lines (`uncompared` in JSON)."
 )]
 pub struct PublishOptions {
@@ -112,7 +112,7 @@ pub struct PublishOptions {
     /// If a known id comes with another body, keep the first event, count the line, and continue. Otherwise that is an error
     #[arg(long)]
     pub keep_first: bool,
-    /// Leave out a last line without a newline, because it may still be written. Repeat the command to publish it later
+    /// Leave out a last line without a newline, because it may still be written. With --producer, repeat the command to publish it later
     #[arg(long)]
     pub complete_lines: bool,
     /// Keep all bytes of each line, in any encoding
@@ -234,13 +234,13 @@ pub fn run(options: &PublishOptions) -> Outcome {
         options.warn_of_past_time();
     }
 
-    // The result is printed also after an error. Only the text for a usage error that has stored nothing is left out.
+    // The result is printed also after an error. Only after a usage error, a text that would tell nothing is left out.
     let is_usage_error = outcome.as_ref().is_err_and(|failure| failure.code == USAGE);
     if options.json {
         let mut result = tally.to_json();
         result["complete"] = (outcome.is_ok() && !tally.is_last_left_out).into();
         output::print_json(&result)?;
-    } else if !is_usage_error || tally.acknowledged > tally.duplicates {
+    } else if !is_usage_error || tally.acknowledged > tally.duplicates || !tally.list_omissions().is_empty() {
         let end = if outcome.is_err() { "; stopped early" } else { "" };
         output::print_stdout(format_args!("{}{end}\n", tally.to_line()))?;
     }

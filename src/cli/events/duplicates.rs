@@ -17,12 +17,12 @@ use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use super::difference::Difference;
 use super::event::Fields;
 use super::input::trim_line;
 use super::role::{Role, is_generated};
-use crate::cli::terminal::exit::Failure;
 use crate::entry::{ArchiveRules, ID_ATTRIBUTE, POSITION_ATTRIBUTE, is_time_attribute};
-use crate::{Ack, Cluster, Due, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
+use crate::{Ack, Cluster, Error, Event, StartAt, StoredEvent, Subscriber, Timing};
 
 /// How many of the first duplicates by sequence are compared. Duplicate rows are compared in groups of this size.
 const FIRST: usize = 1000;
@@ -136,63 +136,6 @@ impl Search {
     fn has_read_past(&self, line: &Line, cluster: &Cluster) -> bool {
         let next = self.subscriber.position().offset;
         self.last_sequence > line.sequence || cluster.last_offset().is_ok_and(|last| last < Some(next))
-    }
-}
-
-/// A line that is not the event that the cluster has stored under its sequence or id.
-#[derive(Debug, Default)]
-pub struct Difference {
-    /// The line's number in the input, from 1.
-    pub line: u64,
-    pub sequence: u64,
-    /// The offset of the stored event. Zero: the line's topic has no such event, although the sequence is used.
-    pub offset: u64,
-    stored_topic: String,
-    /// The stored event is the beginning of the line.
-    is_incomplete: bool,
-    /// Either the line or the stored event is a row, but not both. Or the stored event lacks the due time, or has the same body under another key.
-    pub has_other_role: bool,
-    /// The line is a duplicate by this id.
-    pub id: Option<String>,
-    /// The later lines that were sent already, and that differ too.
-    later: Vec<Self>,
-    /// The warning about another duplicate whose stored event can't be read.
-    warning: Option<String>,
-}
-
-impl Difference {
-    /// Whether the line differs only because its id belongs to an event with another body.
-    pub const fn is_id_conflict(&self) -> bool {
-        self.id.is_some() && !self.has_other_role
-    }
-
-    pub fn describe_id(&self) -> String {
-        let id = self.id.as_deref().unwrap_or_default().escape_debug();
-        let mut text =
-            format!("line {}: id '{id}' belongs to another event, at offset {}", self.line, self.offset);
-        if let Some(lines) = self.list_later(true) {
-            text += &format!("; so do the ids of these lines: {lines}");
-        }
-        text
-    }
-
-    /// The numbers of the later lines that are id conflicts, or of those that are not.
-    fn list_later(&self, is_id_conflict: bool) -> Option<String> {
-        let later = self.later.iter().filter(|later| later.is_id_conflict() == is_id_conflict);
-        let lines = Vec::from_iter(later.map(|later| later.line.to_string()));
-        (!lines.is_empty()).then(|| lines.join(", "))
-    }
-
-    /// Warnings about the other lines that are not stored, but that the error for this line doesn't name.
-    pub fn warnings(&self) -> Vec<String> {
-        let other_kind = self.list_later(!self.is_id_conflict()).map(|lines| {
-            let reason = match self.is_id_conflict() {
-                true => "their events were stored with other options for keys, rows or times",
-                false => "their ids belong to events with other bodies",
-            };
-            format!("these lines are not stored either, because {reason}: {lines}. To store them, publish them without ids")
-        });
-        self.warning.iter().cloned().chain(other_kind).collect()
     }
 }
 
@@ -340,6 +283,7 @@ impl Duplicates {
             line.trim(event.body),
             event.attributes.iter().copied(),
             event.timestamp_unix_ns,
+            event.priority,
         );
         line.text.extend(Some(event.body).filter(|body| body.len() <= TEXT_BYTES_MAX).unwrap_or_default());
         if self.first_left > 0 || (line.role.is_row && !self.is_unreadable) {
@@ -399,7 +343,8 @@ impl Duplicates {
         // The run fails at `not_stored` anyway, so only a difference in an earlier line matters.
         lines.retain(|line| self.not_stored.is_none_or(|first| line.sequence < first));
         // The original of a duplicate by id can be anywhere in the log. In the order of the offsets, one pass finds all originals.
-        lines.sort_by_key(|line| line.offset.filter(|_| line.is_new));
+        // Other lines need the order of the input, because their first difference ends the comparison.
+        lines.sort_by_key(|line| (line.offset.filter(|_| line.is_new), line.sequence));
 
         let mut readers = std::mem::take(&mut self.readers);
         let (difference, unreadable) = self.compare_lines(&lines, &mut readers);
@@ -436,8 +381,8 @@ impl Duplicates {
         }
         Some(format!(
             "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
-             It is not stored now: lines with sequences below {end} are ignored as duplicates; if they are new, begin at \
-             sequence {end} (--first-sequence next). Later duplicates may go uncompared too",
+             It is not stored now: lines with sequences below {end} are ignored as duplicates, but later lines are stored. If the \
+             ignored lines are new, publish only those again, with new sequences (--first-sequence next). Later duplicates may go uncompared too",
             self.producer,
             end = self.end
         ))
@@ -632,8 +577,14 @@ impl Duplicates {
         let is_by_id = line.is_new || (event.producer, event.sequence) != (&self.producer, line.sequence);
         let id = event.attributes().find(|(name, _)| is_by_id && *name == ID_ATTRIBUTE);
         let is_same = match id {
-            Some(_) => line.id.as_ref().is_some_and(|id| id.body_hash == self.hash_body(event.body)),
-            None => self.hash(event.topic, line.trim(event.body), event.attributes(), timestamp) == line.hash,
+            Some((_, stored_id)) => line
+                .id
+                .as_ref()
+                .is_some_and(|id| id.bytes == stored_id && id.body_hash == self.hash_body(event.body)),
+            None => {
+                self.hash(event.topic, line.trim(event.body), event.attributes(), timestamp, event.priority)
+                    == line.hash
+            }
         };
         let role = self.role_of_event(event.topic, event.attributes(), event.producer);
         let has_other_role = is_same_topic && line.role.is_missing_in(role, is_same);
@@ -650,63 +601,6 @@ impl Duplicates {
             has_other_role,
             ..Difference::default()
         }))
-    }
-
-    /// Tells a user of `tercet publish` how to continue.
-    pub fn explain(&self, difference: &Difference) -> Failure {
-        let Difference { line: number, sequence, offset, stored_topic, is_incomplete, .. } = difference;
-        let producer = &self.producer;
-        if *offset == 0 {
-            return Failure::usage(format!(
-                "line {number} is not in the log, but producer '{producer}' has used its sequence ({sequence}), for example for an \
-                 event with a known id; no new line was published. Publish this line without --producer. To continue after it, {}",
-                describe_rest(*number, sequence + 1),
-            ));
-        }
-        if difference.has_other_role {
-            let has_times = self.fields.due.is_some();
-            let option = if has_times { "--key or --name" } else { "--key" };
-            let time = if has_times { ", or without a due time (a copied event has none)" } else { "" };
-            let (reason, advice) = match difference.id {
-                Some(_) if self.fields.id.is_none() => {
-                    ("its id is known", "remove tercet.id from them, and use another --producer")
-                }
-                Some(_) => ("its id is known", "run the command without --id, and with another --producer"),
-                None => ("its sequence is used", "use another --producer, or --first-sequence next"),
-            };
-            let later = difference
-                .list_later(false)
-                .map(|lines| format!(". The same holds for these lines: {lines}"));
-            let later = later.unwrap_or_default();
-            return Failure::usage(format!(
-                "line {number} would be ignored because {reason}, but the event at offset {offset} was stored with another {option}, or \
-                 without --rows, or with it{time}{later}. To store such lines again with these options, {advice}"
-            ));
-        }
-        if *is_incomplete {
-            let rest =
-                format!("To continue, now and in later runs, {}", describe_rest(*number, sequence + 1));
-            let advice = match &self.fields.due {
-                // The input of a named timer has only one line.
-                Some(Due { name: Some(_), .. }) => "That replaces the timer, unless it has fired".to_owned(),
-                Some(_) if !self.fields.are_rows => {
-                    format!("The incomplete line fires too, unless you use `tercet timer cancel`. {rest}")
-                }
-                _ => rest,
-            };
-            return Failure::usage(format!(
-                "line {number} was incomplete when producer '{producer}' stored it at offset {offset}, or has changed since; no new line \
-                 was published. If this input is new, use --first-sequence next. If its file was still being written, publish the \
-                 complete line: pipe this run's input through `sed -n {number}p` into the same command, without --input, --producer and \
-                 --first-sequence, and with --complete-lines. {advice}. To prevent incomplete lines, always use --complete-lines"
-            ));
-        }
-        let time = if self.fields.due.is_some() { ", or it has another time" } else { "" };
-        Failure::usage(format!(
-            "line {number} is not the event that producer '{producer}' has stored under its sequence ({sequence}, topic \
-             '{stored_topic}', offset {offset}){time}, so it would be ignored as a duplicate; no new line was published. To publish this \
-             input as new events, use --first-sequence next"
-        ))
     }
 
     /// The number in the input of the line with this sequence, from 1.
@@ -740,10 +634,11 @@ impl Duplicates {
         body: &[u8],
         attributes: impl Iterator<Item = (&'e str, &'e [u8])>,
         timestamp: Option<u64>,
+        priority: u8,
     ) -> u64 {
         let trimmed = trim_line(body, 0..body.len());
         let mut hasher = self.hasher.build_hasher();
-        (&body[trimmed], timestamp).hash(&mut hasher);
+        (&body[trimmed], timestamp, self.is_json.then_some(priority)).hash(&mut hasher);
         for (name, value) in attributes {
             if is_time_attribute(name) {
                 // The rest of the value depends on the producer.
@@ -754,22 +649,6 @@ impl Duplicates {
         }
         hasher.finish()
     }
-}
-
-/// A text as one word of a shell command.
-pub fn quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
-/// Says how to publish the lines after the line with the number `line`. The user can repeat that when the file has grown.
-///
-/// The advice is no complete command: all other options must stay, and the input can be a pipe that has already left lines out.
-pub fn describe_rest(line: u64, first_sequence: u64) -> String {
-    format!(
-        "pipe this run's input through `tail -n +{}` into the same command, without --input, and with \
-         `--first-sequence {first_sequence} --complete-lines`",
-        line + 1
-    )
 }
 
 /// Whether the stored event is an incomplete form of the line.

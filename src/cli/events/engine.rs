@@ -16,7 +16,8 @@ use indicatif::ProgressBar;
 
 use super::ack_log::AckLog;
 use super::copies::COPY_OF_KNOWN_IDS;
-use super::duplicates::{Difference, Duplicates, describe_rest, quote};
+use super::difference::{Difference, describe_rest, quote};
+use super::duplicates::Duplicates;
 use super::event::{FieldError, InputEvent, is_printed_event};
 use super::input::{Input, InputEnd, Next};
 use super::lost_times::LostTimes;
@@ -177,9 +178,7 @@ impl<'a> Engine<'a> {
             }
             Stop::Client(error) => error.into(),
             Stop::Input(ending) => self.explain_input(&ending),
-            Stop::Different(difference) if difference.is_id_conflict() => self.explain_id(&difference),
-            Stop::Different(difference) if difference.id.is_some() => self.explain_role(&difference),
-            Stop::Different(difference) => self.duplicates.explain(&difference),
+            Stop::Different(difference) => self.explain_difference(&difference),
             Stop::AckLog(failure) => failure,
         };
         match failure.code {
@@ -290,32 +289,23 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Without their ids, the lines that don't differ would be stored twice.
-    fn explain_role(&self, difference: &Difference) -> Failure {
-        let explanation = self.duplicates.explain(difference).line;
-        let line = self.duplicates.number(self.sequence_after(difference) - 1);
-        Failure::usage(format!(
-            "{explanation}. Do that only for the named lines. The input is done up to line {line}; publish the rest with its ids, and \
-             without --producer and --first-sequence"
-        ))
-    }
-
-    fn explain_id(&self, difference: &Difference) -> Failure {
-        let conflict = difference.describe_id();
-        let next_sequence = self.sequence_after(difference);
-        let line = self.duplicates.number(next_sequence - 1);
-        let advice = "If it only repeats that event, for example with another delivery counter, publish the rest with --keep-first";
-        Failure::usage(match self.job.producer {
-            Some(_) => format!(
-                "{conflict}. Such a line is not stored, but uses up its sequence. {advice}. If it is a new event, publish it with \
-                 another id, and without --producer. The input is done up to line {line}; to publish the rest, {}",
-                describe_rest(line, next_sequence)
-            ),
-            None => format!(
-                "{conflict}. Such a line is not stored. {advice}. If it is a new event, publish it with another id. The input is \
-                 done up to line {line}; publish only the lines after that one"
-            ),
-        })
+    fn explain_difference(&self, difference: &Difference) -> Failure {
+        let fields = &self.duplicates.fields;
+        let mut text = difference.explain(self.job.producer, fields);
+        // Only its acknowledgement shows a duplicate by id, so later lines are stored by now.
+        if difference.id.is_some() {
+            let next_sequence = self.sequence_after(difference);
+            let line = self.duplicates.number(next_sequence - 1);
+            let how = match self.job.producer {
+                Some(_) => format!("to publish the rest, {}", describe_rest(line, next_sequence)),
+                None => "publish only the lines after that one".to_owned(),
+            };
+            text += &format!(". The input is done up to line {line}; {how}");
+        }
+        if self.tally.keys() > 0 {
+            text += ". A row that you publish late replaces a newer one, so leave out a line if a later line has put or deleted its key";
+        }
+        Failure::usage(text)
     }
 
     /// Names the first line that may not be stored. Lines from a pipe are gone when this process ends.

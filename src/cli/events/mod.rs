@@ -4,6 +4,7 @@
 
 pub mod ack_log;
 mod copies;
+pub mod difference;
 pub mod duplicates;
 pub mod engine;
 pub mod event;

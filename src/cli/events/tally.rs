@@ -104,6 +104,13 @@ impl Tally {
         };
     }
 
+    /// The counts of finished lines that may be missing in the log, with their names in JSON. Zeros are left out.
+    pub fn list_omissions(&self) -> Vec<(&'static str, u64)> {
+        let counts =
+            [("skipped", self.skipped), ("id_conflicts", self.id_conflicts), ("uncompared", self.uncompared)];
+        counts.into_iter().filter(|(_, count)| *count > 0).collect()
+    }
+
     pub fn elapsed(&self) -> Duration {
         match (self.first_send, self.last_ack) {
             (Some(first), Some(last)) => last.saturating_duration_since(first),

@@ -17,6 +17,7 @@ use super::publishers::{NamedPublisher, Published, Publishers};
 use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_role};
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
+use crate::base::units::counted;
 use crate::cli::events::duplicates::Duplicates;
 use crate::cli::events::engine::{Engine, Job, Stop};
 use crate::cli::events::event::{Fields, KEY_BYTES_MAX, id_prefix};
@@ -308,7 +309,17 @@ fn run_engine(
         // The cluster has acknowledged this line as a duplicate, but has stored a different event. Only the lines before it count.
         stored = difference.line - 1;
     }
+    // The refusal of one event can overtake the acknowledgements of earlier events.
+    let unacknowledged = tally.published - tally.acknowledged;
+    let is_nothing_stored = !is_json && publisher.has_written_nothing();
+    if unacknowledged > 0 && !is_nothing_stored {
+        let events = counted(unacknowledged, "further event was", "further events were");
+        tally.warnings.push(format!("{events} sent, and may be stored or not"));
+    }
     let mut error = explain(stop, &tally, options, next).with_field("acknowledged", stored);
+    for (name, count) in tally.list_omissions() {
+        error = error.with_field(name, count);
+    }
     if let Some(warning) = join_warnings(tally, options) {
         error = error.with_field("warning", warning);
     }

@@ -5,7 +5,7 @@
 
 use super::error::WebError;
 use super::parameters::Parameters;
-use crate::cli::events::duplicates::Difference;
+use crate::cli::events::difference::Difference;
 
 /// The status for an id that belongs to a different stored event.
 pub const OTHER_EVENT: &str = "422 Unprocessable Content";

@@ -1,5 +1,6 @@
 //! Events with ids are stored once, whoever publishes them.
 
+use serde_json::json;
 use tercet::{Ack, Cluster, Error, Event, Publisher};
 
 use super::permissions;
@@ -198,6 +199,47 @@ fn each_kind_of_difference_is_named() {
         // The run can end before it has sent the second line.
         assert!(stderr.contains(warning) || stderr.contains("done up to line 1;"), "{stderr}");
     }
+}
+
+#[test]
+fn advice_for_a_missing_row_keeps_the_producer_and_newer_rows() {
+    let cluster = TestCluster::start(1);
+    let line = "{\"id\":1}\n";
+    publish_lines(&cluster, line).expect_code(0);
+    let put =
+        format!("publish --topic t --id id --key id --rows --producer p --servers {}", cluster.servers());
+    run_with(&Vec::from_iter(put.split(' ')), line.as_bytes())
+        .expect_code(2)
+        .expect_line("`tail -n +2` into the same command")
+        .expect_line("--first-sequence 2 ")
+        .expect_line("leave out a line if a later line has put or deleted its key");
+}
+
+#[test]
+fn first_difference_is_reported_before_a_later_row() {
+    let cluster = TestCluster::start(1);
+    let arguments = [
+        "publish",
+        "--servers",
+        &cluster.servers(),
+        "--topic",
+        "t",
+        "--producer",
+        "p",
+        "--input-format",
+        "json",
+    ];
+    let publish = |body: &str| {
+        let with_id = json!({ "body": body, "attributes": [["tercet.id", { "text": "1" }]] });
+        let attributes = json!([["key", { "text": "k" }], ["tercet.row", { "text": "put t" }]]);
+        let row = json!({ "body": body, "attributes": attributes });
+        // After 1,000 lines, a row is listed for the comparison when it is sent, and a line with an id when it is acknowledged.
+        let lines = "{\"body\":\"\"}\n".repeat(1000) + &format!("{with_id}\n{row}\n");
+        run_with(&arguments, lines.as_bytes())
+    };
+    publish("first").expect_code(0);
+    let stderr = publish("second").expect_code(2).stderr;
+    assert!(stderr.contains("line 1001 is not the event"), "{stderr}");
 }
 
 #[test]

@@ -223,6 +223,26 @@ fn result_counts_duplicates_that_were_not_compared() {
     assert_eq!(publish(&as_json, 1600).json()["uncompared"], 499);
     let summary = publish(as_text, 1002).text();
     assert!(summary.ends_with("; 1 duplicate was not checked for changes\n"), "{summary}");
+
+    // The advice for an incomplete line skips all earlier lines.
+    let lines = (1..1600).map(|n| format!("{n}\n")).collect::<String>() + "1600 and more\n";
+    let summary = run_with(as_text, lines.as_bytes()).expect_code(2).expect_line("tail -n +1601").text();
+    assert!(summary.contains("; 599 duplicates were not checked"), "{summary}");
+}
+
+#[test]
+fn another_priority_is_a_difference() {
+    let cluster = TestCluster::start(1);
+    let arguments = ["publish", "--servers", &cluster.servers(), "--producer", "p", "--input-format", "json"];
+    let publish = |priority: u8| {
+        run_with(
+            &arguments,
+            json!({ "topic": "t", "body": "a", "priority": priority }).to_string().as_bytes(),
+        )
+    };
+    publish(1).expect_code(0);
+    publish(1).expect_code(0);
+    publish(0).expect_code(2).expect_line("line 1 is not the event").expect_line("only the missing lines");
 }
 
 /// Earlier versions stored byte order marks, like `--raw`.
@@ -404,6 +424,7 @@ fn deleted_events_are_not_compared() {
     let ended = running.wait().expect_code(0).expect_line("retention has deleted it");
     assert!(ended.stderr.contains("--first-sequence next"), "{}", ended.stderr);
     assert_eq!((&ended.json()["duplicates"], &ended.json()["acknowledged"]), (&json!(1), &json!(2)));
+    assert!(ended.stderr.contains("publish only those again"), "{}", ended.stderr);
     assert_eq!(ended.json()["uncompared"], 1);
 }
 

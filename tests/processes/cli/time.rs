@@ -302,7 +302,10 @@ fn import_names_the_timer_with_another_body() {
     let import = |lines: &str| command(&cluster, "table import tercet.later.new --timers", lines);
     import(&exported).expect_code(0);
     let refused = import(&exported.replace("second", "other")).expect_code(2);
-    refused.expect_line("the timer in line 2 was imported before").expect_line("At least 1 line is imported");
+    refused
+        .expect_line("the timer in line 2 was imported before")
+        .expect_line("At least 1 line is imported")
+        .expect_line("may have forgotten ids");
 }
 
 #[test]

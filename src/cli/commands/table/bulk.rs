@@ -142,18 +142,23 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         let lines = if let Stop::Different(difference) = &stop { difference.sequence - 1 } else { lines };
         let Failure { code, line, .. } = explain_stop(stop);
         let stored = counted(lines, "line is", "lines are");
+        let skipped = if tally.skipped > 0 { tally.describe_keys() } else { String::new() };
         let advice = if options.again {
             "another run with --again repeats the timers that fire meanwhile"
+        } else if options.timers {
+            "when that is solved, run the command again. If the cluster may have forgotten ids by then (see `tercet ids`), leave out the \
+             imported lines, or their timers can fire twice"
         } else {
             "when that is solved, it is safe to run the command again"
         };
-        Failure::new(code, format!("{line}. At least {stored} imported; {advice}"))
+        Failure::new(code, format!("{line}. At least {stored} imported{skipped}; {advice}"))
     })
 }
 
 /// These fields make a timer's id. An import can't tell whether a tool has changed them.
 const CHANGED_TIMERS: &str = "to repeat this import, use the same file. A line with another `key`, `offset` or `timestamp_unix_ns` is \
-                              a new timer, and fires again. jq 1.6 changes timestamps";
+                              a new timer, and fires again. jq 1.6 changes timestamps. A timer whose id the cluster has forgotten fires \
+                              again too (see `tercet ids`)";
 
 /// Prints the result and the warnings. Only timers count as duplicates; other rows are put again.
 fn report_import(options: &ImportOptions, tally: &Tally, is_complete: bool) -> Result<(), Failure> {

@@ -46,6 +46,15 @@ fn request_with_a_known_key_is_stored_once() {
 }
 
 #[test]
+fn new_key_with_a_used_sequence_is_refused() {
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let path = "/v1/events?topic=t&producer=p&sequence=1";
+    let post = |key| read(web.send("POST", path, &[("Idempotency-Key", key)], b"buy 10")).0;
+    assert_eq!(["first", "first", "second"].map(post), [200, 200, 422]);
+}
+
+#[test]
 fn corrected_request_is_refused_without_the_log() {
     let cluster = TestCluster::start_trimmed();
     let web = Web::start(&cluster, &["--allow-publish"]);

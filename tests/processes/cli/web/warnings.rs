@@ -64,3 +64,28 @@ fn later_warning_replaces_no_earlier_one() {
     cluster.wait_deleted(1);
     assert_warns(&upload("second"), &["not stored now", "without its due time"]);
 }
+
+#[test]
+fn failed_upload_counts_the_lines_that_it_has_left_out() {
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let path = "/v1/events?topic=t&lines=true&key=k&id=i&skip_bad_keys=true&keep_first=true";
+    let (status, answer) = web.post(path, "{}\n{\"k\":1,\"i\":1}\n{\"k\":2,\"i\":1}\n{\"k\":3}\n");
+    assert_eq!(status, 400, "{answer}");
+    assert_eq!([&answer["acknowledged"], &answer["skipped"], &answer["id_conflicts"]], [3, 1, 1]);
+}
+
+#[test]
+fn refused_upload_warns_of_unacknowledged_lines() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = crate::cli::permissions::start(dir.path(), &["web"], "[web]\npublish = [\"t\"]\n");
+    let certificate = dir.path().join("web.pem").display().to_string();
+    let web = Web::start(&cluster, &["--allow-publish", "--tls-cert", &certificate]);
+    let lines = ["t", "secret"].map(|topic| json!({ "topic": topic, "body": "" }).to_string());
+    let (status, answer) = web.post("/v1/events", lines.join("\n"));
+    assert_eq!(status, 403, "{answer}");
+    assert_warns(&answer, &["may be stored or not"]);
+
+    let (status, answer) = web.post("/v1/events?topic=secret&lines=true", "a\nb\n");
+    assert_eq!((status, answer.get("warning")), (403, None), "a single topic is refused as a whole");
+}
