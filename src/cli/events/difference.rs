@@ -45,6 +45,13 @@ impl Difference {
         text
     }
 
+    /// The numbers of this line and of the later lines that differ.
+    pub fn list_lines(&self) -> String {
+        list_numbers(&Vec::from_iter(
+            std::iter::once(self).chain(&self.later).map(|difference| difference.line),
+        ))
+    }
+
     /// The numbers of the later lines that are id conflicts, or of those that are not.
     fn list_later(&self, is_id_conflict: bool) -> Option<String> {
         let later = self.later.iter().filter(|later| later.is_id_conflict() == is_id_conflict);

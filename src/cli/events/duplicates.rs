@@ -11,6 +11,7 @@
 //! The acknowledgement usually has the offset of the stored event. Otherwise a [`Search`] reads the log from its start. A [`Difference`]
 //! ends the run, but an event that can't be read causes only a warning. This file changes nothing in the cluster.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
@@ -96,6 +97,11 @@ struct Line {
 }
 
 impl Line {
+    /// Whether this line repeats the event that has its id. The arguments describe that event.
+    fn repeats(&self, body_hash: u64, role: Role) -> bool {
+        self.id.as_ref().is_some_and(|id| id.body_hash == body_hash) && self.role.is_delete == role.is_delete
+    }
+
     /// Removes a final CR from `body` if this line has an id, so that files with other line ends compare as equal.
     fn trim<'a>(&self, body: &'a [u8]) -> &'a [u8] {
         body.strip_suffix(b"\r").filter(|_| self.id.is_some()).unwrap_or(body)
@@ -173,6 +179,8 @@ pub struct Duplicates {
     pub conflicts: u64,
     /// The number of lines that were compared, whether they differ or not.
     pub compared: u64,
+    /// A duplicate by sequence has an id that its stored event lacks.
+    has_unstored_id: Cell<bool>,
     /// Needed to compute the number of a line from its sequence.
     skipped: Vec<SkippedLines>,
     /// The first sequence that counts as a duplicate, although a node knows that its event is not stored.
@@ -209,6 +217,7 @@ impl Duplicates {
             keeps_first: false,
             conflicts: 0,
             compared: 0,
+            has_unstored_id: Cell::new(false),
             skipped: Vec::new(),
             not_stored: None,
             start: first_sequence,
@@ -246,8 +255,9 @@ impl Duplicates {
     }
 
     pub fn record_sent(&mut self, sequence: u64, event: &Event<'_>, timing: Timing<'_>) {
+        let is_named = matches!(timing, Timing::Later(due) if due.name.is_some());
         let record = |stored: Event<'_>| {
-            self.record_stored(sequence, &stored);
+            self.record_stored(sequence, &stored, is_named);
             Ok(())
         };
         // `apply` adds the attributes of the due time, as the publisher did. The other arguments are placeholders: the comparison ignores
@@ -256,7 +266,7 @@ impl Duplicates {
     }
 
     /// Remembers a sent line if it may need a comparison. `event` has the form in which the cluster would store it.
-    fn record_stored(&mut self, sequence: u64, event: &Event<'_>) {
+    fn record_stored(&mut self, sequence: u64, event: &Event<'_>, is_named: bool) {
         let id = event.attributes.iter().find(|(name, _)| *name == ID_ATTRIBUTE);
         let is_new = self.is_new(sequence);
         // A line with a new sequence and without an id can't be a duplicate.
@@ -267,7 +277,7 @@ impl Duplicates {
             sequence,
             topic: event.topic.to_owned(),
             hash: 0,
-            role: self.role_of_event(event.topic, event.attributes.iter().copied(), ANY_PRODUCER),
+            role: Role::of_event(event.topic, event.attributes, ANY_PRODUCER, is_named, &self.hasher),
             text: Vec::new(),
             has_timestamp: event.timestamp_unix_ns.is_some(),
             id: id.map(|(_, id)| LineId { bytes: id.to_vec(), body_hash: self.hash_body(event.body) }),
@@ -363,6 +373,13 @@ impl Duplicates {
             self.skipped.drain(..self.skipped.len() - 2);
         }
         Ok(warning)
+    }
+
+    /// This is no error, because a user can add `--id` for the new lines of a growing file.
+    pub fn warn_of_unstored_ids(&self) -> Option<String> {
+        let warning = "some duplicates were first stored with other ids, or with none, and don't get the ids of this run; an event \
+                       that comes with such an id later is stored again";
+        self.has_unstored_id.get().then(|| warning.to_owned())
     }
 
     /// The warning about a line that can't be compared, unless the user has got one.
@@ -524,7 +541,7 @@ impl Duplicates {
             if let Some((_, id)) = event.attributes().find(|(name, _)| *name == ID_ATTRIBUTE) {
                 let id_hash = self.hasher.hash_one((event.topic, id));
                 let body_hash = self.hash_body(event.body);
-                let role = self.role_of_event(event.topic, event.attributes(), event.producer);
+                let role = self.role_of_stored(&event);
                 search.ids.insert(id_hash, EventWithId { offset: event.offset, body_hash, role });
             }
             if event.producer == self.producer {
@@ -544,19 +561,16 @@ impl Duplicates {
         // The search has found no event with this sequence. The line may have been a duplicate by its id.
         let number = self.number(line.sequence);
         let sequence = line.sequence;
-        if let Some(LineId { bytes: id, body_hash }) = &line.id
-            && let Some(&EventWithId { offset, body_hash: stored_hash, role }) =
+        if let Some(LineId { bytes: id, .. }) = &line.id
+            && let Some(&EventWithId { offset, body_hash, role }) =
                 search.ids.get(&self.hasher.hash_one((&*line.topic, &id[..])))
         {
             let id = Some(String::from_utf8_lossy(id).into_owned());
-            let has_other_role = line.role.is_missing_in(role, stored_hash == *body_hash);
+            let is_same = line.repeats(body_hash, role);
+            let has_other_role = line.role.is_missing_in(role, is_same);
             let difference =
                 Difference { line: number, sequence, offset, id, has_other_role, ..Difference::default() };
-            return Ok(if stored_hash == *body_hash && !has_other_role {
-                Ok(Ok(()))
-            } else {
-                Err(Box::new(difference))
-            });
+            return Ok(if is_same && !has_other_role { Ok(Ok(())) } else { Err(Box::new(difference)) });
         }
 
         // A missing event is a difference only if retention can't have deleted it. An event with the line's id may be anywhere, so that
@@ -575,20 +589,19 @@ impl Duplicates {
         let is_same_topic = event.topic == line.topic;
         // An earlier run may have used up the sequence for a duplicate of this event.
         let is_by_id = line.is_new || (event.producer, event.sequence) != (&self.producer, line.sequence);
-        let id = event.attributes().find(|(name, _)| is_by_id && *name == ID_ATTRIBUTE);
-        let is_same = match id {
-            Some((_, stored_id)) => line
-                .id
-                .as_ref()
-                .is_some_and(|id| id.bytes == stored_id && id.body_hash == self.hash_body(event.body)),
-            None => {
-                self.hash(event.topic, line.trim(event.body), event.attributes(), timestamp, event.priority)
-                    == line.hash
-            }
+        let stored_id = event.attributes.get(ID_ATTRIBUTE);
+        let has_other_id = line.id.as_ref().is_some_and(|id| stored_id != Some(&id.bytes));
+        let id = stored_id.filter(|_| is_by_id);
+        let role = self.role_of_stored(event);
+        let is_same = if id.is_some() {
+            !has_other_id && line.repeats(self.hash_body(event.body), role)
+        } else {
+            let body = line.trim(event.body);
+            self.hash(event.topic, body, event.attributes(), timestamp, event.priority) == line.hash
         };
-        let role = self.role_of_event(event.topic, event.attributes(), event.producer);
         let has_other_role = is_same_topic && line.role.is_missing_in(role, is_same);
         if is_same_topic && is_same && !has_other_role {
+            self.has_unstored_id.set(self.has_unstored_id.get() || has_other_id);
             return Ok(Ok(()));
         }
         Err(Box::new(Difference {
@@ -597,7 +610,7 @@ impl Duplicates {
             offset: event.offset,
             stored_topic: event.topic.to_owned(),
             is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
-            id: id.map(|(_, id)| String::from_utf8_lossy(id).into_owned()),
+            id: id.map(|id| String::from_utf8_lossy(id).into_owned()),
             has_other_role,
             ..Difference::default()
         }))
@@ -610,14 +623,9 @@ impl Duplicates {
         sequence + 1 - self.start + before.last().map_or(0, |skipped| skipped.total)
     }
 
-    fn role_of_event<'e>(
-        &self,
-        topic: &'e str,
-        attributes: impl Iterator<Item = (&'e str, &'e [u8])>,
-        producer: &str,
-    ) -> Role {
-        let is_named = self.fields.due.as_ref().is_some_and(|due| due.name.is_some());
-        Role::of_event(topic, &Vec::from_iter(attributes), producer, is_named, &self.hasher)
+    fn role_of_stored(&self, event: &StoredEvent<'_>) -> Role {
+        // Any name of a stored timer counts. The line decides whether names are compared.
+        Role::of_event(event.topic, &Vec::from_iter(event.attributes()), event.producer, true, &self.hasher)
     }
 
     /// Hashes the body of a duplicate by id. A final CR is ignored, because the line may come from a file with other line ends.

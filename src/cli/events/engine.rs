@@ -268,6 +268,7 @@ impl<'a> Engine<'a> {
         self.duplicates.record_not_stored(self.publisher.take_not_stored());
         let compared = self.duplicates.compare(is_last);
         self.tally.id_conflicts = self.duplicates.conflicts;
+        self.warn(self.duplicates.warn_of_unstored_ids());
         match &compared {
             Ok(warning) => self.warn(warning.as_ref()),
             Err(difference) => difference.warnings().into_iter().for_each(|warning| self.warn(Some(warning))),

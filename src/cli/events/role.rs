@@ -14,6 +14,8 @@ pub struct Role {
     /// The hash of its timer's name, unless that is generated.
     timer_name: Option<u64>,
     pub is_row: bool,
+    /// A delete has the same body as a put of an empty value.
+    pub is_delete: bool,
     /// A copied row has the attribute of a due time too, but never becomes due.
     has_due_time: bool,
 }
@@ -34,7 +36,8 @@ impl Role {
         // The first key of a timer is its name, and the second is the key of its event.
         let name = target_topic(topic).and_then(|_| keys.next());
         let timer_name = name.filter(|name| is_named || !is_generated(topic, *name)).map(hash);
-        Self { key: keys.next().map(hash), timer_name, is_row: row.is_some(), has_due_time }
+        let is_delete = row.is_some_and(|row| row.value.is_none());
+        Self { key: keys.next().map(hash), timer_name, is_row: row.is_some(), is_delete, has_due_time }
     }
 
     /// Whether the event was stored with other options. A line without a key matches an event with any key.

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::error::{STOPS, TOO_LARGE, WebError, add_warning};
 use super::parameters::{Parameters, take_time};
 use super::publishers::{NamedPublisher, Published, Publishers};
-use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_role};
+use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_key, explain_other_role};
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::base::units::counted;
@@ -178,10 +178,11 @@ fn publish_one(
     let warning = match (&options.source, ack.offset) {
         // Only a duplicate with an id needs another comparison. `publish_named` has compared a duplicate by sequence.
         _ if !ack.is_duplicate || id.is_none() => warning,
-        // The sequence is used, but its event can't be found. Nothing shows that this event is stored, so the request fails.
+        // The sequence is used, but no event with this id is found. Nothing shows that this event is stored, so the request fails.
         (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
         _ => compare_by_id(&event, timing, &ack, publishers)?.or(warning),
     };
+    tally.uncompared = u64::from(ack.is_duplicate && warning.is_some());
     tally.warnings.extend(warning);
     tally.record_sent(started);
     tally.record_ack(&ack, Instant::now());
@@ -222,7 +223,13 @@ fn compare_by_id(
     duplicates.record_sent(ack.sequence, event, timing);
     duplicates.record_ack(ack);
     // With `true`, no event is left for a later comparison.
-    duplicates.compare(true).map_err(|difference| explain_known_key(&difference))
+    duplicates.compare(true).map_err(|difference| {
+        let is_own_id = |id: &String| event.attributes.contains(&(ID_ATTRIBUTE, id.as_bytes()));
+        match difference.id.as_ref().is_some_and(is_own_id) {
+            true => explain_known_key(&difference),
+            false => explain_other_key(&difference),
+        }
+    })
 }
 
 /// Sends the lines while the rest arrives.

@@ -277,7 +277,8 @@ fn to_web_error(error: Error) -> WebError {
     }
 }
 
-/// Fails if the event differs from the event that is stored under its sequence. Returns a warning if the stored event can't be read.
+/// Fails if the event differs from the event that is stored under its sequence. Returns a warning if the stored event can't be read,
+/// or lacks the event's id.
 pub fn compare(
     named: &NamedPublisher,
     source: &Source,
@@ -293,5 +294,6 @@ pub fn compare(
     duplicates.record_not_stored(named.publisher.take_not_stored());
     // If the stored event can't be read, for example because retention has deleted it, the sequence alone decides.
     let compared = duplicates.compare(true);
-    compared.map_err(|difference| source.explain_difference(&difference, named.next))
+    let warning = compared.map_err(|difference| source.explain_difference(&difference, named.next))?;
+    Ok(warning.or_else(|| duplicates.warn_of_unstored_ids()))
 }

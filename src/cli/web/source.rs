@@ -68,8 +68,8 @@ impl Source {
 
 pub fn explain_other_role(Difference { line, offset, id, .. }: &Difference) -> WebError {
     let text = format!(
-        "event {line} of this request repeats the one at offset {offset}, but that was stored with another key, or without rows=true, or with it, \
-         or without a due time (a copied event has none); use a new {}",
+        "event {line} of this request repeats the one at offset {offset}, but that was stored with another key or name, or without rows=true, \
+         or with it, or without a due time (a copied event has none); use a new {}",
         if id.is_some() { "id" } else { "sequence" }
     );
     if id.is_some() { WebError::new(OTHER_EVENT, "Conflict", text) } else { WebError::wrong_sequence(text) }
@@ -78,6 +78,15 @@ pub fn explain_other_role(Difference { line, offset, id, .. }: &Difference) -> W
 pub fn explain_known_key(Difference { offset, .. }: &Difference) -> WebError {
     let text = format!(
         "the Idempotency-Key belongs to another event, at offset {offset}; use a new key, and with a producer its next sequence"
+    );
+    WebError::new(OTHER_EVENT, "Conflict", text)
+}
+
+/// The request has a used sequence, whose event has the same body, but not this `Idempotency-Key`.
+pub fn explain_other_key(Difference { sequence, offset, .. }: &Difference) -> WebError {
+    let text = format!(
+        "sequence {sequence} belongs to an equal event with another Idempotency-Key, or with none, at offset {offset}; if this \
+         request is no retry of that event, keep its key, and use the producer's next sequence"
     );
     WebError::new(OTHER_EVENT, "Conflict", text)
 }

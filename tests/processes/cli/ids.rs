@@ -243,6 +243,20 @@ fn first_difference_is_reported_before_a_later_row() {
 }
 
 #[test]
+fn id_that_a_duplicate_cannot_get_is_reported() {
+    let cluster = TestCluster::start(1);
+    let publish = |options: &str| {
+        let command = format!("publish --topic t --servers {} {options}", cluster.servers());
+        run_with(&Vec::from_iter(command.split(' ')), b"{\"a\":1,\"b\":2}\n").expect_code(0)
+    };
+    publish("--producer p");
+    publish("--producer p --id a").expect_line("don't get the ids of this run");
+    publish("--producer q --id a");
+    assert_eq!(publish("--producer q --id a").stderr, "");
+    publish("--producer q --id b").expect_line("don't get the ids of this run");
+}
+
+#[test]
 fn new_line_with_a_used_sequence_is_reported() {
     let cluster = TestCluster::start(1);
     publish_lines(&cluster, "{\"id\":1}\n").expect_code(0);

@@ -303,8 +303,8 @@ fn import_names_the_timer_with_another_body() {
     import(&exported).expect_code(0);
     let refused = import(&exported.replace("second", "other")).expect_code(2);
     refused
-        .expect_line("the timer in line 2 was imported before")
-        .expect_line("At least 1 line is imported")
+        .expect_line("without their due times: 2. ")
+        .expect_line("The other lines up to line ")
         .expect_line("may have forgotten ids");
 }
 

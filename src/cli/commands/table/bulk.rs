@@ -120,8 +120,11 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
 
     let job = Job { topic: table, producer: None, first_sequence: 1, pace: None, interrupt };
     let bar = output::progress_bar("lines");
-    let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job)
-        .run_for_program(&mut |done| bar.set_position(done));
+    let mut last_line = 0;
+    let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job).run_for_program(&mut |done| {
+        last_line = done;
+        bar.set_position(done);
+    });
     bar.finish_and_clear();
     // This closes the publisher without waiting, because the engine has all acknowledgements, or has given up.
     publisher.abandon();
@@ -138,10 +141,12 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         ));
     }
     outcome.map_err(|stop| {
-        // The cluster acknowledges a different line too, but doesn't store it.
-        let lines = if let Stop::Different(difference) = &stop { difference.sequence - 1 } else { lines };
+        let stored = match &stop {
+            // The cluster acknowledges a different line too, but doesn't store it.
+            Stop::Different(_) => format!("The other lines up to line {last_line} are"),
+            _ => format!("At least {}", counted(lines, "line is", "lines are")),
+        };
         let Failure { code, line, .. } = explain_stop(stop);
-        let stored = counted(lines, "line is", "lines are");
         let skipped = if tally.skipped > 0 { tally.describe_keys() } else { String::new() };
         let advice = if options.again {
             "another run with --again repeats the timers that fire meanwhile"
@@ -151,7 +156,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         } else {
             "when that is solved, it is safe to run the command again"
         };
-        Failure::new(code, format!("{line}. At least {stored} imported{skipped}; {advice}"))
+        Failure::new(code, format!("{line}. {stored} imported{skipped}; {advice}"))
     })
 }
 
@@ -212,9 +217,9 @@ fn explain_stop(stop: Stop) -> Failure {
         }
         Stop::Input(ending) => Failure::usage(ending),
         Stop::Different(difference) => Failure::usage(format!(
-            "the timer in line {} was imported before with another body or key, or copied without its due time; to set it again, move \
-             that line to another file, and import that file with --again",
-            difference.line
+            "the timers in these lines were imported before with another body or key, or copied without their due times: {}. To set \
+             them again, move those lines to another file, and import that file with --again",
+            difference.list_lines()
         )),
         Stop::AckLog(_) => unreachable!("an import has no such log"),
     }

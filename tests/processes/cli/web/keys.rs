@@ -3,7 +3,8 @@
 use std::io::{self, Write};
 use std::net::TcpStream;
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use tercet::base::limits::PRODUCER_RUNS_MAX;
 
 use super::{Web, read};
 use crate::cluster::TestCluster;
@@ -50,8 +51,40 @@ fn new_key_with_a_used_sequence_is_refused() {
     let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &["--allow-publish"]);
     let path = "/v1/events?topic=t&producer=p&sequence=1";
-    let post = |key| read(web.send("POST", path, &[("Idempotency-Key", key)], b"buy 10")).0;
-    assert_eq!(["first", "first", "second"].map(post), [200, 200, 422]);
+    let post = |key| read(web.send("POST", path, &[("Idempotency-Key", key)], b"buy 10"));
+    assert_eq!([post("first").0, post("first").0], [200, 200]);
+    let (status, text) = post("second");
+    assert!(status == 422 && text.contains("keep its key"), "{text}");
+
+    // The cluster forgets the offset of the first event.
+    for sequence in 2..PRODUCER_RUNS_MAX + 4 {
+        assert_eq!(web.post("/v1/events?topic=t", "").0, 200);
+        assert_eq!(web.post(&format!("/v1/events?topic=t&producer=p&sequence={sequence}"), "").0, 200);
+    }
+    assert_eq!([post("first").0, post("second").0], [200, 409]);
+}
+
+#[test]
+fn names_that_look_generated_are_compared() {
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let post = |name| {
+        let path = format!("/v1/events?topic=t&after=1h{name}");
+        read(web.send("POST", &path, &[("Idempotency-Key", "k")], b"x")).0
+    };
+    assert_eq!(["&name=~a", "&name=~a", "", "&name=~b"].map(post), [200, 200, 200, 422]);
+}
+
+#[test]
+fn delete_does_not_repeat_an_empty_put() {
+    let cluster = TestCluster::start(1);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let post = |change| {
+        let attributes = [("key", "k"), ("tercet.row", change), ("tercet.id", "1")];
+        let attributes = attributes.map(|(name, text)| json!([name, { "text": text }]));
+        web.post("/v1/events", json!({ "topic": "t", "body": "", "attributes": attributes }).to_string()).0
+    };
+    assert_eq!(["put t", "put t", "delete t"].map(post), [200, 200, 422]);
 }
 
 #[test]
