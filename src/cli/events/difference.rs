@@ -45,6 +45,12 @@ impl Difference {
         text
     }
 
+    /// A further sentence for the error about another role, if later lines have that error too.
+    pub fn describe_later_roles(&self) -> String {
+        let later = self.list_later(false).map(|lines| format!(". The same holds for these lines: {lines}"));
+        later.unwrap_or_default()
+    }
+
     /// The numbers of this line and of the later lines that differ.
     pub fn list_lines(&self) -> String {
         list_numbers(&Vec::from_iter(
@@ -122,8 +128,7 @@ impl Difference {
             Some(_) => "run the command without --id, and with another --producer",
             None => "use another --producer, or --first-sequence next",
         };
-        let later = self.list_later(false).map(|lines| format!(". The same holds for these lines: {lines}"));
-        let later = later.unwrap_or_default();
+        let later = self.describe_later_roles();
         format!(
             "line {line} would be ignored because {reason}, but the event at offset {offset} was stored with another {option}, or \
              without --rows, or with it{time}{later}. To store such lines again with these options, {advice}. That stores each line \

@@ -515,7 +515,9 @@ impl Duplicates {
         Ok(match subscriber.look_up(offset, READ_TIMEOUT)? {
             Some(event) => self.compare_with(line, &event),
             None if is_archived => Ok(Err(NOT_ARCHIVED.to_owned())),
-            None => Ok(Err("it is erased, or this client may not read its topic".to_owned())),
+            None => Ok(Err(
+                "it is erased, or has another topic, or this client may not read its topic".to_owned()
+            )),
         })
     }
 

@@ -190,6 +190,8 @@ impl Publishers {
 
             let is_usable = is_refused_here(&error) || is_temporary(&error);
             if !is_usable {
+                // The permission may be revoked. Then each further event of this kind would end the shared publisher again.
+                self.accepted.lock().remove(&kind_of(&event));
                 let mut shared = shared.lock();
                 if shared.generation == generation {
                     *shared = SharedSlot { generation: generation + 1, publisher: None };

@@ -66,10 +66,12 @@ impl Source {
     }
 }
 
-pub fn explain_other_role(Difference { line, offset, id, .. }: &Difference) -> WebError {
+pub fn explain_other_role(difference: &Difference) -> WebError {
+    let Difference { line, offset, id, .. } = difference;
+    let later = difference.describe_later_roles();
     let text = format!(
         "event {line} of this request repeats the one at offset {offset}, but that was stored with another key or name, or without rows=true, \
-         or with it, or without a due time (a copied event has none); use a new {}",
+         or with it, or without a due time (a copied event has none); use a new {}{later}",
         if id.is_some() { "id" } else { "sequence" }
     );
     if id.is_some() { WebError::new(OTHER_EVENT, "Conflict", text) } else { WebError::wrong_sequence(text) }

@@ -5,7 +5,7 @@ use tercet::StartAt;
 
 use super::Web;
 use crate::cli::tables::client;
-use crate::cluster::TestCluster;
+use crate::cluster::{TestCluster, wait_for};
 
 /// A row that expires, as `subscribe --json` prints it.
 pub fn copied_row(table: &str) -> Value {
@@ -88,4 +88,19 @@ fn refused_upload_warns_of_unacknowledged_lines() {
 
     let (status, answer) = web.post("/v1/events?topic=secret&lines=true", "a\nb\n");
     assert_eq!((status, answer.get("warning")), (403, None), "a single topic is refused as a whole");
+}
+
+#[test]
+fn revoked_permission_gives_a_plain_refusal() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = crate::cli::permissions::start(dir.path(), &["web"], "[web]\npublish = [\"t\"]\n");
+    let certificate = dir.path().join("web.pem").display().to_string();
+    let web = Web::start(&cluster, &["--allow-publish", "--tls-cert", &certificate]);
+    let post = || web.post("/v1/events?topic=t", "").0;
+    assert_eq!([post(), post()], [200, 200]);
+
+    let revoked = "[admin]\nadmin = true\n[web]\npublish = [\"other\"]\n";
+    std::fs::write(dir.path().join("clients.toml"), revoked).expect("a file");
+    // The request that ends the shared publisher has an unknown result.
+    wait_for("a refusal", || (post() == 403).then_some(()));
 }
