@@ -72,7 +72,10 @@ impl Difference {
                 true => "their events were stored with other options for keys, rows or times",
                 false => "their ids belong to events with other bodies",
             };
-            format!("these lines are not stored either, because {reason}: {lines}. To store them, publish them without ids (in an import: with --again)")
+            format!(
+                "these lines are not stored either, because {reason}: {lines}. To store them, publish them without ids (in \
+                 `tercet table import`: with --again)"
+            )
         });
         self.warning.iter().cloned().chain(other_kind).collect()
     }

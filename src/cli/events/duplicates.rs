@@ -170,6 +170,8 @@ impl Readers {
 pub struct Duplicates {
     cluster: Cluster,
     producer: String,
+    /// The index of the entry that has created the producer.
+    pub creation_index: u64,
     /// The lines contain all parts of an event.
     is_json: bool,
     pub fields: Rc<Fields>,
@@ -212,6 +214,7 @@ impl Duplicates {
         Self {
             cluster: cluster.with_timeout(READ_TIMEOUT),
             producer: producer.to_owned(),
+            creation_index: 0,
             is_json: false,
             fields: Rc::default(),
             keeps_first: false,
@@ -399,7 +402,8 @@ impl Duplicates {
         Some(format!(
             "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
              It is not stored now: lines with sequences below {end} are ignored as duplicates, but later lines are stored. If the \
-             ignored lines are new, publish only those again, with new sequences (--first-sequence next). Later duplicates may go uncompared too",
+             ignored lines are new, publish only those again, with new sequences (--first-sequence next). Later duplicates may \
+             go uncompared too",
             self.producer,
             end = self.end
         ))
@@ -546,7 +550,7 @@ impl Duplicates {
                 let role = self.role_of_stored(&event);
                 search.ids.insert(id_hash, EventWithId { offset: event.offset, body_hash, role });
             }
-            if event.producer == self.producer {
+            if self.is_own(&event) {
                 search.last_sequence = event.sequence;
                 search.last_offset = event.offset;
                 match event.sequence.cmp(&line.sequence) {
@@ -586,11 +590,16 @@ impl Duplicates {
         Ok(Ok(Err(format!("{DELETED}, or its id was known"))))
     }
 
+    /// The log can also have events of a deleted producer with the same name and the same sequences.
+    fn is_own(&self, event: &StoredEvent<'_>) -> bool {
+        event.producer == self.producer && event.index > self.creation_index
+    }
+
     fn compare_with(&self, line: &Line, event: &StoredEvent<'_>) -> Compared {
         let timestamp = line.has_timestamp.then_some(event.timestamp_unix_ns);
         let is_same_topic = event.topic == line.topic;
         // An earlier run may have used up the sequence for a duplicate of this event.
-        let is_by_id = line.is_new || (event.producer, event.sequence) != (&self.producer, line.sequence);
+        let is_by_id = line.is_new || !self.is_own(event) || event.sequence != line.sequence;
         let stored_id = event.attributes.get(ID_ATTRIBUTE);
         let has_other_id = line.id.as_ref().is_some_and(|id| stored_id != Some(&id.bytes));
         let id = stored_id.filter(|_| is_by_id);

@@ -110,7 +110,8 @@ enum Pause {
 
 impl<'a> Engine<'a> {
     /// Creates a run. `publisher` must be open and set to its first sequence.
-    pub fn new(publisher: &'a mut Publisher, input: Input, duplicates: Duplicates, job: Job<'a>) -> Self {
+    pub fn new(publisher: &'a mut Publisher, input: Input, mut duplicates: Duplicates, job: Job<'a>) -> Self {
+        duplicates.creation_index = publisher.creation_index();
         let tally = Tally::default();
         let started = Instant::now();
         Self {

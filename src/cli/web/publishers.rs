@@ -291,6 +291,7 @@ pub fn compare(
 ) -> Result<Option<String>, WebError> {
     let mut duplicates =
         Duplicates::new(publishers.cluster.clone(), &source.name, source.sequence, named.next);
+    duplicates.creation_index = named.publisher.creation_index();
     duplicates.record_sent(source.sequence, event, timing);
     duplicates.record_ack(ack);
     duplicates.record_not_stored(named.publisher.take_not_stored());

@@ -116,6 +116,7 @@ impl Search<'_> {
         };
         subscriber.end_before(end);
 
+        let creation_index = self.producer.publisher.creation_index();
         let deadline = cluster.now() + SEARCH_MAX;
         let mut records = stored.clone().zip(records.iter().map_while(Result::ok));
         let mut missing = stored.end - stored.start;
@@ -129,7 +130,8 @@ impl Search<'_> {
                 }
                 return Err(Error::NoProgress { waiting: 1, waited: SEARCH_MAX });
             };
-            if event.producer != self.producer.name || event.sequence < stored.start {
+            let is_own = event.producer == self.producer.name && event.index > creation_index;
+            if !is_own || event.sequence < stored.start {
                 continue;
             }
             let Some((_, record)) = records.find(|(sequence, _)| *sequence == event.sequence) else { break };

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tercet::base::limits::PRODUCER_RUNS_MAX;
 
 use super::{Web, read};
-use crate::cluster::TestCluster;
+use crate::cluster::{TestCluster, run, run_with};
 
 #[test]
 fn request_with_a_known_key_is_stored_once() {
@@ -46,6 +46,33 @@ fn request_with_a_known_key_is_stored_once() {
     cluster.assert_events(b"order\n");
 }
 
+/// Makes the cluster forget the offset of the first event of the producer `p`.
+fn forget_first_offset(web: &Web) {
+    for sequence in 2..PRODUCER_RUNS_MAX + 4 {
+        assert_eq!(web.post("/v1/events?topic=t", "").0, 200);
+        assert_eq!(web.post(&format!("/v1/events?topic=t&producer=p&sequence={sequence}"), "").0, 200);
+    }
+}
+
+#[test]
+fn events_of_a_deleted_producer_are_not_compared() {
+    let cluster = TestCluster::start(1);
+    let servers = cluster.servers();
+    let publish = |body: &str| {
+        run_with(&["publish", "--servers", &servers, "--topic", "t", "--producer", "p"], body.as_bytes())
+    };
+    publish("open").expect_code(0);
+    run(&["producer", "delete", "p", "--servers", &servers]).expect_code(0);
+    publish("close").expect_code(0);
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    forget_first_offset(&web);
+
+    let post = |body: &str| web.post("/v1/events?topic=t&producer=p&sequence=1", body).0;
+    assert_eq!([post("close"), post("open")], [200, 409]);
+    assert_eq!(publish("close").expect_code(0).stderr, "");
+    publish("open").expect_code(2).expect_line("offset 2");
+}
+
 #[test]
 fn new_key_with_a_used_sequence_is_refused() {
     let cluster = TestCluster::start(1);
@@ -56,11 +83,7 @@ fn new_key_with_a_used_sequence_is_refused() {
     let (status, text) = post("second");
     assert!(status == 422 && text.contains("keep its key"), "{text}");
 
-    // The cluster forgets the offset of the first event.
-    for sequence in 2..PRODUCER_RUNS_MAX + 4 {
-        assert_eq!(web.post("/v1/events?topic=t", "").0, 200);
-        assert_eq!(web.post(&format!("/v1/events?topic=t&producer=p&sequence={sequence}"), "").0, 200);
-    }
+    forget_first_offset(&web);
     assert_eq!([post("first").0, post("second").0], [200, 409]);
 }
 
@@ -109,7 +132,7 @@ fn corrected_request_is_refused_without_the_log() {
     }
     assert_eq!(post("&producer=p&sequence=1", "a", "order"), 200);
     // Now the node can't know whether an id is new or forgotten.
-    crate::cluster::run(&["ids", "--max", "1", "--servers", &cluster.servers()]).expect_code(0);
+    run(&["ids", "--max", "1", "--servers", &cluster.servers()]).expect_code(0);
     assert_eq!([post("", "b", "order"), post("&producer=p&sequence=1", "a", "order")], [200, 200]);
     let line = r#"{"topic":"t","body":"x","attributes":[["tercet.id",{"text":"c"}]]}"#;
     let (status, answer) = web.post("/v1/events?producer=p&sequence=1", line);
