@@ -311,8 +311,8 @@ impl Publisher {
     /// The index of the entry that has created the producer. Earlier events with its name are those of a deleted producer.
     #[cfg(feature = "cli")]
     pub(crate) fn creation_index(&self) -> u64 {
-        // The index serves as the id. If the lock fails, the publisher can't get any acknowledgements either.
-        self.handle.lock().map_or(0, |engine| engine.queue.requests.first_id.0)
+        // The index serves as the id. A publisher without an identity gets no acknowledgements, so it has no duplicates to compare.
+        self.identity().ok().flatten().map_or(0, |(producer_id, _)| producer_id.0)
     }
 
     /// The id of the producer, and the epoch of this publisher. `None` while it opens the producer again.

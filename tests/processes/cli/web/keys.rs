@@ -61,13 +61,15 @@ fn events_of_a_deleted_producer_are_not_compared() {
     let publish = |body: &str| {
         run_with(&["publish", "--servers", &servers, "--topic", "t", "--producer", "p"], body.as_bytes())
     };
+    let web = Web::start(&cluster, &["--allow-publish"]);
+    let post = |body: &str| web.post("/v1/events?topic=t&producer=p&sequence=1", body).0;
+    // After this gap, the server keeps an unused publisher, which later creates the producer again.
+    assert_eq!(web.post("/v1/events?topic=t&producer=p&sequence=2", "").0, 409);
     publish("open").expect_code(0);
     run(&["producer", "delete", "p", "--servers", &servers]).expect_code(0);
-    publish("close").expect_code(0);
-    let web = Web::start(&cluster, &["--allow-publish"]);
+    assert_eq!(post("close"), 200);
     forget_first_offset(&web);
 
-    let post = |body: &str| web.post("/v1/events?topic=t&producer=p&sequence=1", body).0;
     assert_eq!([post("close"), post("open")], [200, 409]);
     assert_eq!(publish("close").expect_code(0).stderr, "");
     publish("open").expect_code(2).expect_line("offset 2");
