@@ -1,6 +1,7 @@
 //! Sequences of idempotent producers, and requests that don't wait for each other.
 
 use rustix::process::Signal;
+use tercet::base::limits::PRODUCER_RUNS_MAX;
 use tercet::kafka::wire::Api;
 
 use super::raw::{batch, changed, produce_request, request, stamped, stamped_by};
@@ -44,6 +45,27 @@ fn deleted_producer_continues() {
     // It is idempotent from there, also at another gateway.
     assert_eq!(Gateway::start(&cluster).connect().produce("t", &stamped(1, &["b"])), Ok(2));
     assert_eq!(bodies(&cluster, "t"), ["a", "b"]);
+}
+
+#[test]
+fn records_of_a_deleted_producer_are_not_compared() {
+    let cluster = TestCluster::start(1);
+    let mut gateway = Gateway::start(&cluster);
+    assert_eq!(gateway.connect().produce("t", &stamped(0, &["open"])), Ok(1));
+    run(&["producer", "delete", "--servers", &cluster.servers(), "kafka/7.0/t"]).expect_code(0);
+    gateway.restart();
+    let mut client = gateway.connect();
+    assert_eq!(client.produce("t", &stamped(0, &["close"])), Ok(2));
+
+    // The cluster forgets the offset of the first batch, and the gateway forgets its checksum.
+    for sequence in (1..).take(PRODUCER_RUNS_MAX + 2) {
+        assert!(client.produce("t", &stamped_by((8, 0), sequence - 1, &["other"])).is_ok());
+        assert!(client.produce("t", &stamped(sequence, &["later"])).is_ok());
+    }
+    gateway.restart();
+
+    assert_eq!(gateway.connect().produce("t", &stamped(0, &["open"])), Err(45));
+    assert_eq!(gateway.connect().produce("t", &stamped(0, &["close"])), Ok(-1));
 }
 
 #[test]
