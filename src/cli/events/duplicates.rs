@@ -587,7 +587,7 @@ impl Duplicates {
         {
             return Ok(Err(Box::new(Difference { line: number, sequence, ..Difference::default() })));
         }
-        Ok(Ok(Err(format!("{DELETED}, or its id was known"))))
+        Ok(Ok(Err(format!("{DELETED} from the log, or its id was known"))))
     }
 
     /// The log can also have events of a deleted producer with the same name and the same sequences.
