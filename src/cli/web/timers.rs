@@ -9,7 +9,6 @@ use super::conditions::Conditions;
 use super::error::{WebError, add_warning};
 use super::parameters::Parameters;
 use super::tables::Tables;
-use crate::Timer;
 use crate::cli::events::rows::{escape, timers_json};
 use crate::http::Request;
 
@@ -27,8 +26,11 @@ pub fn list(request: &Request, tables: &Tables) -> Result<Value, WebError> {
     }
     let _large = (count > COUNT_DEFAULT).then(|| tables.open_large()).transpose()?;
     // One more timer shows whether the answer is complete.
-    let timers: Vec<Timer> = tables.take_turn(false, || tables.cluster.timers().list(&filter, count + 1))?;
-    Ok(timers_json(&timers, count))
+    let (timers, warning) =
+        tables.take_turn(false, || tables.cluster.timers().list_with_warning(&filter, count + 1))?;
+    let mut answer = timers_json(&timers, count);
+    add_warning(&mut answer, warning);
+    Ok(answer)
 }
 
 pub fn cancel(request: &mut Request, tables: &Tables) -> Result<Value, WebError> {

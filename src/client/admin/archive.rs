@@ -1,5 +1,5 @@
-//! Requests that read the state of the archive, change its rules, and place consumers before missing events. A gateway also asks here for a
-//! client's permissions, because that question uses the same message.
+//! Requests that read the state of the archive, change its rules, and place consumers before missing events. The request for a client's
+//! permissions is here too, because it uses the same message.
 //!
 //! The archive stores the events of *kept* topics after retention has deleted them from the log. So before the log's start, a reader
 //! can find some of its events and lack others. A reader *passes* missing events if it skips them without an error. The leader knows
@@ -14,9 +14,9 @@ use crate::base::ids::{Incarnation, NodeId, Offset};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
-#[cfg(feature = "cli")]
-use crate::protocol::archive::TopicPermissions;
-use crate::protocol::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer};
+use crate::protocol::archive::{
+    ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
+};
 use crate::protocol::client::{
     ChangeOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
 };
@@ -92,7 +92,6 @@ pub(in super::super) struct NewConsumer<'a> {
 
 impl Admin {
     /// This client's permissions for the topic, at the leader. `None`: the leader is too old to say.
-    #[cfg(feature = "cli")]
     pub(in super::super) fn fetch_permissions(
         &mut self,
         topic: &str,

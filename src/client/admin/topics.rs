@@ -9,9 +9,13 @@ use crate::base::ids::Offset;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
+use crate::client::error::warn::GivenWarnings;
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{ArchivedTopic, Span, TopicCounts, TopicRow};
+use crate::protocol::archive::TopicPermissions;
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
+
+static HIDDEN_TOPICS_WARNINGS: GivenWarnings = GivenWarnings::new();
 
 /// The events of a topic that the log and the archive keep.
 ///
@@ -40,7 +44,8 @@ pub struct TopicStatus {
 
 impl Cluster {
     /// The topics that match `filter` and have events, ordered by name. `filter` is a topic, or a prefix that ends
-    /// in `*`; an empty one selects everything. Topics that this client may not read are left out.
+    /// in `*`; an empty one selects everything. Topics that this client may not read are left out. If the filter names such topics,
+    /// a warning is logged.
     ///
     /// The leader counts them, or the listed node if there is only one.
     /// It counts every event that was acknowledged before this call, and may count later ones. The whole result is in memory,
@@ -49,7 +54,17 @@ impl Cluster {
     /// # Errors
     /// The filter is not valid, the nodes are too old for this, or there is no leader in time.
     pub fn topics(&self, filter: &str) -> Result<Vec<TopicStatus>, Error> {
-        Filter::parse(&[filter])?;
+        self.topics_with_warning(filter).map(|(topics, _)| topics)
+    }
+
+    /// Also returns the warning of [`report_hidden_topics`](Self::report_hidden_topics).
+    pub(crate) fn topics_with_warning(
+        &self,
+        filter: &str,
+    ) -> Result<(Vec<TopicStatus>, Option<String>), Error> {
+        let warning = self.report_hidden_topics(&Filter::parse(&[filter])?, |topic| {
+            Admin::new(self)?.fetch_permissions(topic)
+        })?;
         let end = Offset(self.last_offset()?.unwrap_or(0)).next();
         // Offset zero asks for the oldest event in the log.
         let (counts, log_start) = self.count_topics(filter, Offset::ZERO, end)?;
@@ -64,7 +79,31 @@ impl Cluster {
                 last_offset: row.last_offset.0,
                 last_written: UNIX_EPOCH + Duration::from_nanos(row.last_written_unix_ns),
             };
-        Ok(topics.rows.into_iter().map(to_status).collect())
+        Ok((topics.rows.into_iter().map(to_status).collect(), warning))
+    }
+
+    /// A warning if the filter of a list names topics that this client may not read. The first such call also logs it.
+    ///
+    /// The nodes leave these topics out without an error, so the user could take them for empty.
+    pub(in super::super) fn report_hidden_topics(
+        &self,
+        filter: &Filter,
+        fetch_permissions: impl FnOnce(&str) -> Result<Option<TopicPermissions>, Error>,
+    ) -> Result<Option<String>, Error> {
+        if self.certificate_name.is_none() || filter.matches_all() {
+            return Ok(None);
+        }
+        // The leader takes `orders.*` for a topic. Only a permission for the whole prefix matches that topic.
+        let filter = filter.text();
+        if fetch_permissions(filter)?.is_none_or(|permissions| permissions.may_read) {
+            return Ok(None);
+        }
+        let warning = format!(
+            "this client has no permission to read '{filter}', so the list can be incomplete; use another certificate, or change the \
+             clients file of the nodes"
+        );
+        HIDDEN_TOPICS_WARNINGS.warn_once(warning.clone());
+        Ok(Some(warning))
     }
 
     /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.

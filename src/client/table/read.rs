@@ -19,7 +19,7 @@ use crate::protocol::client::{
 };
 
 pub(super) struct RowReader {
-    admin: Admin,
+    pub admin: Admin,
 }
 
 /// When other programs have last written the state of a consumer.

@@ -60,16 +60,29 @@ impl Cluster {
 
 impl Timers {
     /// The next `count_max` timers, the earliest first. `filter` is a topic, or a prefix that ends in `*`. Topics that this client
-    /// may not read are left out. A long list is read in parts, so it can lack a timer that is moved meanwhile.
+    /// may not read are left out. If the filter names such topics, a warning is logged.
+    ///
+    /// A long list is read in parts, so it can lack a timer that is moved meanwhile.
     ///
     /// # Errors
     /// The filter is not valid, a node is too old, or there is no leader in time.
     pub fn list(&self, filter: &str, count_max: usize) -> Result<Vec<Timer>, Error> {
+        self.list_with_warning(filter, count_max).map(|(timers, _)| timers)
+    }
+
+    /// Also returns the warning about topics that this client may not read.
+    pub(crate) fn list_with_warning(
+        &self,
+        filter: &str,
+        count_max: usize,
+    ) -> Result<(Vec<Timer>, Option<String>), Error> {
         if filter.starts_with(LATER_PREFIX) {
             // The user has named a table of timers instead of its topic. `later_table` refuses that prefix, with an error that says so.
             later_table(filter.trim_end_matches('*'))?;
         }
         let filter = Filter::parse(&[filter])?;
+        let fetch_permissions = |topic: &str| self.0.read(|reader| reader.admin.fetch_permissions(topic));
+        let warning = self.0.cluster.report_hidden_topics(&filter, fetch_permissions)?;
         let read = |clock: DueClock| {
             // In a read of timers, the key is the clock's number followed by the topic filter.
             let key = [&[clock as u8], filter.text().as_bytes()].concat();
@@ -90,7 +103,7 @@ impl Timers {
             let unix_left = unix_timers.peek().map_or(Duration::MAX, left);
             if unix_left < log_left { unix_timers.next() } else { log_timers.next() }
         });
-        Ok(merged.take(count_max).collect())
+        Ok((merged.take(count_max).collect(), warning))
     }
 
     /// Cancels a timer. True: its event is never published. False: there is no such timer, for example because it has fired.

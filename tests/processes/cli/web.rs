@@ -554,6 +554,32 @@ fn refused_topic_ends_no_other_request() {
 }
 
 #[test]
+fn lists_warn_of_topics_that_the_client_may_not_read() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = super::permissions::start(dir.path(), &["web"], "[web]\nread = ['orders.*', 'prices']\n");
+    let certificate = dir.path().join("web.pem").display().to_string();
+    let servers = cluster.servers();
+    let web = Web::start(&cluster, &["--tls-cert", &certificate]);
+    let readable = ["*", "prices", "orders.new", "orders.*", "orders.n*"];
+    let hidden = ["secret", "secret*", "orders*", "prices*"];
+    for kind in ["timer", "topic"] {
+        for filter in readable.iter().chain(&hidden) {
+            let answer = web.get_json(&format!("/v1/{kind}s?topic={filter}"));
+            let output =
+                run(&[kind, "list", "--topic", filter, "--servers", &servers, "--tls-cert", &certificate]);
+            assert_eq!(output.code, Some(0));
+            for text in [&answer["warning"].to_string(), &output.stderr] {
+                assert_eq!(
+                    text.contains("no permission"),
+                    hidden.contains(filter),
+                    "{kind} {filter}: {text}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn probes_need_no_token() {
     let mut cluster = TestCluster::start(1);
     let token = cluster.path("token");
