@@ -44,8 +44,8 @@ pub struct TopicStatus {
 
 impl Cluster {
     /// The topics that match `filter` and have events, ordered by name. `filter` is a topic, or a prefix that ends
-    /// in `*`; an empty one selects everything. Topics that this client may not read are left out. If the filter names such topics,
-    /// a warning is logged.
+    /// in `*`; an empty one selects everything. Topics that this client may not read are left out. A warning says so,
+    /// unless the filter selects everything.
     ///
     /// The leader counts them, or the listed node if there is only one.
     /// It counts every event that was acknowledged before this call, and may count later ones. The whole result is in memory,
@@ -95,15 +95,28 @@ impl Cluster {
         }
         // The leader takes `orders.*` for a topic. Only a permission for the whole prefix matches that topic.
         let filter = filter.text();
-        if fetch_permissions(filter)?.is_none_or(|permissions| permissions.may_read) {
-            return Ok(None);
-        }
-        let warning = format!(
-            "this client has no permission to read '{filter}', so the list can be incomplete; use another certificate, or change the \
-             clients file of the nodes"
-        );
+        let warning = match fetch_permissions(filter)? {
+            Some(permissions) if permissions.may_read => return Ok(None),
+            Some(_) => format!(
+                "this client has no permission to read all of '{filter}', so the result can be incomplete; use another certificate, or \
+                 change the clients file of the nodes"
+            ),
+            None => format!(
+                "the leader is too old to say whether this client may read '{filter}'; if it may not, the result can be incomplete"
+            ),
+        };
         HIDDEN_TOPICS_WARNINGS.warn_once(warning.clone());
         Ok(Some(warning))
+    }
+
+    /// Whether this client may read all topics. False also if the leader can't say.
+    #[cfg(feature = "cli")]
+    pub(crate) fn may_read_all(&self) -> bool {
+        if self.certificate_name.is_none() {
+            return true;
+        }
+        let permissions = Admin::new(self).and_then(|mut admin| admin.fetch_permissions("*"));
+        matches!(permissions, Ok(Some(TopicPermissions { may_read: true, .. })))
     }
 
     /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.

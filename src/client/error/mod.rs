@@ -761,7 +761,7 @@ fn explain_unknown_consumer(name: &str, is_deleted: bool) -> String {
     if is_deleted {
         format!("consumer '{name}' was deleted; open it again to begin a new one")
     } else {
-        format!("no consumer is called '{name}'; `tercet consumer list` shows all")
+        format!("no consumer is called '{name}'; `tercet consumer list` shows all that this client may use")
     }
 }
 

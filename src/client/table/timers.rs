@@ -60,7 +60,7 @@ impl Cluster {
 
 impl Timers {
     /// The next `count_max` timers, the earliest first. `filter` is a topic, or a prefix that ends in `*`. Topics that this client
-    /// may not read are left out. If the filter names such topics, a warning is logged.
+    /// may not read are left out. A warning says so, unless the filter selects everything.
     ///
     /// A long list is read in parts, so it can lack a timer that is moved meanwhile.
     ///

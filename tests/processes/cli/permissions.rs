@@ -395,7 +395,9 @@ fn consumers_follow_the_same_rules() {
             .expect_code(1)
             .expect_line("'billing' may not use the consumer 'other'");
     }
-    run(&["consumer", "reset", "--to", "earliest", "billing/mail", "--servers", &server]).expect_code(0);
+    run(&["consumer", "reset", "--to", "earliest", "billing/mail", "--servers", &server])
+        .expect_code(0)
+        .expect_line("that state stays");
     let list = run(&["consumer", "list", "--servers", &server]).expect_code(0).text();
     assert!(list.contains("billing/mail") && !list.contains("other"), "{list}");
 

@@ -145,6 +145,16 @@ fn find_state_table(cluster: &Cluster, name: &str) -> Option<String> {
     states.ok()?.pop().map(|owner| owner.table)
 }
 
+/// The nodes name a consumer's state only to clients that may read its table.
+fn warn_of_hidden_state(cluster: &Cluster) {
+    if !cluster.clone().with_timeout(ANSWER_TIMEOUT).may_read_all() {
+        output::print_stderr(
+            "warning: if the consumer has a state in a table that this client may not read, that state stays as it is; an administrator \
+             can check with `tercet table list`",
+        );
+    }
+}
+
 fn reset(options: &ConsumerResetOptions) -> Outcome {
     let ConsumerResetOptions { consumer: ConsumerOptions { name, cluster: options }, to } = options;
     let to = ReadFrom::parse("--to", to)?;
@@ -180,6 +190,8 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
             "warning: the consumer's state in the table '{table}' stays as it is, so it lacks any skipped events, and counts any \
              repeated ones twice; see `tercet table list {table}`"
         ));
+    } else {
+        warn_of_hidden_state(&cluster);
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -193,6 +205,8 @@ fn delete(options: &ConsumerOptions) -> Outcome {
         output::print_stderr(format_args!(
             "warning: the consumer's state in the table '{table}' stays; see `tercet table list {table}`"
         ));
+    } else {
+        warn_of_hidden_state(&cluster);
     }
     if options.cluster.json {
         output::print_json(&consumer_json(&deleted))?;
