@@ -6,13 +6,13 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::ids::Offset;
+use crate::client::StartAt;
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::error::warn::GivenWarnings;
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{ArchivedTopic, Span, TopicCounts, TopicRow};
-use crate::protocol::archive::TopicPermissions;
 use crate::protocol::client::{ClientMessage, Purpose, RequestErrorCode, ServerMessage};
 
 static HIDDEN_TOPICS_WARNINGS: GivenWarnings = GivenWarnings::new();
@@ -62,9 +62,8 @@ impl Cluster {
         &self,
         filter: &str,
     ) -> Result<(Vec<TopicStatus>, Option<String>), Error> {
-        let warning = self.report_hidden_topics(&Filter::parse(&[filter])?, |topic| {
-            Admin::new(self)?.fetch_permissions(topic)
-        })?;
+        let warning =
+            self.report_hidden_topics(&Filter::parse(&[filter])?, |filter| self.may_count(filter))?;
         let end = Offset(self.last_offset()?.unwrap_or(0)).next();
         // Offset zero asks for the oldest event in the log.
         let (counts, log_start) = self.count_topics(filter, Offset::ZERO, end)?;
@@ -82,22 +81,32 @@ impl Cluster {
         Ok((topics.rows.into_iter().map(to_status).collect(), warning))
     }
 
+    /// Whether the leader and the counting node both let this client read the whole filter. Each node has its own clients file.
+    fn may_count(&self, filter: &str) -> Result<Option<bool>, Error> {
+        let at_leader = Admin::new(self)?.may_read(filter)?;
+        if at_leader != Some(true) || self.servers.len() > 1 {
+            return Ok(at_leader);
+        }
+        // The one listed node counts. A follower answers no questions about permissions, so a subscription tests them.
+        let is_refused = matches!(self.subscribe(StartAt::Latest, filter), Err(Error::Refused { .. }));
+        Ok(Some(!is_refused))
+    }
+
     /// A warning if the filter of a list names topics that this client may not read. The first such call also logs it.
     ///
     /// The nodes leave these topics out without an error, so the user could take them for empty.
     pub(in super::super) fn report_hidden_topics(
         &self,
         filter: &Filter,
-        fetch_permissions: impl FnOnce(&str) -> Result<Option<TopicPermissions>, Error>,
+        may_read: impl FnOnce(&str) -> Result<Option<bool>, Error>,
     ) -> Result<Option<String>, Error> {
         if self.certificate_name.is_none() || filter.matches_all() {
             return Ok(None);
         }
-        // The leader takes `orders.*` for a topic. Only a permission for the whole prefix matches that topic.
         let filter = filter.text();
-        let warning = match fetch_permissions(filter)? {
-            Some(permissions) if permissions.may_read => return Ok(None),
-            Some(_) => format!(
+        let warning = match may_read(filter)? {
+            Some(true) => return Ok(None),
+            Some(false) => format!(
                 "this client has no permission to read all of '{filter}', so the result can be incomplete; use another certificate, or \
                  change the clients file of the nodes"
             ),
@@ -115,8 +124,7 @@ impl Cluster {
         if self.certificate_name.is_none() {
             return true;
         }
-        let permissions = Admin::new(self).and_then(|mut admin| admin.fetch_permissions("*"));
-        matches!(permissions, Ok(Some(TopicPermissions { may_read: true, .. })))
+        matches!(Admin::new(self).and_then(|mut admin| admin.may_read("*")), Ok(Some(true)))
     }
 
     /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
@@ -180,6 +188,12 @@ pub(in super::super) struct TopicPart {
 }
 
 impl Admin {
+    /// Whether the leader lets this client read all topics of the filter. `None`: the leader is too old to say.
+    pub(in super::super) fn may_read(&mut self, filter: &str) -> Result<Option<bool>, Error> {
+        // The leader takes `orders.*` for a topic. Only a permission for the whole prefix matches that topic.
+        Ok(self.fetch_permissions(filter)?.map(|permissions| permissions.may_read))
+    }
+
     /// The part begins after `offset` if the node knows nothing of that deleted event.
     pub(in super::super) fn read_topics(&mut self, filter: &str, offset: Offset) -> Result<TopicPart, Error> {
         let not_ready = |text: &str| {

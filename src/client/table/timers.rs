@@ -81,8 +81,8 @@ impl Timers {
             later_table(filter.trim_end_matches('*'))?;
         }
         let filter = Filter::parse(&[filter])?;
-        let fetch_permissions = |topic: &str| self.0.read(|reader| reader.admin.fetch_permissions(topic));
-        let warning = self.0.cluster.report_hidden_topics(&filter, fetch_permissions)?;
+        let may_read = |filter: &str| self.0.read(|reader| reader.admin.may_read(filter));
+        let warning = self.0.cluster.report_hidden_topics(&filter, may_read)?;
         let read = |clock: DueClock| {
             // In a read of timers, the key is the clock's number followed by the topic filter.
             let key = [&[clock as u8], filter.text().as_bytes()].concat();

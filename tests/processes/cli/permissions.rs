@@ -378,6 +378,32 @@ fn permissions_are_explained_and_taken_away() {
 }
 
 #[test]
+fn list_of_topics_warns_if_only_the_listed_node_hides_them() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let authority = Authority::new();
+    for name in ["admin", "shop"] {
+        authority.client(dir.path(), name);
+    }
+    use_certificate(Some(dir.path().join("admin.pem")));
+    // Each node hides another topic, so it doesn't matter which node leads.
+    let topics = ["t1", "t2", "t3"];
+    let cluster = TestCluster::start_with(3, |settings| {
+        let hidden = format!("t{}", settings.node_id.0);
+        let readable = Vec::from_iter(topics.iter().filter(|topic| **topic != hidden));
+        let file = dir.path().join(format!("without-{hidden}.toml"));
+        fs::write(&file, format!("{ADMIN}[shop]\nread = {readable:?}\n")).expect("a file");
+        settings.security.tls_cert = Some(authority.node(dir.path(), settings.node_id.0));
+        settings.security.clients = Some(file);
+    });
+    use_certificate(Some(dir.path().join("shop.pem")));
+    for (node, topic) in topics.into_iter().enumerate() {
+        run(&["topic", "list", topic, "--servers", &cluster.server(node)])
+            .expect_code(0)
+            .expect_line("no permission");
+    }
+}
+
+#[test]
 fn consumers_follow_the_same_rules() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = start(dir.path(), &["billing"], "[billing]\npublish = ['paid']\nread = ['invoices.*']\n");

@@ -2,6 +2,7 @@
 
 const ROWS_MAX = 200;
 const compareNames = (one, other) => one.name < other.name ? -1 : 1;
+const warningNote = warning => warning ? mark("late", ` · ${warning}`) : "";
 
 const CONSUMER_COLUMNS = [
   ["Name", "name"], ["Behind", "n"], ["Time behind", "n rare"], ["Waiting", "n"], ["Position", "n rare"],
@@ -145,7 +146,7 @@ const describeKeeping = (archive, topic) => {
 const TOPIC_COLUMNS = [
   ["Topic", "wide"], ["Kept for", "n"], ["Events", "n"], ["First offset", "n rare"], ["Last offset", "n"], ["Idle", "n"],
 ];
-const showTopics = async ({ topics, has_more: hasMore }, signal) => {
+const showTopics = async ({ topics, has_more: hasMore, warning }, signal) => {
   const archive = await json("archive", {}, signal).catch(() => null);
   if (signal.aborted) return;
   const [, table, note] = $("topics").children;
@@ -153,7 +154,8 @@ const showTopics = async ({ topics, has_more: hasMore }, signal) => {
     link({ topic: topic.name }, topic.name), describeKeeping(archive, topic.name), count(topic.events), offsetLink(topic.first_offset),
     offsetLink(topic.last_offset), duration(topic.idle_ms),
   ]));
-  show(note, mark("dim", hasMore ? `the first ${ROWS_MAX} are shown` : `${count(topics.length)} topic${topics.length === 1 ? "" : "s"}`));
+  const all = `${count(topics.length)} topic${topics.length === 1 ? "" : "s"}`;
+  show(note, mark("dim", hasMore ? `the first ${ROWS_MAX} are shown` : all), warningNote(warning));
 };
 
 // Consumers that are stuck

@@ -27,7 +27,7 @@ const TIMER_COLUMNS = [
   ["Due in", "n"], ["Due at (UTC)", "n rare"], ["Topic", "name"], ["Name", "name"], ["Body", "name value rare"],
   ["Key", "name rare"], ["Offset", "n rare"],
 ];
-const showTimers = ({ timers, has_more: hasMore }) => {
+const showTimers = ({ timers, has_more: hasMore, warning }) => {
   const [, table, note] = $("timers").children;
   showTable(table, TIMER_COLUMNS, timers.map(timer => [
     duration(timer.due_in_ms), dateAndTime(timer.at_unix_ms ?? Date.now() + timer.due_in_ms),
@@ -36,7 +36,7 @@ const showTimers = ({ timers, has_more: hasMore }) => {
     (timer.key ?? timer.key_base64) ? mark("mono", previewOf(timer, "key", PREVIEW)) : "", offsetLink(timer.offset),
   ]));
   const all = `${count(timers.length)} delayed event${timers.length === 1 ? "" : "s"}`;
-  show(note, mark("dim", hasMore ? `the next ${ROWS_MAX} are shown` : all));
+  show(note, mark("dim", hasMore ? `the next ${ROWS_MAX} are shown` : all), warningNote(warning));
 };
 
 const tableView = {

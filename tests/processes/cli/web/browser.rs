@@ -17,6 +17,22 @@ fn publish(cluster: &TestCluster, producer: &str, events: &[Value]) {
 }
 
 #[test]
+fn search_warns_of_topics_that_the_client_may_not_read() {
+    let browser = Browser::start();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = crate::cli::permissions::start(dir.path(), &["web"], "[web]\nread = ['prices']\n");
+    let web = Web::start(&cluster, &["--tls-cert", &dir.path().join("web.pem").display().to_string()]);
+    for (view, empty) in [("topics", "0 topics"), ("timers", "0 delayed events")] {
+        browser.open(&web.url(&format!("/#{view}")));
+        browser.wait_for_text(&[empty]);
+        browser.run(&format!(
+            "const search = document.querySelector('#{view} input'); search.value = '{view}'; search.dispatchEvent(new Event('input'))"
+        ));
+        browser.wait_for_text(&[&format!("no permission to read all of '{view}*'")]);
+    }
+}
+
+#[test]
 fn html_in_events_is_shown_as_text() {
     let browser = Browser::start();
     let cluster = TestCluster::start(1);
