@@ -18,6 +18,8 @@ use crate::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
 use crate::metrics::names;
 use crate::{Cluster, Error, Members, NodeStatus};
 
+const ONLY_READABLE: &str = "the rules and their counts cover only the topics that this client may read; an administrator sees all topics";
+
 /// The events of a rule before the log's start.
 #[derive(Clone, Copy, Default)]
 pub struct RuleSize {
@@ -31,6 +33,8 @@ pub struct ArchiveList {
     pub state: ArchiveState,
     /// The size of each rule, in the order of the rules in `state`. `None`: no node can count the events now.
     pub sizes: Option<Vec<RuleSize>>,
+    /// Set if the client's permissions can hide rules or events.
+    pub warning: Option<&'static str>,
 }
 
 /// A rule's age in milliseconds. `None`: the rule keeps its events for ever.
@@ -58,7 +62,8 @@ impl ArchiveList {
             };
             state.rules.rules.iter().map(measure).collect()
         });
-        Ok(Self { state, sizes })
+        let warning = (!cluster.may_read_all()).then_some(ONLY_READABLE);
+        Ok(Self { state, sizes, warning })
     }
 
     pub fn size_of(&self, rule: usize) -> Option<RuleSize> {
@@ -99,13 +104,17 @@ impl ArchiveList {
             .lost
             .iter()
             .map(|lost| json!({ "first_offset": lost.first.0, "last_offset": lost.next.prev().0 }));
-        json!({
+        let mut json = json!({
             "rules": list(false),
             "taken_over": list(true),
             "log_start": log_start.0,
             "nodes": nodes.collect::<Value>(),
             "lost": lost.collect::<Value>(),
-        })
+        });
+        if let Some(warning) = self.warning {
+            json["warning"] = warning.into();
+        }
+        json
     }
 }
 

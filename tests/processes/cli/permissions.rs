@@ -29,6 +29,10 @@ const ADMIN: &str = "[admin]\nadmin = true\n";
 
 /// One node. Each client in `clients` has a file in the directory.
 pub fn start(dir: &Path, names: &[&str], clients: &str) -> TestCluster {
+    start_with_retention(dir, names, clients, None)
+}
+
+pub fn start_with_retention(dir: &Path, names: &[&str], clients: &str, age_ns: Option<u64>) -> TestCluster {
     let authority = Authority::new();
     fs::write(dir.join("clients.toml"), ADMIN.to_owned() + clients).expect("a file");
     for name in names.iter().chain(&["admin"]) {
@@ -38,6 +42,7 @@ pub fn start(dir: &Path, names: &[&str], clients: &str) -> TestCluster {
     TestCluster::start_with(1, |settings| {
         settings.security.tls_cert = Some(authority.node(dir, settings.node_id.0));
         settings.security.clients = Some(dir.join("clients.toml"));
+        settings.log.retention_age_ns = age_ns;
     })
 }
 
@@ -424,6 +429,8 @@ fn consumers_follow_the_same_rules() {
     run(&["consumer", "reset", "--to", "earliest", "billing/mail", "--servers", &server])
         .expect_code(0)
         .expect_line("that state stays");
+    let shown = run(&["consumer", "show", "billing/mail", "--servers", &server]).expect_code(0).text();
+    assert!(shown.contains("can't see whether it has a state"), "{shown}");
     let list = run(&["consumer", "list", "--servers", &server]).expect_code(0).text();
     assert!(list.contains("billing/mail") && !list.contains("other"), "{list}");
 

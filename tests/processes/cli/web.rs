@@ -577,6 +577,12 @@ fn lists_warn_of_topics_that_the_client_may_not_read() {
             }
         }
     }
+
+    assert!(web.get_json("/v1/archive")["warning"].is_string());
+    run(&["topic", "keep", "--servers", &servers, "--tls-cert", &certificate])
+        .expect_code(0)
+        .expect_line("cover only");
+    assert_eq!(run(&["topic", "keep", "--servers", &servers]).expect_code(0).stderr, "", "an administrator");
 }
 
 #[test]

@@ -23,7 +23,7 @@ use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::entry::consumer_of;
-use crate::{Cluster, ConsumerStatus, StartAt};
+use crate::{Cluster, ConsumerStatus, Error, StartAt};
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\
@@ -132,26 +132,34 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
             "\nit is the offset of a Kafka group; Kafka's tools show the members\n"
         ))?;
     }
-    if let Some(table) = find_state_table(&cluster, name) {
-        output::print_stdout(format_args!("\nits state is the table '{table}'\n"))?;
+    match find_state(&cluster, name) {
+        State::Table(table) => output::print_stdout(format_args!("\nits state is the table '{table}'\n"))?,
+        State::Unknown => output::print_stdout("\nthis client can't see whether it has a state\n")?,
+        State::Absent => {}
     }
     Ok(printed)
 }
 
-/// The table with the consumer's state. It is only a hint, and older nodes have no states, so errors are ignored.
-fn find_state_table(cluster: &Cluster, name: &str) -> Option<String> {
-    // A partition's name is reduced to that of its consumer. The empty name stands for any table.
-    let states = cluster.clone().with_timeout(ANSWER_TIMEOUT).list_state_owners(consumer_of(name), "");
-    states.ok()?.pop().map(|owner| owner.table)
+/// Where a consumer keeps its state.
+enum State {
+    Table(String),
+    /// The cluster has not answered, or the client's permissions can hide the table.
+    Unknown,
+    Absent,
 }
 
-/// The nodes name a consumer's state only to clients that may read its table.
-fn warn_of_hidden_state(cluster: &Cluster) {
-    if !cluster.clone().with_timeout(ANSWER_TIMEOUT).may_read_all() {
-        output::print_stderr(
-            "warning: if the consumer has a state in a table that this client may not read, that state stays as it is; an administrator \
-             can check with `tercet table list`",
-        );
+const UNKNOWN_STATE_STAYS: &str = "warning: this client can't see whether the consumer has a state in a table. If so, that state stays \
+                                   as it is; an administrator can check with `tercet table list`";
+
+fn find_state(cluster: &Cluster, name: &str) -> State {
+    let cluster = cluster.clone().with_timeout(ANSWER_TIMEOUT);
+    // A partition's name is reduced to that of its consumer. The empty name stands for any table.
+    match cluster.list_state_owners(consumer_of(name), "").map(|mut owners| owners.pop()) {
+        Ok(Some(owner)) => State::Table(owner.table),
+        Ok(None) if cluster.may_read_all() => State::Absent,
+        // Older nodes have no states.
+        Err(Error::NeedsUpgrade { .. } | Error::OldClusterVersion) => State::Absent,
+        Ok(None) | Err(_) => State::Unknown,
     }
 }
 
@@ -185,13 +193,13 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
             "warning: the consumer skips any unread events before that offset; a timer among them doesn't fire again",
         );
     }
-    if let Some(table) = find_state_table(&cluster, name) {
-        output::print_stderr(format_args!(
+    match find_state(&cluster, name) {
+        State::Table(table) => output::print_stderr(format_args!(
             "warning: the consumer's state in the table '{table}' stays as it is, so it lacks any skipped events, and counts any \
              repeated ones twice; see `tercet table list {table}`"
-        ));
-    } else {
-        warn_of_hidden_state(&cluster);
+        )),
+        State::Unknown => output::print_stderr(UNKNOWN_STATE_STAYS),
+        State::Absent => {}
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -199,14 +207,14 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
 fn delete(options: &ConsumerOptions) -> Outcome {
     let cluster = cluster(&options.cluster)?;
     // The table is looked up while the consumer still exists.
-    let state = find_state_table(&cluster, &options.name);
+    let state = find_state(&cluster, &options.name);
     let deleted = cluster.delete_consumer(&options.name)?;
-    if let Some(table) = state {
-        output::print_stderr(format_args!(
+    match state {
+        State::Table(table) => output::print_stderr(format_args!(
             "warning: the consumer's state in the table '{table}' stays; see `tercet table list {table}`"
-        ));
-    } else {
-        warn_of_hidden_state(&cluster);
+        )),
+        State::Unknown => output::print_stderr(UNKNOWN_STATE_STAYS),
+        State::Absent => {}
     }
     if options.cluster.json {
         output::print_json(&consumer_json(&deleted))?;

@@ -307,6 +307,9 @@ fn explain_longer_retention(
 
 fn list(cluster: &Cluster, is_json: bool) -> Result<(), Failure> {
     let list = ArchiveList::read(cluster)?;
+    if let Some(warning) = list.warning {
+        output::print_stderr(format_args!("warning: {warning}"));
+    }
     if is_json {
         return Ok(output::print_json(&list.to_json())?);
     }

@@ -17,6 +17,7 @@ use crate::{Cluster, Error, Event, StartAt, StoredEvent, Timing};
 
 /// The filter that selects all topics.
 const ALL: &str = "";
+const TRIMMED: &str = "the log and the archive lack some of them";
 const OTHER_COUNT: &str = "it has another number of writes";
 
 pub enum Comparison {
@@ -119,8 +120,10 @@ pub fn compare(
             Ok(Some(difference)) => return Ok(Comparison::Different(difference)),
             Ok(None) if !is_compared.contains(&false) => return Ok(Comparison::Same),
             Ok(None) => {}
+            // More permissions would not bring deleted events back.
+            Err(Error::Refused { .. }) if reason == TRIMMED => {}
             Err(Error::Refused { .. }) => reason = "this client may not read all of them".to_owned(),
-            Err(Error::Trimmed { .. }) => reason = "the log and the archive lack some of them".to_owned(),
+            Err(Error::Trimmed { .. }) => reason = TRIMMED.to_owned(),
             // Each further filter could wait for a timeout.
             Err(error) => return Ok(Comparison::Unknown(error.to_string())),
         }

@@ -118,7 +118,7 @@ const RULE_COLUMNS = [
   ["Size", "n"],
 ];
 const ARCHIVE_COLUMNS = [["Archive of", "wide"], ["Files", "n"], ["On disk", "n"], ["Missing offsets", "n"]];
-const showArchive = ({ rules, nodes, lost, log_start: logStart }) => {
+const showArchive = ({ rules, nodes, lost, log_start: logStart, warning }) => {
   const [ruleTable, nodeTable, note] = $("kept").children;
   const known = (value, format) => value === null ? mark("dim", "unknown") : format(value);
   showTable(ruleTable, RULE_COLUMNS, rules.map(rule => [
@@ -132,7 +132,7 @@ const showArchive = ({ rules, nodes, lost, log_start: logStart }) => {
   ]));
   const losses = lost.map(span => mark("error", ` Given up: the offsets ${count(span.first_offset)} to ${count(span.last_offset)}.`));
   const advice = "No topic is kept longer than the log. To keep one, run tercet topic keep.";
-  show(note, mark("dim", rules.length ? `The log begins at offset ${count(logStart)}.` : advice), ...losses);
+  show(note, mark("dim", rules.length ? `The log begins at offset ${count(logStart)}.` : advice), ...losses, warningNote(warning));
 };
 
 // The longest rule counts. `archive` is null if the rules can't be read.

@@ -22,6 +22,8 @@ fn search_warns_of_topics_that_the_client_may_not_read() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = crate::cli::permissions::start(dir.path(), &["web"], "[web]\nread = ['prices']\n");
     let web = Web::start(&cluster, &["--tls-cert", &dir.path().join("web.pem").display().to_string()]);
+    browser.open(&web.url("/#kept"));
+    browser.wait_for_text(&["cover only the topics"]);
     for (view, empty) in [("topics", "0 topics"), ("timers", "0 delayed events")] {
         browser.open(&web.url(&format!("/#{view}")));
         browser.wait_for_text(&[empty]);

@@ -331,6 +331,21 @@ fn permissions_apply_to_each_part() {
 /// `.ci/deep` runs this module, because it waits for retention.
 mod deep {
     use super::{Doors, TestCluster, run, send, with_id};
+    use crate::cli::permissions::start_with_retention;
+    use crate::cluster::use_certificate;
+
+    #[test]
+    fn deleted_original_is_not_blamed_on_permissions() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let permissions = "[shop]\npublish = ['t']\nread = ['t']\n";
+        let cluster = start_with_retention(dir.path(), &["shop"], permissions, Some(1_000_000_000));
+        use_certificate(Some(dir.path().join("shop.pem")));
+        let doors = Doors::open(cluster);
+        let input = with_id(&[send("t", "1")]);
+        doors.run(&input, &[]).expect_code(0);
+        doors.cluster.wait_deleted(1);
+        assert!(doors.repeat(&input, 1).contains("lack some of them"));
+    }
 
     #[test]
     fn duplicate_is_compared_with_the_archive() {
