@@ -10,7 +10,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tercet::Error;
 
 use super::tables::{client, printed};
-use crate::cluster::{LIMIT, Running, TestCluster, signal_pid, spawn_program, tercet, wait_for};
+use crate::cluster::{
+    CommandOutput, LIMIT, Running, TestCluster, signal_pid, spawn_program, tercet, wait_for,
+};
 use crate::needs::{Skip, require, skip};
 
 /// `$0` of the script is the file `out` beside the nodes.
@@ -42,14 +44,26 @@ fn wait_ended(pid: &str) {
     });
 }
 
+/// `tercet lock` waits only a second for its release, and a busy node can need longer. The command has printed its token.
+fn delete_if_unreleased(cluster: &TestCluster, ended: &CommandOutput) {
+    if ended.stderr.contains("is not confirmed") {
+        let token = ended.text().trim().parse().expect("a token");
+        let deleted = client(cluster).table("locks").expect("a name").delete_if("job", token);
+        assert!(matches!(deleted, Ok(_) | Err(Error::Conflict { .. })), "{deleted:?}");
+    }
+}
+
 #[test]
 fn commands_take_turns_with_rising_tokens() {
     let cluster = TestCluster::start(1);
-    let script = "echo $TERCET_LOCK_TOKEN >> $0; sleep 0.05; echo $TERCET_LOCK_TOKEN >> $0; exit 7";
-    // Without a release, the next one would wait for an hour.
-    for running in [(); 4].map(|()| lock(&cluster, &["--expire", "1h"], script)) {
-        running.wait().expect_code(7);
-    }
+    let script = "echo $TERCET_LOCK_TOKEN | tee -a $0; sleep 0.05; echo $TERCET_LOCK_TOKEN >> $0; exit 7";
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            // Without a release, the next command would wait for an hour.
+            let running = lock(&cluster, &["--expire", "1h"], script);
+            scope.spawn(|| delete_if_unreleased(&cluster, &running.wait().expect_code(7)));
+        }
+    });
     let lines = fs::read_to_string(cluster.path("out")).expect("a file");
     let mut tokens: Vec<u64> = lines.lines().map(|line| line.parse().expect("a token")).collect();
     assert!(tokens.is_sorted(), "{tokens:?}");
@@ -185,7 +199,11 @@ fn it_does_what_flock_and_timeout_do() {
     let mut cases = Command::new("python3");
     cases.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/cli/lock_cases.py"));
     cases.arg(tercet().get_program()).env("TERCET_SERVERS", cluster.servers()).current_dir(cluster.path(""));
-    spawn_program(&mut cases).wait().expect_code(0);
+    cases.env("NODE_PID", cluster.nodes[0].pid().to_string());
+    // The script limits the time of each case, so this needs no limit for all of them.
+    let ended = cases.output().expect("python3 starts");
+    let printed = [ended.stdout, ended.stderr].concat();
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&printed));
 }
 
 /// Runs `tercet lock` through another program, whose words are separated by spaces.

@@ -1,6 +1,7 @@
 """Runs `flock`, `timeout` and `tercet lock` through one table of cases, with and without a terminal.
 
 The argument is the program `tercet`. Its lock lasts an hour, so a case that doesn't release it stops the next one.
+`NODE_PID` is the process of the cluster's only node.
 """
 
 import contextlib
@@ -8,9 +9,9 @@ import os
 import pty
 import re
 import resource
-import select
 import signal
 import socket
+import subprocess
 import sys
 import termios
 import time
@@ -19,7 +20,8 @@ from pathlib import Path
 from shlex import quote
 from typing import NamedTuple
 
-LIMIT_S = 50
+# Each case has its own limit, because all cases together can take over a minute on a busy machine.
+LIMIT_S = 60
 WRAPPERS = {
     "flock": "flock --close job.lock",
     "timeout": "timeout --foreground 1h",
@@ -29,6 +31,8 @@ WRAPPERS = {
 BOTH = ("flock", "timeout")
 # Without a terminal, this is SIGINT for the process group.
 CTRL_C = 0
+# A busy machine can delay the node's answer to a release, and the end of a command after a signal for its group.
+WARNINGS = re.compile("^.*(warning: (the release of|signal .* (seems|also goes))|; retrying for).*\n", re.MULTILINE)
 
 READY = "python3 -c 'import signal as s; s.signal(2, s.SIG_DFL); print(\"ready\", flush=True); s.pause()'"
 TRAP = "exec $W sh -c 'trap \"echo got it; exit 9\" {}; echo ready; while sleep 0.05; do :; done'"
@@ -72,6 +76,8 @@ CASES = [
     Case(BOTH, "$W sh -c 'kill $$'; echo $?", "143"),
     Case(("flock",), "exec $W sh -c 'kill -INT $$'", "", 130),
     Case(BOTH, "$W sh -c 'read line; echo read $line'", "read input"),
+    # The node stalls during the release, as on a busy machine.
+    Case((), "$W sh -c 'kill -STOP $NODE_PID'; echo $?; kill -CONT $NODE_PID", "0"),
     Case(BOTH, "trap '' CHLD; exec $W sh -c 'exit 7'", "", 7),
     Case(("flock",), "trap '' HUP; $W sh -c 'kill -HUP $$; echo ignored'", "ignored"),
     Case(BOTH, "trap '' PIPE; $W sh -c 'kill -PIPE $$; echo ignored'", "ignored"),
@@ -151,7 +157,6 @@ def start(script, wrapper, has_terminal):
 
 
 def read(stream):
-    assert select.select([stream], [], [], LIMIT_S)[0], "it hangs"
     # A terminal reports its end as an error.
     with contextlib.suppress(OSError):
         return os.read(stream, 4096).decode()
@@ -161,6 +166,7 @@ def read(stream):
 def check(case, wrapper, has_terminal):
     pid, stream = start(case.script, wrapper, has_terminal)
     output = ""
+    signal.alarm(LIMIT_S)
     try:
         while "ready" not in output and (piece := read(stream)):
             output += piece
@@ -174,14 +180,26 @@ def check(case, wrapper, has_terminal):
             os.kill(pid, case.sent)
         while piece := read(stream):
             output += piece
-    except AssertionError:
+        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    except AssertionError as error:
         os.killpg(pid, signal.SIGKILL)
-        raise
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        raise AssertionError(f"the case hangs after the output {output!r}") from error
+    signal.alarm(0)
     os.close(stream)
-    # A busy machine can delay the release, and the end of a command after a signal for its group.
-    output = re.sub("^.*warning: (the release of|signal .* (seems|also goes)).*\n", "", output, flags=re.MULTILINE)
+    delete_unreleased_locks(output)
+    output = WARNINGS.sub("", output)
     assert (code, output.rstrip().endswith(case.output)) == (case.code, True), (code, output)
+
+
+def delete_unreleased_locks(output):
+    """`tercet lock` waits only a second for its release. If it warns of that, the next case could wait for an hour."""
+    for name in re.findall("warning: the release of the lock '(.*?)'", output):
+        subprocess.run([sys.argv[1], "table", "delete", "locks", name, "--timeout", "60s"], check=True)
+        unreleased_locks.append(name)
+
+
+def report_hang(_number, _frame):
+    raise AssertionError(f"no end within {LIMIT_S} s")
 
 
 def wait_until_asleep(pid):
@@ -190,8 +208,11 @@ def wait_until_asleep(pid):
         time.sleep(0.01)
 
 
+unreleased_locks = []
+signal.signal(signal.SIGALRM, report_hang)
 for case in CASES:
     for name in *case.models, "tercet":
         for has_terminal in [True] if case.needs_terminal else [False, True]:
             print(name, "with" if has_terminal else "without", "a terminal:", case.script, flush=True)
             check(case, WRAPPERS[name], has_terminal)
+assert len(unreleased_locks) < len(CASES) / 2, "a busy machine delays only some releases"
