@@ -120,7 +120,9 @@ mod deep {
     fn install(dir: &Path) {
         crate::needs::require(&["curl", "node", "npm", "python3"]);
         let script = "npm install --prefix . eventsource@3.0.7 && python3 -m venv python && python/bin/pip install httpx";
-        spawn_program(Command::new("sh").args(["-c", script]).current_dir(dir)).wait().expect_code(0);
+        // This can take minutes on a busy machine, so it has no limit.
+        let installed = Command::new("sh").args(["-c", script]).current_dir(dir).output().expect("a shell");
+        assert!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
     }
 
     #[test]
