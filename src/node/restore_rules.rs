@@ -3,7 +3,8 @@
 //!
 //! A restore to an earlier point has two sets of rules: those of the point, and the newest ones of the input. By default the newest ones
 //! apply, so that no erased event comes back. But they also repeat a mistaken erasure or `--stop`. So the restore shows what they
-//! delete, and the operator can choose the rules of the point.
+//! delete, and the operator can choose the rules of the point. That also undoes the later changes that were right, so the restore
+//! shows those too.
 //!
 //! The newest rules may already have removed events from the input's files. So an earlier rule gets only the events that the files
 //! prove to have. Otherwise readers would miss events without an error.
@@ -15,7 +16,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::archive_copy::{find_damage, gaps_before, open_archive, restart_rules};
-use super::removals::{EventSummary, find_shortened, first_kept_offset, list_names, time_text, visit_kept};
+use super::removals::{
+    EventSummary, KeptEvent, find_shortened, first_kept_offset, list_names, time_text, visit_kept,
+    visit_stored,
+};
 use super::restore_point::Point;
 use super::{GROUP, NodeFailure};
 use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, KeepFilter, incomplete};
@@ -230,13 +234,14 @@ impl<D: Disk + Clone> Input<'_, D> {
         newest: &ArchiveRules,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Archive<D>>, NodeFailure> {
+        let mut rules = self.rules_at_point(newest);
         if self.configuration.archive.index == LogIndex::ZERO {
             warnings.push(
                 "no topic was kept at that point, so the new cluster has no rules and no erasures".to_owned(),
             );
+            warnings.extend(self.describe_undone(&rules, newest)?);
             return Ok(None);
         }
-        let mut rules = self.rules_at_point(newest);
         let rewritten = self.find_rewritten()?;
         let mut archive = open_archive(self.disk.clone(), self.dir, Arc::new(rules.clone()))?;
         let gaps = gaps_before(&archive, self.log_start);
@@ -259,14 +264,68 @@ impl<D: Disk + Clone> Input<'_, D> {
             ));
         }
 
-        let erased = self.compare(&rules, newest)?.erased;
-        if !erased.is_empty() {
-            warnings
-                .push(format!("the new cluster keeps {erased}, although they were erased after that point"));
-        }
+        warnings.extend(self.describe_undone(&rules, newest)?);
         warnings.extend(self.explain_removed(newest, &rewritten));
         archive = open_archive(self.disk.clone(), self.dir, Arc::new(rules))?;
         Ok(Some(archive))
+    }
+
+    /// The later rules and erasures that the new cluster lacks, because it has the rules of the point.
+    fn describe_undone(
+        &self,
+        at_point: &ArchiveRules,
+        newest: &ArchiveRules,
+    ) -> Result<Vec<String>, NodeFailure> {
+        const ADVICE: &str = "Repeat each later `tercet topic keep` that was no mistake. Start the nodes without retention until then";
+        let mut warnings = Vec::new();
+        let lengthened = find_shortened(newest, at_point);
+        if !lengthened.is_empty() {
+            let patterns = list_names(lengthened);
+            warnings.push(format!(
+                "a rule for {patterns} was added or lengthened after that point, and the new cluster lacks that change. {ADVICE}"
+            ));
+        }
+        let not_kept = self.compare(newest, at_point)?.not_kept;
+        if !not_kept.is_empty() {
+            warnings.push(format!(
+                "the new cluster does not keep {not_kept}, because only later rules keep them. {ADVICE}"
+            ));
+        }
+        if self.has_later_erasure(newest) {
+            warnings.push(self.describe_undone_erasures(at_point, newest)?);
+        }
+        Ok(warnings)
+    }
+
+    /// An erasure also matters for a topic that no rule keeps: the log, a row or a timer can have its events.
+    fn describe_undone_erasures(
+        &self,
+        at_point: &ArchiveRules,
+        newest: &ArchiveRules,
+    ) -> Result<String, NodeFailure> {
+        let mut filter_at_point = KeepFilter::new(Arc::new(at_point.clone()));
+        let mut newest_filter = KeepFilter::new(Arc::new(newest.clone()));
+        let mut returning = EventSummary::default();
+        visit_stored(self.disk, self.dir, at_point, self.point.header.next_offset(), |stored| {
+            let KeptEvent { offset, event, .. } = stored;
+            let is_restored =
+                *offset >= self.log_start || filter_at_point.keeps(*offset, event, LogIndex::ZERO);
+            let is_erased_later =
+                newest_filter.hides(*offset, event) && !filter_at_point.hides(*offset, event);
+            if is_restored && is_erased_later {
+                returning.add(stored);
+            }
+        })?;
+
+        let mut warning = "the new cluster lacks the erasures after that point".to_owned();
+        if !returning.is_empty() {
+            warning += &format!(", so it keeps {returning}");
+        }
+        if self.has_tables {
+            warning += ". Its rows and timers are those of the point, also erased ones";
+        }
+        Ok(warning
+            + ". Repeat each later `tercet topic erase` that was no mistake, but check each --offset first")
     }
 
     /// A warning if later erasures may have removed events from these files, where nothing can count them any more.

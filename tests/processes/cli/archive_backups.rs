@@ -673,6 +673,39 @@ fn restore_shows_and_undoes_later_rules() {
 }
 
 #[test]
+fn restore_names_the_changes_that_it_undoes() {
+    for has_earlier_rule in [true, false] {
+        let mut cluster =
+            TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+        let change = |command: &str| drop(tercet(&cluster, command).expect_code(0));
+        publish(&client(&cluster), "mails", &["ada", "bob", "cyd"]);
+        if has_earlier_rule {
+            change("topic keep audit --for 2h");
+            change("topic erase mails --key cyd --yes");
+        }
+        client(&cluster).table("users").unwrap().put("ada", "secret").unwrap();
+        let point = publish(&client(&cluster), "fills", &["dan", "eve"]).to_string();
+        change("topic keep fills --forever");
+        change("topic keep audit --forever");
+        change("topic erase mails --key bob --yes");
+        publish(&client(&cluster), "fills", &["after the point"]);
+        let backup = back_up(&cluster);
+
+        let restored =
+            restore(&mut cluster, &backup, &["--until", &point, "--rules-at-point"]).expect_code(0);
+        assert_says(
+            &restored,
+            &[
+                "a rule for 'audit', 'fills' was added or lengthened",
+                "does not keep 2 events of 'fills', written",
+                "so it keeps 1 event of 'mails', written",
+                "rows and timers are those of the point",
+            ],
+        );
+    }
+}
+
+#[test]
 fn earlier_rule_promises_no_deleted_event() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
@@ -717,9 +750,8 @@ fn restore_reaches_before_the_version_of_its_rules() {
     });
     let backup = back_up(&cluster);
 
-    restore(&mut cluster, &backup, &["--until", "1", "--rules-at-point"])
-        .expect_code(0)
-        .expect_line("no rules");
+    let earlier = restore(&mut cluster, &backup, &["--until", "1", "--rules-at-point"]).expect_code(0);
+    assert_says(&earlier, &["no rules", "a rule for 'orders' was added"]);
     restore(&mut cluster, &backup, &["--until", "1"]).expect_code(0).expect_line("need version 8");
     cluster.nodes[0].start();
     assert_eq!(client(&cluster).archive_state().unwrap().rules.rules[0].pattern, "orders");
