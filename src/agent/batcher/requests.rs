@@ -227,6 +227,10 @@ impl<C: Clock> Batcher<C> {
         if can_store && !filter.is_empty() && self.cx.raft.is_leader() {
             self.publishing.warn_of_dropped_topics(name, filter, self.cx.now_ns);
         }
+        // A reset keeps the stored filter and table.
+        if reset_to == Offset::ZERO && self.cx.raft.is_leader() {
+            self.publishing.warn_of_replaced_state(name, table);
+        }
         let filter = &if can_store { join_filter(filter, table) } else { String::new() };
         let obstacle = match table {
             "" => self.members.obstacle_to("consumers", CONSUMERS_SINCE, &self.peers, &self.cx),

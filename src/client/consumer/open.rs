@@ -25,6 +25,7 @@ use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
 use crate::entry::{PARTITIONS, Passing, target_topic, validate_topic};
+use crate::protocol::client::explain_replaced_state;
 
 impl Cluster {
     /// Opens a consumer: a reader whose position the cluster stores. A new one starts at `start`, a known one continues where it
@@ -248,11 +249,21 @@ fn begin_new(
     }
 }
 
+/// Each opening replaces the stored name of the consumer's state, so nothing can warn of the old table afterwards.
+fn warn_of_replaced_state(admin: &mut Admin, wanted: &Wanted<'_>) -> Result<(), Error> {
+    let stored = admin.find_state_table(wanted.name)?;
+    if let Some(table) = stored.filter(|table| table != wanted.table) {
+        warn(format_args!("warning: {}", explain_replaced_state(wanted.name, &table)));
+    }
+    Ok(())
+}
+
 fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<Consumer, Error> {
     let Wanted { name, is_shared, table, .. } = *wanted;
     let state = (!table.is_empty()).then(|| State::open(cluster, name, is_shared, table)).transpose()?;
     let mut admin = Admin::new(cluster)?;
     let start = choose_start(&mut admin, name, is_shared, wanted.read.from)?;
+    warn_of_replaced_state(&mut admin, wanted)?;
     let reads_old_events = start == Some(wanted.read.from) && start != Some(ReadFrom::At(StartAt::Latest));
     if reads_old_events && state.as_ref().is_some_and(|opened| opened.has_rows) {
         warn(format_args!(

@@ -170,6 +170,24 @@ impl RowReader {
 /// It gets an answer, and the last event that the answer includes.
 type Decode<T> = fn(&[u8], Offset) -> Option<T>;
 
+impl Admin {
+    /// The table that this consumer has as its state. `None`: it has no state, or this client may not read that table.
+    pub(in super::super) fn find_state_table(&mut self, consumer: &str) -> Result<Option<String>, Error> {
+        let read = TableRead::new(ReadKind::Owners, "", consumer.as_bytes());
+        let offset = Offset::ZERO;
+        let owners: Result<ListPage<Owner>, _> = self.ask(
+            |request_id, _| ClientMessage::ReadTable { request_id, is_current: true, offset, read },
+            |answer| judge(answer, offset, |answer, _| ListPage::decode(answer)),
+        );
+        match owners {
+            Ok(mut owners) => Ok(owners.items.pop().map(|owner| owner.table)),
+            // Older nodes have no states.
+            Err(Error::NeedsUpgrade { .. } | Error::OldClusterVersion) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
 fn judge<T>(answer: &ServerMessage<'_>, wanted: Offset, decode: Decode<T>) -> Option<Verdict<T>> {
     let not_ready = |text: String| Verdict::Retry(Some(Error::NotReady { text }));
     Some(match *answer {

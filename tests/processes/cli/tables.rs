@@ -197,6 +197,24 @@ fn dead_letters_change_no_table() {
 }
 
 #[test]
+fn consumer_without_its_state_gets_a_warning() {
+    let cluster = TestCluster::start(1);
+    let totals = client(&cluster).table("totals").expect("a name");
+    for _ in 0..2 {
+        drop(totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader"));
+    }
+    let servers = cluster.servers();
+    run(&["consumer", "reset", "sums", "--to", "earliest", "--servers", &servers]).expect_code(0);
+    let subscribe =
+        ["subscribe", "--consumer", "sums", "--topic", "orders", "--until-end", "--servers", &servers];
+    let warning = "opens consumer 'sums' without its state, the table 'totals'";
+    run(&subscribe).expect_code(0).expect_line(warning);
+    assert_eq!(run(&subscribe).expect_code(0).stderr, "");
+    cluster.nodes[0].wait_log(warning);
+    assert_eq!(cluster.nodes[0].stderr().matches(warning).count(), 1);
+}
+
+#[test]
 fn commands_warn_of_a_consumers_state() {
     let cluster = TestCluster::start(1);
     client(&cluster)

@@ -19,7 +19,7 @@ use crate::entry::{
     OpenProducer, PARTITIONS, Passing, consumer_of, encode_delete_producer, encode_open_producer,
     partition_name,
 };
-use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
+use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage, explain_replaced_state};
 use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
 
 /// The shortest time between two warnings about one consumer and filter.
@@ -146,6 +146,14 @@ impl<C: Clock> Publishing<C> {
         match last_index {
             Some(index) => self.waiters.add(index, reply_to.connection, request),
             None => cx.reply(BatcherReply::NotLeader { connection: reply_to.connection }),
+        }
+    }
+
+    /// Warns if a program opens this name without its stored state. The program warns too, unless it is old or may not read that table.
+    pub fn warn_of_replaced_state(&self, name: &str, table: &str) {
+        let stored = self.producers.find(name).and_then(|known| self.producers.state_of(known.id));
+        if let Some(stored) = stored.filter(|stored| *stored != table) {
+            tracing::warn!("{}", explain_replaced_state(name, stored));
         }
     }
 
