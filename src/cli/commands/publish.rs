@@ -20,7 +20,7 @@ use crate::base::units::duration_text;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::{parse_delay, parse_rate, parse_timeout};
 use crate::cli::events::ack_log::AckLog;
-use crate::cli::events::duplicates::Duplicates;
+use crate::cli::events::duplicates::{BodySource, Duplicates};
 use crate::cli::events::engine::{Engine, Job};
 use crate::cli::events::event::{Fields, id_prefix};
 use crate::cli::events::input::{Input, Rules, open_input};
@@ -209,7 +209,7 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let name = producer.unwrap_or_default();
     // The cluster recognizes a duplicate without its contents. `Duplicates` compares such lines with the stored events.
     let mut duplicates =
-        Duplicates::new(cluster.clone(), name, first_sequence, expected).with_json(options.is_json());
+        Duplicates::new(cluster.clone(), name, first_sequence, expected).with_source(options.body_source());
     duplicates.fields = fields.into();
     duplicates.keeps_first = options.keep_first;
     let bar = output::progress_bar("acknowledged");
@@ -326,5 +326,15 @@ impl PublishOptions {
     pub fn is_json(&self) -> bool {
         let is_implied = self.json && self.topic.is_none();
         self.input_format.map_or(is_implied, |format| format == InputFormat::Json)
+    }
+
+    fn body_source(&self) -> BodySource {
+        if self.is_json() {
+            BodySource::JsonEvent
+        } else if self.raw {
+            BodySource::Bytes
+        } else {
+            BodySource::TextLine
+        }
     }
 }

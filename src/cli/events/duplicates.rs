@@ -34,9 +34,10 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of open subscribers. A client with a certificate needs a subscriber for each topic.
 const SUBSCRIBERS_MAX: usize = 16;
 
-/// This text and the next two say why a stored event can't be read. `compare_lines` also recognizes the reason by its text.
+/// This text and the next three say why a stored event can't be read. `compare_lines` also recognizes the reason by its text.
 const DELETED: &str = "retention has deleted it";
 const NOT_ARCHIVED: &str = "it is erased, or has another topic";
+const NOT_FOUND: &str = "a search has not found it; retention may have deleted it, or its id was known";
 const LONG_LOG: &str = "the cluster has forgotten its offset, and the log is long";
 
 /// Longer lines are compared only by their hashes, which need less memory.
@@ -44,6 +45,17 @@ const TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// The placeholder for the producer in the due time of a sent line.
 const ANY_PRODUCER: &str = "";
+
+/// Where the bodies of the events come from. That decides which differences count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BodySource {
+    /// Each body is a line of a text file. The same file can be saved with a byte order mark, or with other line ends.
+    TextLine,
+    /// Each byte of a body is data.
+    Bytes,
+    /// Each line is a whole event in JSON, and each byte of its body is data.
+    JsonEvent,
+}
 
 /// The id of a line.
 #[derive(Clone)]
@@ -75,6 +87,8 @@ struct UncomparedLine {
     line: u64,
     is_duplicate_by_id: bool,
     reason: String,
+    /// The lowest number of all lines that were not compared. The comparison doesn't follow the order of the input.
+    lowest_line: u64,
 }
 
 /// A line that was sent.
@@ -100,11 +114,6 @@ impl Line {
     /// Whether this line repeats the event that has its id. The arguments describe that event.
     fn repeats(&self, body_hash: u64, role: Role) -> bool {
         self.id.as_ref().is_some_and(|id| id.body_hash == body_hash) && self.role.is_delete == role.is_delete
-    }
-
-    /// Removes a final CR from `body` if this line has an id, so that files with other line ends compare as equal.
-    fn trim<'a>(&self, body: &'a [u8]) -> &'a [u8] {
-        body.strip_suffix(b"\r").filter(|_| self.id.is_some()).unwrap_or(body)
     }
 }
 
@@ -172,8 +181,7 @@ pub struct Duplicates {
     producer: String,
     /// The index of the entry that has created the producer.
     pub creation_index: u64,
-    /// The lines contain all parts of an event.
-    is_json: bool,
+    source: BodySource,
     pub fields: Rc<Fields>,
     /// A line whose id belongs to another event is only counted.
     pub keeps_first: bool,
@@ -215,7 +223,7 @@ impl Duplicates {
             cluster: cluster.with_timeout(READ_TIMEOUT),
             producer: producer.to_owned(),
             creation_index: 0,
-            is_json: false,
+            source: BodySource::Bytes,
             fields: Rc::default(),
             keeps_first: false,
             conflicts: 0,
@@ -236,13 +244,13 @@ impl Duplicates {
         }
     }
 
-    /// Says whether the lines are events in JSON.
-    pub fn with_json(self, is_json: bool) -> Self {
-        Self { is_json, ..self }
+    /// The default is [`BodySource::Bytes`].
+    pub fn with_source(self, source: BodySource) -> Self {
+        Self { source, ..self }
     }
 
-    pub const fn is_json(&self) -> bool {
-        self.is_json
+    pub fn is_json(&self) -> bool {
+        self.source == BodySource::JsonEvent
     }
 
     /// Whether earlier lines must be compared before the line with this sequence is sent.
@@ -293,7 +301,7 @@ impl Duplicates {
 
         line.hash = self.hash(
             event.topic,
-            line.trim(event.body),
+            self.trim_body(event.body, &line),
             event.attributes.iter().copied(),
             event.timestamp_unix_ns,
             event.priority,
@@ -388,22 +396,22 @@ impl Duplicates {
     /// The warning about a line that can't be compared, unless the user has got one.
     fn warn_once(
         &mut self,
-        UncomparedLine { line, is_duplicate_by_id, reason }: UncomparedLine,
+        UncomparedLine { line, is_duplicate_by_id, reason, lowest_line }: UncomparedLine,
     ) -> Option<String> {
         if std::mem::replace(&mut self.is_reported, true) {
             return None;
         }
         if is_duplicate_by_id {
             return Some(format!(
-                "warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now. Later duplicates may \
-                 go uncompared too"
+                "warning: cannot compare line {line} with the event that has its id: {reason}. It is not stored now. Other duplicates \
+                 from line {lowest_line} on may go uncompared too"
             ));
         }
         Some(format!(
             "warning: cannot compare line {line} with the event that producer '{}' has stored under its sequence: {reason}. \
              It is not stored now: lines with sequences below {end} are ignored as duplicates, but later lines are stored. If the \
-             ignored lines are new, publish only those again, with new sequences (--first-sequence next). Later duplicates may \
-             go uncompared too",
+             ignored lines are new, publish only those again, with new sequences (--first-sequence next). Other duplicates \
+             from line {lowest_line} on may go uncompared too",
             self.producer,
             end = self.end
         ))
@@ -417,7 +425,7 @@ impl Duplicates {
         readers: &mut Readers,
     ) -> (Option<Difference>, Option<UncomparedLine>) {
         let mut at = 0;
-        let mut unreadable = None;
+        let mut unreadable: Option<UncomparedLine> = None;
         let mut conflicts = Vec::new();
         while let Some(line) = lines.get(at) {
             at += 1;
@@ -435,17 +443,23 @@ impl Duplicates {
                 }
                 Ok(Err(reason)) => {
                     // Retention deletes only old events, so later lines can still be compared.
-                    let is_deleted = reason.starts_with(DELETED) || reason == NOT_ARCHIVED;
+                    let is_deleted = [DELETED, NOT_ARCHIVED, NOT_FOUND].contains(&reason.as_str());
                     self.is_unreadable |= (line.is_new || line.role.is_row) && !is_deleted;
-                    unreadable.get_or_insert(UncomparedLine {
-                        line: self.number(line.sequence),
-                        is_duplicate_by_id: line.is_new,
-                        reason,
-                    });
+                    let unreadable_at = at - 1;
                     if line.offset.is_some() && !is_deleted {
                         // Each further line could wait for a timeout, so skip to the last line.
                         self.first_left = 0;
                         at = at.max(lines.len() - 1);
+                    }
+                    let number = self.number(line.sequence);
+                    let reported = unreadable.get_or_insert(UncomparedLine {
+                        line: number,
+                        is_duplicate_by_id: line.is_new,
+                        reason,
+                        lowest_line: number,
+                    });
+                    for uncompared in &lines[unreadable_at..at] {
+                        reported.lowest_line = reported.lowest_line.min(self.number(uncompared.sequence));
                     }
                 }
             }
@@ -587,7 +601,7 @@ impl Duplicates {
         {
             return Ok(Err(Box::new(Difference { line: number, sequence, ..Difference::default() })));
         }
-        Ok(Ok(Err(format!("{DELETED} from the log, or its id was known"))))
+        Ok(Ok(Err(NOT_FOUND.to_owned())))
     }
 
     /// The log can also have events of a deleted producer with the same name and the same sequences.
@@ -607,7 +621,7 @@ impl Duplicates {
         let is_same = if id.is_some() {
             !has_other_id && line.repeats(self.hash_body(event.body), role)
         } else {
-            let body = line.trim(event.body);
+            let body = self.trim_body(event.body, line);
             self.hash(event.topic, body, event.attributes(), timestamp, event.priority) == line.hash
         };
         let has_other_role = is_same_topic && line.role.is_missing_in(role, is_same);
@@ -620,7 +634,7 @@ impl Duplicates {
             sequence: line.sequence,
             offset: event.offset,
             stored_topic: event.topic.to_owned(),
-            is_incomplete: is_same_topic && !self.is_json && is_beginning(event.body, &line.text),
+            is_incomplete: is_same_topic && !self.is_json() && is_beginning(event.body, &line.text),
             id: id.map(|id| String::from_utf8_lossy(id).into_owned()),
             has_other_role,
             ..Difference::default()
@@ -639,12 +653,27 @@ impl Duplicates {
         Role::of_event(event.topic, &Vec::from_iter(event.attributes()), event.producer, true, &self.hasher)
     }
 
-    /// Hashes the body of a duplicate by id. A final CR is ignored, because the line may come from a file with other line ends.
+    /// Hashes the body of a duplicate by id.
     fn hash_body(&self, body: &[u8]) -> u64 {
-        self.hasher.hash_one(body.strip_suffix(b"\r").unwrap_or(body))
+        self.hasher.hash_one(self.trim_line_end(body))
     }
 
-    /// Hashes the parts of an event that a repeated run must reproduce. A byte order mark is ignored, because stored events can have one.
+    /// Removes the final CR of a text line, so that files with other line ends compare as equal.
+    fn trim_line_end<'a>(&self, body: &'a [u8]) -> &'a [u8] {
+        body.strip_suffix(b"\r").filter(|_| self.source == BodySource::TextLine).unwrap_or(body)
+    }
+
+    /// The part of a body that counts for a duplicate by sequence. A text line ignores a byte order mark, because stored events can have
+    /// one.
+    fn trim_body<'a>(&self, body: &'a [u8], line: &Line) -> &'a [u8] {
+        if self.source != BodySource::TextLine {
+            return body;
+        }
+        let body = if line.id.is_some() { self.trim_line_end(body) } else { body };
+        &body[trim_line(body, 0..body.len())]
+    }
+
+    /// Hashes the parts of an event that a repeated run must reproduce.
     /// Of a plain line's attributes, only the due time counts; its [`Role`] is compared separately. A consumer's position is never copied,
     /// so it is ignored too.
     fn hash<'e>(
@@ -655,14 +684,13 @@ impl Duplicates {
         timestamp: Option<u64>,
         priority: u8,
     ) -> u64 {
-        let trimmed = trim_line(body, 0..body.len());
         let mut hasher = self.hasher.build_hasher();
-        (&body[trimmed], timestamp, self.is_json.then_some(priority)).hash(&mut hasher);
+        (body, timestamp, self.is_json().then_some(priority)).hash(&mut hasher);
         for (name, value) in attributes {
             if is_time_attribute(name) {
                 // The rest of the value depends on the producer.
                 (name, value.split(|byte| *byte == b' ').next()).hash(&mut hasher);
-            } else if self.is_json && name != POSITION_ATTRIBUTE && !is_generated(topic, (name, value)) {
+            } else if self.is_json() && name != POSITION_ATTRIBUTE && !is_generated(topic, (name, value)) {
                 (name, value).hash(&mut hasher);
             }
         }

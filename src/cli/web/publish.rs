@@ -18,7 +18,7 @@ use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_key, e
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::base::units::counted;
-use crate::cli::events::duplicates::Duplicates;
+use crate::cli::events::duplicates::{BodySource, Duplicates};
 use crate::cli::events::engine::{Engine, Job, Stop};
 use crate::cli::events::event::{Fields, KEY_BYTES_MAX, id_prefix};
 use crate::cli::events::input::{Input, InputEnd, Rules};
@@ -297,7 +297,8 @@ fn run_engine(
     let rules = Rules { is_json, needs_objects: is_json || fields.are_used(), ..Rules::default() };
     let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
     let input = Input::spawn_for(lines, rules, publisher);
-    let mut duplicates = Duplicates::new(cluster.clone(), name, first_sequence, next).with_json(is_json);
+    let source = if is_json { BodySource::JsonEvent } else { BodySource::TextLine };
+    let mut duplicates = Duplicates::new(cluster.clone(), name, first_sequence, next).with_source(source);
     duplicates.fields = fields.into();
     duplicates.keeps_first = options.keeps_first;
 

@@ -180,6 +180,20 @@ fn deleted_event_and_conflict_are_both_reported() {
 }
 
 #[test]
+fn warning_names_the_lowest_uncompared_line() {
+    let cluster = TestCluster::start_trimmed();
+    let last =
+        publish_lines(&cluster, "{\"id\":1}\n{\"id\":2}\n").expect_code(0).json()["last_offset"].as_u64();
+    wait_for("retention", || {
+        cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat());
+        (cluster.status()[0]["first_offset"].as_u64() > last).then_some(())
+    });
+    // The comparison follows the offsets, so it reaches line 3 before line 2.
+    let repeated = publish_lines(&cluster, "{\"id\":3}\n{\"id\":2}\n{\"id\":1}\n").expect_code(0);
+    repeated.expect_line("cannot compare line 3").expect_line("from line 2 on");
+}
+
+#[test]
 fn each_kind_of_difference_is_named() {
     let cluster = TestCluster::start(1);
     let servers = cluster.servers();

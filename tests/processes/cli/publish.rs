@@ -259,6 +259,14 @@ fn files_that_an_earlier_version_stored_are_recognized() {
     assert_log(&cluster, file);
 }
 
+#[test]
+fn each_byte_of_a_raw_line_is_compared() {
+    let cluster = TestCluster::start(1);
+    let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--producer", "p", "--raw"];
+    run_with(&arguments, b"a\n").expect_code(0);
+    run_with(&arguments, "\u{feff}a\n".as_bytes()).expect_code(2).expect_line("line 1 is not the event");
+}
+
 /// A program that logs through a buffer leaves incomplete lines.
 #[test]
 fn growing_files_can_end_in_the_middle_of_a_line() {

@@ -23,7 +23,10 @@ fn request_with_a_known_key_is_stored_once() {
     let second = post(1, "", "\"8e03\"", "order");
     assert_eq!((first.0, second.0), (200, 200), "{first:?}");
     assert_eq!((&first.1["first_offset"], &second.1["first_offset"]), (&1.into(), &1.into()), "{second:?}");
-    assert_eq!(post(1, "", "8e03", "other order").0, 422);
+    // A single body is no line of a file, so each byte counts.
+    for body in ["other order", "order\r", "\u{feff}order"] {
+        assert_eq!(post(1, "", "8e03", body).0, 422, "{body:?}");
+    }
     assert_eq!(post(0, "", "\"\"", "order").0, 400);
     assert_eq!(post(0, "&lines=true", "8e04", "a\nb\n").0, 400);
     assert_eq!(post(0, "&producer=p&sequence=1", "8e03", "order").0, 200);
