@@ -276,8 +276,17 @@ impl<D: Disk + Clone> Input<'_, D> {
         at_point: &ArchiveRules,
         newest: &ArchiveRules,
     ) -> Result<Vec<String>, NodeFailure> {
-        const ADVICE: &str = "Repeat each later `tercet topic keep` that was no mistake. Start the nodes without retention until then";
+        const ADVICE: &str = "Start the nodes without retention, and at once repeat each later `tercet topic keep` that was no mistake. \
+                              Until then, the archive deletes events by the rules of that point. Then turn retention on again";
         let mut warnings = Vec::new();
+        let shortened = find_shortened(at_point, newest);
+        if !shortened.is_empty() {
+            let patterns = list_names(shortened);
+            warnings.push(format!(
+                "a rule for {patterns} was stopped or shortened after that point, and the new cluster lacks that change. Repeat the \
+                 change if it was no mistake"
+            ));
+        }
         let lengthened = find_shortened(newest, at_point);
         if !lengthened.is_empty() {
             let patterns = list_names(lengthened);
@@ -325,7 +334,7 @@ impl<D: Disk + Clone> Input<'_, D> {
             warning += ". Its rows and timers are those of the point, also erased ones";
         }
         Ok(warning
-            + ". Repeat each later `tercet topic erase` that was no mistake, but check each --offset first")
+            + ". With retention on, repeat each later `tercet topic erase` that was no mistake, but check each --offset first")
     }
 
     /// A warning if later erasures may have removed events from these files, where nothing can count them any more.

@@ -666,7 +666,7 @@ fn restore_shows_and_undoes_later_rules() {
     );
     let earlier = restore(&mut cluster, &backup, &["--until", "4", "--rules-at-point"]).expect_code(0);
     assert_ne!(earlier.text(), newest.text(), "nodes with different rules are of different clusters");
-    earlier.expect_line("keeps 1 event of 'fills'");
+    assert_says(&earlier, &["keeps 1 event of 'fills'", "a rule for 'orders' was stopped or shortened"]);
     cluster.nodes[0].start();
     wait_archived(&client(&cluster));
     assert_eq!([read(&cluster, "orders"), read(&cluster, "fills")], ["ada\nbob\n", "cyd\ndan\n"]);
@@ -730,7 +730,8 @@ fn earlier_rule_promises_no_deleted_event() {
     copy_dir(&cluster.nodes[0].data_dir, &old);
 
     let restored = restore(&mut cluster, &old, &["--until", &point, "--rules-at-point"]).expect_code(0);
-    restored.expect_line("has already deleted archived events of 'orders'");
+    assert_says(&restored, &["has already deleted archived events of 'orders'"]);
+    assert!(!restored.stderr.contains("fills"), "{restored:?}");
     cluster.nodes[0].start();
     assert_eq!([read(&cluster, "orders"), read(&cluster, "fills")], ["cyd\n", "bob\n"]);
     tercet(&cluster, "subscribe --topic orders --from 1 --until-end").expect_code(1);
