@@ -229,7 +229,7 @@ impl<C: Clock> Batcher<C> {
         }
         // A reset keeps the stored filter and table.
         if reset_to == Offset::ZERO && self.cx.raft.is_leader() {
-            self.publishing.warn_of_replaced_state(name, table);
+            self.publishing.warn_of_replaced_state(name, table, self.cx.now_ns);
         }
         let filter = &if can_store { join_filter(filter, table) } else { String::new() };
         let obstacle = match table {

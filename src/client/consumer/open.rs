@@ -25,7 +25,6 @@ use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
 use crate::entry::{PARTITIONS, Passing, target_topic, validate_topic};
-use crate::protocol::client::explain_replaced_state;
 
 impl Cluster {
     /// Opens a consumer: a reader whose position the cluster stores. A new one starts at `start`, a known one continues where it
@@ -249,11 +248,16 @@ fn begin_new(
     }
 }
 
-/// Each opening replaces the stored name of the consumer's state, so nothing can warn of the old table afterwards.
+/// Each opening replaces the stored name of the consumer's state, so nothing can warn of the old table afterwards. This program may only
+/// stand by, so the leader alone knows at which offset the table begins to lack events.
 fn warn_of_replaced_state(admin: &mut Admin, wanted: &Wanted<'_>) -> Result<(), Error> {
-    let stored = admin.find_state_table(wanted.name)?;
-    if let Some(table) = stored.filter(|table| table != wanted.table) {
-        warn(format_args!("warning: {}", explain_replaced_state(wanted.name, &table)));
+    let name = wanted.name;
+    if let Some(table) = admin.find_state_table(name)?.filter(|table| table != wanted.table) {
+        warn(format_args!(
+            "warning: this program opens consumer '{name}' without its state, the table '{table}'. If the program gets the consumer, \
+             the table stops being the state, and lacks the events that the program handles. If that is a mistake, stop the program, \
+             and look in the leader's log for the repair"
+        ));
     }
     Ok(())
 }

@@ -175,15 +175,23 @@ impl Admin {
     pub(in super::super) fn find_state_table(&mut self, consumer: &str) -> Result<Option<String>, Error> {
         let read = TableRead::new(ReadKind::Owners, "", consumer.as_bytes());
         let offset = Offset::ZERO;
-        let owners: Result<ListPage<Owner>, _> = self.ask(
+        let found = self.ask(
             |request_id, _| ClientMessage::ReadTable { request_id, is_current: true, offset, read },
-            |answer| judge(answer, offset, |answer, _| ListPage::decode(answer)),
+            |answer| match answer {
+                // The cluster version can't store a state yet, because a node is down.
+                ServerMessage::RequestError { code: RequestErrorCode::NotReady, .. } => {
+                    Some(Verdict::Done(None))
+                }
+                answer => judge(answer, offset, |answer, _| {
+                    let mut owners: ListPage<Owner> = ListPage::decode(answer)?;
+                    Some(owners.items.pop().map(|owner| owner.table))
+                }),
+            },
         );
-        match owners {
-            Ok(mut owners) => Ok(owners.items.pop().map(|owner| owner.table)),
+        match found {
             // Older nodes have no states.
             Err(Error::NeedsUpgrade { .. } | Error::OldClusterVersion) => Ok(None),
-            Err(error) => Err(error),
+            found => found,
         }
     }
 }

@@ -53,7 +53,7 @@ pub use subscribe::{
 };
 pub use tables::{
     DuePlace, EMPTY_PAGE, ListPage, Owner, Page, ReadKind, Record, RecordHead, RowDue, RowRef, TableRead,
-    TableSize, encode_list, encode_page, explain_replaced_state,
+    TableSize, encode_list, encode_page,
 };
 pub use work::{Assignment, WORKER_SILENCE_NS, WORKERS_MAX, Work, WorkerRow};
 

@@ -195,15 +195,6 @@ pub struct Owner {
     pub other_write: Offset,
 }
 
-/// The warning of the client and of the leader if a program opens a consumer without its stored state.
-pub fn explain_replaced_state(consumer: &str, table: &str) -> String {
-    format!(
-        "a program opens consumer '{consumer}' without its state, the table '{table}'. So the table stops being its state, and lacks the \
-         events that this program handles. If that is a mistake, stop the program, `tercet consumer reset` the consumer to the first of \
-         these events, and start the right program"
-    )
-}
-
 impl ListItem for Owner {
     fn put(self, out: &mut Vec<u8>) {
         Record { number: self.other_write.0, name: self.consumer.as_bytes(), data: self.table.as_bytes() }

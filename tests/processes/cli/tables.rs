@@ -199,19 +199,46 @@ fn dead_letters_change_no_table() {
 #[test]
 fn consumer_without_its_state_gets_a_warning() {
     let cluster = TestCluster::start(1);
+    let servers = cluster.servers();
     let totals = client(&cluster).table("totals").expect("a name");
+    cluster.publish("a\nb\n");
     for _ in 0..2 {
         drop(totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader"));
     }
-    let servers = cluster.servers();
-    run(&["consumer", "reset", "sums", "--to", "earliest", "--servers", &servers]).expect_code(0);
-    let subscribe =
+    run(&["consumer", "reset", "sums", "--to", "2", "--servers", &servers]).expect_code(0);
+    drop(totals.shared_consumer("shared", StartAt::Earliest, &["orders"]).expect("a leader"));
+
+    for (name, flags, repair) in [
+        ("sums", &[][..], "reset 'sums' --to 2`"),
+        ("shared", &["--share"], "a new consumer and a new table"),
+    ] {
+        let subscribe =
+            ["subscribe", "--consumer", name, "--topic", "orders", "--until-end", "--servers", &servers];
+        let subscribe = [&subscribe[..], flags].concat();
+        let warning = format!("consumer '{name}' without its state, the table 'totals'");
+        run(&subscribe).expect_code(0).expect_line(&warning);
+        let log = cluster.nodes[0].wait_log(repair);
+        assert_eq!(log.matches(&warning).count(), 1, "{log}");
+    }
+    let plain =
         ["subscribe", "--consumer", "sums", "--topic", "orders", "--until-end", "--servers", &servers];
-    let warning = "opens consumer 'sums' without its state, the table 'totals'";
-    run(&subscribe).expect_code(0).expect_line(warning);
-    assert_eq!(run(&subscribe).expect_code(0).stderr, "");
-    cluster.nodes[0].wait_log(warning);
-    assert_eq!(cluster.nodes[0].stderr().matches(warning).count(), 1);
+    assert_eq!(run(&plain).expect_code(0).stderr, "");
+}
+
+/// The cluster version can't rise while a node is down, so the leader refuses each question about states.
+#[test]
+fn consumer_needs_no_version_with_tables() {
+    let mut cluster = TestCluster::start_with(3, |settings| settings.cluster_version_max = 6);
+    cluster.publish("a\n");
+    cluster.wait_in_sync();
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    for node in &mut cluster.nodes[..2] {
+        let settings = std::fs::read_to_string(node.config()).expect("a file");
+        std::fs::write(node.config(), settings.replace("cluster_version_max = 6", "")).expect("a file");
+        node.start();
+    }
+    let subscribe = ["subscribe", "--consumer", "c", "--count", "1", "--servers", &cluster.servers()];
+    assert_eq!(run(&subscribe).expect_code(0).text(), "a\n");
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub use queries::Query;
 pub use waiters::WaitingRequest;
 
 use self::expiries::ExpiryQuery;
-use self::partitions::TopicsWarning;
+use self::partitions::OpeningWarning;
 use self::pipeline::Pipeline;
 use self::positions::OpenPositions;
 use self::programs::Programs;
@@ -126,8 +126,8 @@ pub struct Publishing<C> {
     waiters: Waiters,
     /// The last program of each consumer, to decide whether its end counts as a failed attempt.
     programs: Programs,
-    /// By the hash of the consumer and both its filters.
-    topics_warnings: BTreeMap<u64, TopicsWarning>,
+    /// By the hash of the consumer, and of its filters or its state.
+    opening_warnings: BTreeMap<u64, OpeningWarning>,
     /// The queries that wait until a quorum has confirmed this leader.
     queries: Queries,
     /// The transactions and compare-and-set requests that wait for the tables.
@@ -168,7 +168,7 @@ impl<C: Clock> Publishing<C> {
             opened: Vec::new(),
             waiters: Waiters::new(applied.index),
             programs: Programs::default(),
-            topics_warnings: BTreeMap::new(),
+            opening_warnings: BTreeMap::new(),
             queries: Queries::default(),
             conditions: Conditions::default(),
             states: States::default(),

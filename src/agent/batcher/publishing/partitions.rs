@@ -19,14 +19,14 @@ use crate::entry::{
     OpenProducer, PARTITIONS, Passing, consumer_of, encode_delete_producer, encode_open_producer,
     partition_name,
 };
-use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage, explain_replaced_state};
+use crate::protocol::client::{ConsumerOpened, RequestErrorCode, ServerMessage};
 use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
 
-/// The shortest time between two warnings about one consumer and filter.
+/// The shortest time between two warnings about one consumer and filter, or state.
 const WARNING_INTERVAL_NS: u64 = 10 * NS_PER_S;
 
-/// A recent warning that a consumer may have dropped a topic.
-pub(super) struct TopicsWarning {
+/// A recent warning that a consumer may have dropped a topic, or has dropped its state.
+pub(super) struct OpeningWarning {
     /// The offset for the reset that it has advised.
     position: Offset,
     logged_ns: u64,
@@ -35,6 +35,10 @@ pub(super) struct TopicsWarning {
 /// The committed state of a consumer that has a position.
 fn placed_state(known: &KnownProducer<'_>) -> Option<ConsumerState> {
     known.consumer.filter(|state| state.position > Offset::ZERO && !known.is_service)
+}
+
+fn hash_texts(texts: &[&str]) -> u64 {
+    texts.iter().fold(0, |hash, text| hash64(hash, text.as_bytes()))
 }
 
 fn partition_names(consumer: &str) -> impl Iterator<Item = String> {
@@ -150,11 +154,41 @@ impl<C: Clock> Publishing<C> {
     }
 
     /// Warns if a program opens this name without its stored state. The program warns too, unless it is old or may not read that table.
-    pub fn warn_of_replaced_state(&self, name: &str, table: &str) {
-        let stored = self.producers.find(name).and_then(|known| self.producers.state_of(known.id));
-        if let Some(stored) = stored.filter(|stored| *stored != table) {
-            tracing::warn!("{}", explain_replaced_state(name, stored));
+    pub fn warn_of_replaced_state(&mut self, name: &str, table: &str, now_ns: u64) {
+        let Some(known) = self.producers.find(name) else { return };
+        let Some(stored) = self.producers.state_of(known.id).filter(|stored| *stored != table) else {
+            return;
+        };
+        let consumer = consumer_of(name);
+        let repair = match placed_state(&known) {
+            // The partitions have different positions, so a reset to one offset would repeat events.
+            _ if name != consumer => {
+                "and build the state again, with a new consumer and a new table".to_owned()
+            }
+            Some(state) => format!(
+                "run `tercet consumer reset '{consumer}' --to {}`, and start the right program",
+                state.position
+            ),
+            None => format!("run `tercet consumer delete '{consumer}'`, and start the right program"),
+        };
+        let warning = format!(
+            "a program continues consumer '{consumer}' without its state, the table '{stored}'. So the table lacks the events that this \
+             program handles. If that is a mistake, stop the program, {repair}"
+        );
+        if self.note_warning(hash_texts(&[&warning]), Offset::ZERO, now_ns) {
+            tracing::warn!("{warning}");
         }
+    }
+
+    /// Returns whether this warning must be logged. A worker opens its partitions one by one, and needs only one warning. After a reset,
+    /// the offset that a recent warning has advised can be too high.
+    fn note_warning(&mut self, subject: u64, position: Offset, now_ns: u64) -> bool {
+        self.opening_warnings.retain(|_, warning| now_ns < warning.logged_ns + WARNING_INTERVAL_NS);
+        if self.opening_warnings.get(&subject).is_some_and(|warning| warning.position <= position) {
+            return false;
+        }
+        self.opening_warnings.insert(subject, OpeningWarning { position, logged_ns: now_ns });
+        true
     }
 
     /// Warns if a program opens this name with a filter that may lack topics of the stored one.
@@ -178,19 +212,14 @@ impl<C: Clock> Publishing<C> {
         let names = partition_names(consumer).chain([name.to_owned()]);
         let states = names.filter_map(|name| placed_state(&self.producers.find(&name)?));
         let Some(lowest) = states.map(|state| state.position).min() else { return };
-        // A worker opens its partitions one by one, and needs only one warning. After a reset, that warning's offset can be too high.
-        let subject = [consumer, filter, stored.unwrap_or("")]
-            .iter()
-            .fold(0, |hash, text| hash64(hash, text.as_bytes()));
-        self.topics_warnings.retain(|_, warning| now_ns < warning.logged_ns + WARNING_INTERVAL_NS);
-        if self.topics_warnings.get(&subject).is_some_and(|warning| warning.position <= lowest) {
-            return;
-        }
-        self.topics_warnings.insert(subject, TopicsWarning { position: lowest, logged_ns: now_ns });
+        let subject = hash_texts(&[consumer, filter, stored.unwrap_or("")]);
         let earlier = match stored {
             Some(stored) => format!("instead of '{}'", stored.escape_debug()),
             None => "(its earlier topics are not stored, so they may differ)".to_owned(),
         };
+        if !self.note_warning(subject, lowest, now_ns) {
+            return;
+        }
         tracing::warn!(
             "a program continues consumer '{consumer}' with the topics '{}' {earlier}. If it lacks a topic by mistake, first run it \
              once with the right topics, and then `tercet consumer reset '{consumer}' --to {lowest}`. If this is that run, use the offset of \
