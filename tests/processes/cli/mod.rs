@@ -6,6 +6,7 @@ mod archive_files;
 mod archive_operation;
 mod archive_origins;
 mod archive_reads;
+mod archive_restores;
 mod arguments;
 mod backup;
 mod balancer;

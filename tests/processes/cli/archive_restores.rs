@@ -1,0 +1,181 @@
+//! Restores beside the rules and erasures of the archive.
+
+use std::fs;
+use std::path::Path;
+
+use tercet::config::Settings;
+
+use super::archive::keep_briefly;
+use super::archive_backups::{
+    HOUR_NS, assert_says, back_up, client, publish, read, restore, tercet, wait_archived,
+};
+use crate::cluster::{TestCluster, copy_dir, wait_for};
+
+#[test]
+fn restored_erasure_is_incomplete_while_snapshots_can_have_its_row() {
+    for is_before_erasure in [false, true] {
+        let mut cluster =
+            TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+        let mut users = client(&cluster).table("users").unwrap();
+        let point = users.put("ada", "secret").unwrap().to_string();
+        if is_before_erasure {
+            users.delete("ada").unwrap();
+        }
+        tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
+        let backup = back_up(&cluster);
+        let flags = if is_before_erasure { &["--until", &point][..] } else { &[] };
+        let restored = restore(&mut cluster, &backup, flags).expect_code(0);
+        assert_eq!(restored.stderr.contains("rows and timers are those of the point"), is_before_erasure);
+        cluster.nodes[0].start();
+        client(&cluster).table("users").unwrap().delete("ada").unwrap();
+        let is_incomplete = |flags: &str| {
+            let erased = tercet(&cluster, &format!("topic erase users --key ada{flags}")).expect_code(0);
+            erased.text().contains("snapshots can have one")
+        };
+        assert_eq!(["", " --yes", ""].map(is_incomplete), [true, false, false]);
+    }
+}
+
+#[test]
+fn restore_warns_if_it_ends_after_the_entry_of_its_offset() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    let point = publish(&client(&cluster), "orders", &["ada"]).to_string();
+    wait_archived(&client(&cluster));
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    let backup = back_up(&cluster);
+    let restored = restore(&mut cluster, &backup, &["--until", &point, "--rules-at-point"]).expect_code(0);
+    assert_says(&restored, &["does not reach back to the entry of offset 1"]);
+}
+
+#[test]
+fn restore_shows_and_undoes_later_rules() {
+    let mut cluster =
+        TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(u64::MAX / 4));
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    tercet(&cluster, "topic keep fills --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada", "bob"]);
+    publish(&client(&cluster), "fills", &["cyd", "dan"]);
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    tercet(&cluster, "topic erase fills --key dan --yes").expect_code(0);
+    let backup = back_up(&cluster);
+    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
+    keep_briefly(&mut settings);
+    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
+
+    let newest = restore(&mut cluster, &backup, &["--until", "4"]).expect_code(0);
+    assert_says(
+        &newest,
+        &["deletes 2 events of 'orders', written", "erases 1 event of 'fills'", "--rules-at-point"],
+    );
+    let earlier = restore(&mut cluster, &backup, &["--until", "4", "--rules-at-point"]).expect_code(0);
+    assert_ne!(earlier.text(), newest.text(), "nodes with different rules are of different clusters");
+    assert_says(&earlier, &["keeps 1 event of 'fills'", "a rule for 'orders' was stopped or shortened"]);
+    cluster.nodes[0].start();
+    wait_archived(&client(&cluster));
+    assert_eq!([read(&cluster, "orders"), read(&cluster, "fills")], ["ada\nbob\n", "cyd\ndan\n"]);
+}
+
+#[test]
+fn restore_names_the_changes_that_it_undoes() {
+    for has_earlier_rule in [true, false] {
+        let mut cluster =
+            TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+        let change = |command: &str| drop(tercet(&cluster, command).expect_code(0));
+        publish(&client(&cluster), "mails", &["ada", "bob", "cyd"]);
+        if has_earlier_rule {
+            change("topic keep audit --for 2h");
+            change("topic erase mails --key cyd --yes");
+        }
+        client(&cluster).table("users").unwrap().put("ada", "secret").unwrap();
+        let point = publish(&client(&cluster), "fills", &["dan", "eve"]).to_string();
+        change("topic keep fills --forever");
+        change("topic keep audit --forever");
+        change("topic erase mails --key bob --yes");
+        publish(&client(&cluster), "fills", &["after the point"]);
+        let backup = back_up(&cluster);
+
+        let restored =
+            restore(&mut cluster, &backup, &["--until", &point, "--rules-at-point"]).expect_code(0);
+        assert_says(
+            &restored,
+            &[
+                "a rule for 'audit', 'fills' was added or lengthened",
+                "does not keep 2 events of 'fills', written",
+                "so it keeps 1 event of 'mails', written",
+                "rows and timers are those of the point",
+            ],
+        );
+    }
+}
+
+#[test]
+fn earlier_rule_promises_no_deleted_event() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    tercet(&cluster, "topic keep fills --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada"]);
+    publish(&client(&cluster), "fills", &["bob"]);
+    wait_archived(&client(&cluster));
+    // The log must still have the point at the end.
+    cluster.nodes[0].stop();
+    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
+    settings.log.retention_age_ns = None;
+    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
+    cluster.nodes[0].start();
+    let point = publish(&client(&cluster), "orders", &["cyd"]).to_string();
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    wait_for("clean files", || {
+        let state = client(&cluster).archive_state().ok()?;
+        (state.members[0].report.clean_index == state.rules.index).then_some(())
+    });
+    cluster.nodes[0].stop();
+    let old = cluster.path("old");
+    copy_dir(&cluster.nodes[0].data_dir, &old);
+
+    let restored = restore(&mut cluster, &old, &["--until", &point, "--rules-at-point"]).expect_code(0);
+    assert_says(&restored, &["has already deleted archived events of 'orders'"]);
+    assert!(!restored.stderr.contains("fills"), "{restored:?}");
+    cluster.nodes[0].start();
+    assert_eq!([read(&cluster, "orders"), read(&cluster, "fills")], ["cyd\n", "bob\n"]);
+    tercet(&cluster, "subscribe --topic orders --from 1 --until-end").expect_code(1);
+}
+
+#[test]
+fn restore_reaches_before_the_version_of_its_rules() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
+    cluster.publish("ada\n");
+    cluster.nodes[0].stop();
+    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
+    settings.cluster_version_max = 9;
+    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
+    cluster.nodes[0].start();
+    wait_for("the version", || {
+        (tercet(&cluster, "topic keep orders --forever").code == Some(0)).then_some(())
+    });
+    let backup = back_up(&cluster);
+
+    let earlier = restore(&mut cluster, &backup, &["--until", "1", "--rules-at-point"]).expect_code(0);
+    assert_says(&earlier, &["no rules", "a rule for 'orders' was added"]);
+    restore(&mut cluster, &backup, &["--until", "1"]).expect_code(0).expect_line("need version 8");
+    cluster.nodes[0].start();
+    assert_eq!(client(&cluster).archive_state().unwrap().rules.rules[0].pattern, "orders");
+    cluster.assert_events(b"ada\n");
+}
+
+#[test]
+fn restore_shows_the_events_that_it_gives_up() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada"]);
+    wait_archived(&client(&cluster));
+    let backup = back_up(&cluster);
+    for file in fs::read_dir(backup.join("group-0/archive")).unwrap().map(Result::unwrap) {
+        if file.file_name() != "rules" {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    let shown = ["events from offset 1 to 1 (written until 20", "up to 1 event of 'orders'"];
+    assert_says(&restore(&mut cluster, &backup, &[]).expect_code(4), &shown);
+    assert_says(&restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0), &shown);
+}
