@@ -12,6 +12,7 @@
 //! This module only reads the input, and writes no file. It returns the rules, the opened archive and warnings; `copy.rs` does the copying.
 //! Its `&mut` arguments are values in memory. Reading the archive records its damaged parts as *gaps*: kept events that are missing.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -159,11 +160,16 @@ impl<D: Disk + Clone> Input<'_, D> {
         ArchiveRules { index: newest.index, ..ArchiveRules::clone(&self.configuration.archive) }
     }
 
-    /// The events before the point that the first rules keep, and that the second ones erase or don't keep.
-    fn compare(&self, first: &ArchiveRules, second: &ArchiveRules) -> Result<Difference, NodeFailure> {
+    /// The events before `end` that the first rules keep, and that the second ones erase or don't keep.
+    fn compare(
+        &self,
+        first: &ArchiveRules,
+        second: &ArchiveRules,
+        end: Offset,
+    ) -> Result<Difference, NodeFailure> {
         let mut difference = Difference::default();
         let mut keep_filter = KeepFilter::new(Arc::new(second.clone()));
-        visit_kept(self.disk, self.dir, first, self.point.header.next_offset(), |kept| {
+        visit_kept(self.disk, self.dir, first, end, |kept| {
             let is_given_up = |rules: &ArchiveRules| rules.lost.iter().any(|lost| lost.contains(kept.offset));
             // Index zero makes the filter check all erasures.
             if keep_filter.keeps(kept.offset, &kept.event, LogIndex::ZERO) {
@@ -184,7 +190,8 @@ impl<D: Disk + Clone> Input<'_, D> {
     fn describe_deletions(&self, newest: &ArchiveRules) -> Result<Vec<String>, NodeFailure> {
         const ADVICE: &str = "To undo that, restore into an empty directory with --rules-at-point";
         let at_point = self.rules_at_point(newest);
-        let Difference { erased, not_kept } = self.compare(&at_point, newest)?;
+        let Difference { erased, not_kept } =
+            self.compare(&at_point, newest, self.point.header.next_offset())?;
         let mut warnings = Vec::new();
         let shortened = find_shortened(&at_point, newest);
         if !shortened.is_empty() {
@@ -276,28 +283,18 @@ impl<D: Disk + Clone> Input<'_, D> {
         at_point: &ArchiveRules,
         newest: &ArchiveRules,
     ) -> Result<Vec<String>, NodeFailure> {
-        const ADVICE: &str = "Start the nodes without retention, and at once repeat each later `tercet topic keep` that was no mistake. \
-                              Until then, the archive deletes events by the rules of that point. Then turn retention on again";
-        let mut warnings = Vec::new();
-        let shortened = find_shortened(at_point, newest);
-        if !shortened.is_empty() {
-            let patterns = list_names(shortened);
-            warnings.push(format!(
-                "a rule for {patterns} was stopped or shortened after that point, and the new cluster lacks that change. Repeat the \
-                 change if it was no mistake"
-            ));
-        }
-        let lengthened = find_shortened(newest, at_point);
-        if !lengthened.is_empty() {
-            let patterns = list_names(lengthened);
-            warnings.push(format!(
-                "a rule for {patterns} was added or lengthened after that point, and the new cluster lacks that change. {ADVICE}"
-            ));
-        }
-        let not_kept = self.compare(newest, at_point)?.not_kept;
+        let mut warnings = vec![describe_undone_rules(at_point, newest)];
+        let end = self.point.header.next_offset();
+        let not_kept = self.compare(newest, &self.rules_at_point(newest), end)?.not_kept;
         if !not_kept.is_empty() {
+            warnings.push(format!("only later rules keep {not_kept}. Retention deletes these events unless you repeat those rules"));
+        }
+        // A rule of the point can begin later than a narrower rule that has replaced it.
+        let not_copied = self.compare(newest, at_point, self.log_start)?.not_kept;
+        if !not_copied.is_empty() {
             warnings.push(format!(
-                "the new cluster does not keep {not_kept}, because only later rules keep them. {ADVICE}"
+                "the new cluster lacks {not_copied}, although {} has them. To get them, restore without --rules-at-point",
+                self.dir.display()
             ));
         }
         if self.has_later_erasure(newest) {
@@ -331,10 +328,10 @@ impl<D: Disk + Clone> Input<'_, D> {
             warning += &format!(", so it keeps {returning}");
         }
         if self.has_tables {
-            warning += ". Its rows and timers are those of the point, also erased ones";
+            warning += ". The rows and timers are those of the point, including erased ones";
         }
         Ok(warning
-            + ". With retention on, repeat each later `tercet topic erase` that was no mistake, but check each --offset first")
+            + ". With retention on, repeat each later `tercet topic erase` that was no mistake. An --offset may now name another event")
     }
 
     /// A warning if later erasures may have removed events from these files, where nothing can count them any more.
@@ -419,6 +416,19 @@ impl<D: Disk + Clone> Input<'_, D> {
             list_names(affected.map(|rule| rule.pattern.as_str()))
         ))
     }
+}
+
+/// The input has only the rules of the point and the newest ones. A rule may have come and gone in between, so this always warns.
+fn describe_undone_rules(at_point: &ArchiveRules, newest: &ArchiveRules) -> String {
+    let mut changed = BTreeSet::from_iter(find_shortened(at_point, newest));
+    changed.extend(find_shortened(newest, at_point));
+    let examples =
+        if changed.is_empty() { String::new() } else { format!(", at least for {}", list_names(changed)) };
+    format!(
+        "the restore undoes each `tercet topic keep` after that point{examples}. Start the nodes without retention, and repeat the \
+         correct commands in their original order. Do that at once, because archived events expire by the earlier rules. Then turn \
+         retention on again"
+    )
 }
 
 #[derive(Default)]

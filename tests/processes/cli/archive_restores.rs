@@ -1,13 +1,13 @@
 //! Restores beside the rules and erasures of the archive.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tercet::config::Settings;
 
 use super::archive::keep_briefly;
 use super::archive_backups::{
-    HOUR_NS, assert_says, back_up, client, publish, read, restore, tercet, wait_archived,
+    HOUR_NS, assert_says, back_up, client, publish, read, restart_with, restore, tercet, wait_archived,
 };
 use crate::cluster::{TestCluster, copy_dir, wait_for};
 
@@ -70,7 +70,7 @@ fn restore_shows_and_undoes_later_rules() {
     );
     let earlier = restore(&mut cluster, &backup, &["--until", "4", "--rules-at-point"]).expect_code(0);
     assert_ne!(earlier.text(), newest.text(), "nodes with different rules are of different clusters");
-    assert_says(&earlier, &["keeps 1 event of 'fills'", "a rule for 'orders' was stopped or shortened"]);
+    assert_says(&earlier, &["keeps 1 event of 'fills'", "at least for 'orders'."]);
     cluster.nodes[0].start();
     wait_archived(&client(&cluster));
     assert_eq!([read(&cluster, "orders"), read(&cluster, "fills")], ["ada\nbob\n", "cyd\ndan\n"]);
@@ -100,13 +100,56 @@ fn restore_names_the_changes_that_it_undoes() {
         assert_says(
             &restored,
             &[
-                "a rule for 'audit', 'fills' was added or lengthened",
-                "does not keep 2 events of 'fills', written",
+                "at least for 'audit', 'fills'.",
+                "only later rules keep 2 events of 'fills', written",
                 "so it keeps 1 event of 'mails', written",
                 "rows and timers are those of the point",
             ],
         );
     }
+}
+
+#[test]
+fn restore_warns_of_rules_that_came_and_went() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    let point = publish(&client(&cluster), "audit", &["ada"]).to_string();
+    tercet(&cluster, "topic keep audit --forever").expect_code(0);
+    tercet(&cluster, "topic keep audit --stop --yes").expect_code(0);
+    let backup = back_up(&cluster);
+    let restored = restore(&mut cluster, &backup, &["--until", &point, "--rules-at-point"]).expect_code(0);
+    restored.expect_line("undoes each `tercet topic keep` after that point");
+}
+
+#[test]
+fn restore_names_archived_events_that_it_leaves_out() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    publish(&client(&cluster), "orders.new", &["ada"]);
+    publish(&client(&cluster), "orders.junk", &["bob"]);
+    wait_archived(&client(&cluster));
+    restart_with(&mut cluster, |settings| settings.log.retention_age_ns = None);
+    let point = publish(&client(&cluster), "other", &["cyd"]).to_string();
+    // This rule has an effect, although the log keeps all new events.
+    assert!(!tercet(&cluster, "topic keep orders.new --forever").expect_code(0).stderr.contains("no effect"));
+    tercet(&cluster, "topic keep orders.* --stop --yes").expect_code(0);
+    let old = copy_cleaned_directory(&mut cluster);
+
+    let restored = restore(&mut cluster, &old, &["--until", &point, "--rules-at-point"]).expect_code(0);
+    assert_says(&restored, &["lacks 1 event of 'orders.new'", "restore without --rules-at-point"]);
+    assert!(!restored.stderr.contains("only later rules"), "{restored:?}");
+}
+
+/// Waits until the archive's files follow the newest rules. Then stops the node, and copies its data directory.
+fn copy_cleaned_directory(cluster: &mut TestCluster) -> PathBuf {
+    wait_for("clean files", || {
+        let state = client(cluster).archive_state().ok()?;
+        (state.members[0].report.clean_index == state.rules.index).then_some(())
+    });
+    cluster.nodes[0].stop();
+    let old = cluster.path("old");
+    copy_dir(&cluster.nodes[0].data_dir, &old);
+    old
 }
 
 #[test]
@@ -125,13 +168,7 @@ fn earlier_rule_promises_no_deleted_event() {
     cluster.nodes[0].start();
     let point = publish(&client(&cluster), "orders", &["cyd"]).to_string();
     tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
-    wait_for("clean files", || {
-        let state = client(&cluster).archive_state().ok()?;
-        (state.members[0].report.clean_index == state.rules.index).then_some(())
-    });
-    cluster.nodes[0].stop();
-    let old = cluster.path("old");
-    copy_dir(&cluster.nodes[0].data_dir, &old);
+    let old = copy_cleaned_directory(&mut cluster);
 
     let restored = restore(&mut cluster, &old, &["--until", &point, "--rules-at-point"]).expect_code(0);
     assert_says(&restored, &["has already deleted archived events of 'orders'"]);
@@ -156,7 +193,7 @@ fn restore_reaches_before_the_version_of_its_rules() {
     let backup = back_up(&cluster);
 
     let earlier = restore(&mut cluster, &backup, &["--until", "1", "--rules-at-point"]).expect_code(0);
-    assert_says(&earlier, &["no rules", "a rule for 'orders' was added"]);
+    assert_says(&earlier, &["no rules", "at least for 'orders'."]);
     restore(&mut cluster, &backup, &["--until", "1"]).expect_code(0).expect_line("need version 8");
     cluster.nodes[0].start();
     assert_eq!(client(&cluster).archive_state().unwrap().rules.rules[0].pattern, "orders");

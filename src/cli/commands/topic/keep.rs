@@ -293,6 +293,8 @@ fn explain_longer_retention(
             describe_age(rule.keeping.age_ns)
         ),
         _ if age_ns == 0 && !is_shortened => return None,
+        // Retention was on earlier, so the rule applies to the events that the archive has from that time.
+        _ if !state.is_log_trimmed() && state.log_start > Offset(1) => return None,
         _ if !state.is_log_trimmed() => {
             "the log keeps all events; set log.retention_age or log.retention_bytes".to_owned()
         }
