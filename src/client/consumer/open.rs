@@ -248,15 +248,13 @@ fn begin_new(
     }
 }
 
-/// Each opening replaces the stored name of the consumer's state, so nothing can warn of the old table afterwards. This program may only
-/// stand by, so the leader alone knows at which offset the table begins to lack events.
+/// Each opening replaces the stored name of the consumer's state, so nothing can warn of the old table afterwards.
 fn warn_of_replaced_state(admin: &mut Admin, wanted: &Wanted<'_>) -> Result<(), Error> {
     let name = wanted.name;
     if let Some(table) = admin.find_state_table(name)?.filter(|table| table != wanted.table) {
         warn(format_args!(
-            "warning: this program opens consumer '{name}' without its state, the table '{table}'. If the program gets the consumer, \
-             the table stops being the state, and lacks the events that the program handles. If that is a mistake, stop the program, \
-             and look in the leader's log for the repair"
+            "warning: this program opens consumer '{name}' without its state, the table '{table}'. So the table will lack the events that \
+             this program handles. If that is a mistake, stop the program, and correct the table's rows for any such events"
         ));
     }
     Ok(())

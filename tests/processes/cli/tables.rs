@@ -208,16 +208,14 @@ fn consumer_without_its_state_gets_a_warning() {
     run(&["consumer", "reset", "sums", "--to", "2", "--servers", &servers]).expect_code(0);
     drop(totals.shared_consumer("shared", StartAt::Earliest, &["orders"]).expect("a leader"));
 
-    for (name, flags, repair) in [
-        ("sums", &[][..], "reset 'sums' --to 2`"),
-        ("shared", &["--share"], "a new consumer and a new table"),
-    ] {
+    for (name, flags, at_offset) in [("sums", &[][..], " at offset 2"), ("shared", &["--share"], "")] {
         let subscribe =
             ["subscribe", "--consumer", name, "--topic", "orders", "--until-end", "--servers", &servers];
         let subscribe = [&subscribe[..], flags].concat();
-        let warning = format!("consumer '{name}' without its state, the table 'totals'");
-        run(&subscribe).expect_code(0).expect_line(&warning);
-        let log = cluster.nodes[0].wait_log(repair);
+        let lack = "without its state, the table 'totals'";
+        run(&subscribe).expect_code(0).expect_line(&format!("opens consumer '{name}' {lack}"));
+        let warning = format!("continues consumer '{name}'{at_offset} {lack}");
+        let log = cluster.nodes[0].wait_log(&warning);
         assert_eq!(log.matches(&warning).count(), 1, "{log}");
     }
     let plain =

@@ -160,20 +160,13 @@ impl<C: Clock> Publishing<C> {
             return;
         };
         let consumer = consumer_of(name);
-        let repair = match placed_state(&known) {
-            // The partitions have different positions, so a reset to one offset would repeat events.
-            _ if name != consumer => {
-                "and build the state again, with a new consumer and a new table".to_owned()
-            }
-            Some(state) => format!(
-                "run `tercet consumer reset '{consumer}' --to {}`, and start the right program",
-                state.position
-            ),
-            None => format!("run `tercet consumer delete '{consumer}'`, and start the right program"),
-        };
+        // The partitions of a shared consumer have different positions.
+        let position = placed_state(&known).filter(|_| name == consumer).map(|state| state.position);
+        let at_offset = position.map(|position| format!(" at offset {position}")).unwrap_or_default();
+        // A reset would be the wrong advice: the right program may continue before anybody reads this, and would count events twice.
         let warning = format!(
-            "a program continues consumer '{consumer}' without its state, the table '{stored}'. So the table lacks the events that this \
-             program handles. If that is a mistake, stop the program, {repair}"
+            "a program continues consumer '{consumer}'{at_offset} without its state, the table '{stored}'. So the table lacks the events \
+             that this program handles. If that is a mistake, stop the program, and correct the table's rows for these events"
         );
         if self.note_warning(hash_texts(&[&warning]), Offset::ZERO, now_ns) {
             tracing::warn!("{warning}");
