@@ -131,7 +131,8 @@ fn restore_names_archived_events_that_it_leaves_out() {
     restart_with(&mut cluster, |settings| settings.log.retention_age_ns = None);
     let point = publish(&client(&cluster), "other", &["cyd"]).to_string();
     // This rule has an effect, although the log keeps all new events.
-    assert!(!tercet(&cluster, "topic keep orders.new --forever").expect_code(0).stderr.contains("no effect"));
+    let kept = tercet(&cluster, "topic keep orders.new --forever").expect_code(0);
+    kept.expect_line("warning: the log keeps all its events");
     tercet(&cluster, "topic keep orders.* --stop --yes").expect_code(0);
     let old = copy_cleaned_directory(&mut cluster);
 

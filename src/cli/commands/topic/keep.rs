@@ -280,6 +280,8 @@ fn explain_longer_retention(
     age_ns: u64,
     is_shortened: bool,
 ) -> Option<String> {
+    const NO_RETENTION: &str =
+        "the log keeps all its events until you set log.retention_age or log.retention_bytes";
     let longest = state
         .rules
         .rules
@@ -293,11 +295,9 @@ fn explain_longer_retention(
             describe_age(rule.keeping.age_ns)
         ),
         _ if age_ns == 0 && !is_shortened => return None,
-        // Retention was on earlier, so the rule applies to the events that the archive has from that time.
-        _ if !state.is_log_trimmed() && state.log_start > Offset(1) => return None,
-        _ if !state.is_log_trimmed() => {
-            "the log keeps all events; set log.retention_age or log.retention_bytes".to_owned()
-        }
+        // Retention was on earlier, so the rule can have an effect on the events that the archive has from that time.
+        _ if !state.is_log_trimmed() && state.log_start > Offset(1) => return Some(NO_RETENTION.to_owned()),
+        _ if !state.is_log_trimmed() => NO_RETENTION.to_owned(),
         _ if age_ns == 0 => return None,
         (_, Some(log_ns)) if log_ns >= age_ns => {
             format!("the log keeps events for {}", days_text(log_ns))
