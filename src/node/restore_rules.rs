@@ -35,6 +35,9 @@ use crate::log::{Disk, DiskErrorKind, LogError};
 
 /// A message shows at most this many gaps.
 const GAPS_SHOWN_MAX: usize = 8;
+/// `tercet topic erase --offset` finds the event of a timer only until retention deletes the timer's row.
+const RESTORED_TIMERS: &str = "A restored timer can publish an erased event again, at a new offset. The command can miss that event if \
+                               it has no key, so read the timer's topic and erase the event there";
 
 /// What the operator has decided about the kept events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -97,12 +100,10 @@ impl<D: Disk + Clone> Input<'_, D> {
         if self.has_tables && self.has_later_erasure(source.rules()) {
             // The restored tables can still have erased rows. This note in the rules keeps those events from being reported as gone.
             incomplete::add_restore_note(&mut rules, self.point.header.next_offset());
-            warnings.push(
-                "events were erased after that point, but rows and timers are those of the point, also erased ones. Repeat each later \
-                 `tercet topic erase` in the new cluster, but check each --offset first. The command names such rows and timers, and the \
-                 events of timers that have fired"
-                    .to_owned(),
-            );
+            warnings.push(format!(
+                "events were erased after that point, but rows and timers are those of the point, including erased ones. Repeat each \
+                 later `tercet topic erase` in the new cluster, but an --offset may now name another event. {RESTORED_TIMERS}"
+            ));
         }
         if source.rules().erasures.iter().any(|erasure| erasure.before > self.log_start) {
             warnings.push(
@@ -327,11 +328,14 @@ impl<D: Disk + Clone> Input<'_, D> {
         if !returning.is_empty() {
             warning += &format!(", so it keeps {returning}");
         }
+        warning += ". With retention on, repeat each later `tercet topic erase` that was no mistake, but an --offset may now name \
+                    another event";
         if self.has_tables {
-            warning += ". The rows and timers are those of the point, including erased ones";
+            warning += &format!(
+                ". The rows and timers are those of the point, including erased ones. {RESTORED_TIMERS}"
+            );
         }
-        Ok(warning
-            + ". With retention on, repeat each later `tercet topic erase` that was no mistake. An --offset may now name another event")
+        Ok(warning)
     }
 
     /// A warning if later erasures may have removed events from these files, where nothing can count them any more.

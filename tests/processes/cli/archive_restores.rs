@@ -104,6 +104,7 @@ fn restore_names_the_changes_that_it_undoes() {
                 "only later rules keep 2 events of 'fills', written",
                 "so it keeps 1 event of 'mails', written",
                 "rows and timers are those of the point",
+                "read the timer's topic",
             ],
         );
     }
