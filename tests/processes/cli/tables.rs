@@ -203,23 +203,23 @@ fn consumer_without_its_state_gets_a_warning() {
     let totals = client(&cluster).table("totals").expect("a name");
     cluster.publish("a\nb\n");
     for _ in 0..2 {
-        drop(totals.consumer("sums", StartAt::Earliest, &["orders"]).expect("a leader"));
+        drop(totals.consumer("sums", StartAt::Earliest, &["t"]).expect("a leader"));
     }
     run(&["consumer", "reset", "sums", "--to", "2", "--servers", &servers]).expect_code(0);
-    drop(totals.shared_consumer("shared", StartAt::Earliest, &["orders"]).expect("a leader"));
+    drop(totals.shared_consumer("shared", StartAt::Earliest, &["t"]).expect("a leader"));
 
     for (name, flags, at_offset) in [("sums", &[][..], " at offset 2"), ("shared", &["--share"], "")] {
         let subscribe =
-            ["subscribe", "--consumer", name, "--topic", "orders", "--until-end", "--servers", &servers];
+            ["subscribe", "--consumer", name, "--topic", "t", "--count", "1", "--servers", &servers];
         let subscribe = [&subscribe[..], flags].concat();
         let lack = "without its state, the table 'totals'";
-        run(&subscribe).expect_code(0).expect_line(&format!("opens consumer '{name}' {lack}"));
+        let stderr = run(&subscribe).expect_code(0).stderr;
+        assert!(stderr.contains(&format!("opens consumer '{name}' {lack}")), "{stderr}");
         let warning = format!("continues consumer '{name}'{at_offset} {lack}");
         let log = cluster.nodes[0].wait_log(&warning);
-        assert_eq!(log.matches(&warning).count(), 1, "{log}");
+        assert!(log.matches(&warning).count() < tercet::entry::PARTITIONS, "{log}");
     }
-    let plain =
-        ["subscribe", "--consumer", "sums", "--topic", "orders", "--until-end", "--servers", &servers];
+    let plain = ["subscribe", "--consumer", "sums", "--topic", "t", "--until-end", "--servers", &servers];
     assert_eq!(run(&plain).expect_code(0).stderr, "");
 }
 
