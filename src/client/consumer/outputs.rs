@@ -184,7 +184,12 @@ impl Outputs {
         self.note_error(added)
     }
 
-    fn note_error<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
+    /// Makes the attempt fail at its commit if `result` is an error. The C library also passes the errors of its own checks.
+    ///
+    /// # Errors
+    /// The error of `result`.
+    #[doc(hidden)]
+    pub fn note_error<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         result.inspect_err(|error| self.error = self.error.take().or_else(|| Some(error.clone())))
     }
 

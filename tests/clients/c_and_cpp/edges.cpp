@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <filesystem>
 #include <fstream>
+#include <functional>
 #include <iostream>
 #include <poll.h>
 #include <thread>
@@ -122,14 +123,60 @@ static void check_batches(const tercet::cluster &cluster) {
       batch.outputs(place).send("inserted", last = batch[place].body);
       if (last == "x") throw tercet::reject("no number");
     }
-    expect(kind_of([&] { batch.outputs(batch.size()).send("t", ""); }) == tercet::error_kind::bad_input,
-           "there is no such place");
     if (last == "6") rows.wake();
   });
   expect(read_to_end(cluster, {"inserted"}) == "13456", "each output is written once");
   expect(read_to_end(cluster, {"rows.a", "rows.dead-letter"}) == "3x", "only the bad event is given up");
   while (tercet::next_log_line()) {
   }
+}
+
+// A program that ignores a refused output must not commit its other outputs.
+static void check_refused_outputs(const tercet::cluster &cluster) {
+  const auto past = tercet::due::after(-1s);
+  const std::function<void(tercet::consumer &, const tercet::batch &)> mistakes[] = {
+      [](auto &, auto &batch) { batch.outputs(batch.size()).send("t", ""); },
+      [](auto &, auto &batch) { batch.outputs(0).send("\xff", ""); },
+      [&](auto &, auto &batch) { batch.outputs(0).send_later({"t", ""}, past); },
+      [](auto &, auto &batch) { batch.outputs(0).put("\xff", "k", ""); },
+      [&](auto &, auto &batch) { batch.outputs(0).put_expiring("t", "k", "", past); },
+      [](auto &, auto &batch) { batch.outputs(0).erase("\xff", "k"); },
+      [](auto &, auto &batch) { batch.outputs(0).cancel("\xff", "k"); },
+      [](auto &, auto &batch) { batch.outputs(0).get("\xff", "k"); },
+      [](auto &consumer, auto &) { consumer.outputs().send("t", ""); },
+      [](auto &consumer, auto &) { consumer.outputs().put("t", "k", ""); },
+  };
+  auto consumer = cluster.consumer("careless", tercet::latest, "careless");
+  consumer.attempts(1);
+  auto publisher = cluster.anonymous_publisher();
+  for (const auto &mistake : mistakes) {
+    publisher.publish("careless", "x");
+    const auto batch = consumer.begin_batch(1, tercet::forever, tercet::forever);
+    batch->outputs(0).send("partial", "x");
+    expect(kind_of([&] { mistake(consumer, *batch); }) == tercet::error_kind::bad_input, "the mistake is accepted");
+    consumer.commit();
+  }
+  consumer.flush();
+  expect(read_to_end(cluster, {"partial"}).empty(), "a part of the outputs is stored");
+  expect(read_to_end(cluster, {"careless.dead-letter"}).size() == std::size(mistakes), "an attempt has not failed");
+  while (tercet::next_log_line()) {
+  }
+}
+
+static void check_own_outputs(const tercet::cluster &cluster) {
+  auto consumer = cluster.consumer_of("echo", tercet::latest, {"echo", "echoes.*"});
+  auto publisher = cluster.anonymous_publisher();
+  for (const char *topic : {"echoes.a", "echo", "other"}) {
+    publisher.publish("echo", topic);
+    expect(consumer.begin(tercet::forever)->body == topic, "the consumer gets its own output");
+    consumer.outputs().send(topic, "own");
+    consumer.commit();
+    consumer.flush();
+  }
+  std::string lines;
+  while (auto line = tercet::next_log_line()) lines += *line;
+  expect(lines.find("reads the topic 'echo', but skips") != std::string::npos, "a named topic gets no warning");
+  expect(lines.find("echoes.a") == std::string::npos, "a prefix gets a warning");
 }
 
 static void check_past_deadlines(const tercet::cluster &cluster) {
@@ -396,6 +443,8 @@ int main(int, char **arguments) {
   check_broken_stderr(arguments[2]);
   check_open_attempt(arguments[1]);
   check_batches(cluster);
+  check_refused_outputs(cluster);
+  check_own_outputs(cluster);
   check_queries(arguments[3]);
   check_table_arguments(arguments[1]);
   check_watcher_in_event_loop(cluster);

@@ -324,8 +324,8 @@ int tercet_consumer_send(tercet_consumer *consumer, tercet_bytes topic, tercet_b
 /* During an attempt. 1: other programs may have handled events since the last one that this program has finished,
  * or before its first one. So read the state that you keep in memory again. */
 int tercet_consumer_is_takeover(tercet_consumer *consumer);
-/* The cluster writes the outputs together with the new position, or not at all. If a `send` was refused, this is
- * `fail`. */
+/* The cluster writes the outputs together with the new position, or not at all. If a `send` or another call
+ * for the outputs was refused, this is `fail`. */
 int tercet_consumer_commit(tercet_consumer *consumer);
 /* Drops the outputs. The event comes again after 0.1, 1, 5 and 10 seconds. */
 int tercet_consumer_fail(tercet_consumer *consumer, const char *error);

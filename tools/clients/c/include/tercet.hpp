@@ -290,7 +290,8 @@ public:
   using std::runtime_error::runtime_error;
 };
 
-/// The events that a handler publishes for one event.
+/// The events that a handler publishes for one event. After an error of one of these calls, the attempt has failed,
+/// even if you catch the error.
 class outputs {
 public:
   explicit outputs(tercet_consumer *consumer, std::size_t place = 0) : consumer_(consumer), place_(place) {}
@@ -444,8 +445,8 @@ public:
     if (size == 0) return std::nullopt;
     return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
   }
-  /// Of the current attempt.
-  tercet::outputs outputs() { return tercet::outputs(handle_.get()); }
+  /// Of the current attempt. In a batch, their calls throw: use `batch.outputs(place)`.
+  tercet::outputs outputs() { return tercet::outputs(handle_.get(), detail::only_event); }
   /// The event is done, or the whole batch.
   void commit() { detail::check(tercet_consumer_commit(handle_.get())); }
   /// The event comes again later.

@@ -32,6 +32,9 @@ enum Attempt {
     Batch(Batch, Vec<Shown>),
 }
 
+/// The place of the event in an attempt that is no batch. `tercet.hpp` has the same value.
+const ONLY_EVENT: usize = usize::MAX;
+
 fn bad_place(place: usize) -> Error {
     bad_input(format!("the batch has no event at place {place}; places begin at 0"))
 }
@@ -50,10 +53,29 @@ impl Worker {
 
     fn outputs(&mut self, place: usize) -> Result<&mut Outputs, Error> {
         let outputs = match self.attempt.as_mut().ok_or(Error::NotBegun)? {
-            Attempt::Event(outputs) => (place == 0).then_some(outputs),
+            Attempt::Event(outputs) => matches!(place, 0 | ONLY_EVENT).then_some(outputs),
+            // With the first event's position, a crash would double the outputs of the later events.
+            Attempt::Batch(..) if place == ONLY_EVENT => {
+                return Err(bad_input(
+                    "each event of a batch has its own outputs; use `tercet_consumer_send_for` and `tercet_consumer_get_for`, or \
+                     `batch.outputs(place)` in C++",
+                ));
+            }
             Attempt::Batch(batch, _) => batch.outputs(place),
         };
         outputs.ok_or_else(|| bad_place(place))
+    }
+
+    /// Runs a call for the outputs at this place. Each error makes the attempt fail, also a bad place or a bad argument. Otherwise a
+    /// program that ignores the error would commit only a part of its outputs.
+    fn with_outputs<T>(
+        &mut self,
+        place: usize,
+        work: impl FnOnce(&mut Outputs) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let result = self.outputs(place).and_then(work);
+        // An error in the outputs of any event makes the whole batch fail, and there always is a first event.
+        self.outputs(0)?.note_error(result)
     }
 
     /// The consumer, for a call that ends the attempt.
@@ -61,6 +83,15 @@ impl Worker {
         self.attempt = None;
         self.consumer()
     }
+}
+
+/// The result of a C function that adds an output.
+fn add_output(
+    consumer: Option<&Consumer>,
+    place: usize,
+    add: impl FnOnce(&mut Outputs) -> Result<(), Error>,
+) -> c_int {
+    guard(|| Handle::lock(consumer)?.with_outputs(place, add).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
@@ -237,14 +268,7 @@ extern "C" fn tercet_consumer_send(
     body: Bytes,
     options: Option<&Options>,
 ) -> c_int {
-    guard(|| match Handle::lock(consumer)?.attempt.as_mut().ok_or(Error::NotBegun)? {
-        Attempt::Event(outputs) => {
-            with_event(&topic, &body, options, |event| outputs.send(event)).map(|()| 0)
-        }
-        Attempt::Batch(..) => {
-            Err(bad_input("each event of a batch has its own outputs; use `tercet_consumer_send_for`"))
-        }
-    })
+    tercet_consumer_send_for(consumer, ONLY_EVENT, topic, body, options)
 }
 
 #[unsafe(no_mangle)]
@@ -255,11 +279,7 @@ extern "C" fn tercet_consumer_send_for(
     body: Bytes,
     options: Option<&Options>,
 ) -> c_int {
-    guard(|| {
-        let mut worker = Handle::lock(consumer)?;
-        let outputs = worker.outputs(place)?;
-        with_event(&topic, &body, options, |event| outputs.send(event)).map(|()| 0)
-    })
+    add_output(consumer, place, |outputs| with_event(&topic, &body, options, |event| outputs.send(event)))
 }
 
 #[unsafe(no_mangle)]
@@ -269,14 +289,7 @@ extern "C" fn tercet_consumer_get(
     key: Bytes,
     value: Out<Bytes>,
 ) -> c_int {
-    let is_batch =
-        Handle::lock(consumer).is_ok_and(|worker| matches!(worker.attempt, Some(Attempt::Batch(..))));
-    if is_batch {
-        return guard(|| {
-            Err(bad_input("each event of a batch sees another state; use `tercet_consumer_get_for`"))
-        });
-    }
-    tercet_consumer_get_for(consumer, 0, table, key, value)
+    tercet_consumer_get_for(consumer, ONLY_EVENT, table, key, value)
 }
 
 #[unsafe(no_mangle)]
@@ -289,7 +302,8 @@ extern "C" fn tercet_consumer_get_for(
 ) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
-        let found = worker.outputs(place)?.get(table.text().ok_or_else(bad_text)?, data(&key)?)?;
+        let found = worker
+            .with_outputs(place, |outputs| outputs.get(table.text().ok_or_else(bad_text)?, data(&key)?))?;
         let result = c_int::from(found.is_some());
         worker.value = found.unwrap_or_default();
         put(value, Bytes::of(&worker.value));
@@ -305,10 +319,7 @@ extern "C" fn tercet_consumer_put(
     key: Bytes,
     value: Bytes,
 ) -> c_int {
-    guard(|| {
-        with_row(&table, &key, Some(&value), |event| Handle::lock(consumer)?.outputs(place)?.send(event))
-            .map(|()| 0)
-    })
+    add_output(consumer, place, |outputs| with_row(&table, &key, Some(&value), |event| outputs.send(event)))
 }
 
 #[unsafe(no_mangle)]
@@ -320,11 +331,8 @@ extern "C" fn tercet_consumer_send_later(
     options: Option<&Options>,
     due: Due,
 ) -> c_int {
-    guard(|| {
-        with_event(&topic, &body, options, |event| {
-            Handle::lock(consumer)?.outputs(place)?.send_later(event, due_of(&due)?)
-        })
-        .map(|()| 0)
+    add_output(consumer, place, |outputs| {
+        with_event(&topic, &body, options, |event| outputs.send_later(event, due_of(&due)?))
     })
 }
 
@@ -335,12 +343,7 @@ extern "C" fn tercet_consumer_cancel(
     topic: Bytes,
     name: Bytes,
 ) -> c_int {
-    guard(|| {
-        Handle::lock(consumer)?
-            .outputs(place)?
-            .cancel(topic.text().ok_or_else(bad_text)?, data(&name)?)
-            .map(|()| 0)
-    })
+    add_output(consumer, place, |outputs| outputs.cancel(topic.text().ok_or_else(bad_text)?, data(&name)?))
 }
 
 #[unsafe(no_mangle)]
@@ -352,12 +355,9 @@ extern "C" fn tercet_consumer_put_expiring(
     value: Bytes,
     expiry: Due,
 ) -> c_int {
-    guard(|| {
+    add_output(consumer, place, |outputs| {
         let timing = client::Timing::Expiring(time_of(&expiry)?);
-        with_row(&table, &key, Some(&value), |event| {
-            Handle::lock(consumer)?.outputs(place)?.send_timed(event, timing)
-        })
-        .map(|()| 0)
+        with_row(&table, &key, Some(&value), |event| outputs.send_timed(event, timing))
     })
 }
 
@@ -368,9 +368,7 @@ extern "C" fn tercet_consumer_delete(
     table: Bytes,
     key: Bytes,
 ) -> c_int {
-    guard(|| {
-        with_row(&table, &key, None, |event| Handle::lock(consumer)?.outputs(place)?.send(event)).map(|()| 0)
-    })
+    add_output(consumer, place, |outputs| with_row(&table, &key, None, |event| outputs.send(event)))
 }
 
 #[unsafe(no_mangle)]
