@@ -47,6 +47,8 @@ pub(crate) use self::admin::erasures::HiddenErasures;
 #[cfg(feature = "cli")]
 pub(crate) use self::admin::latency::{Latency, STAGES, SlowEvent};
 pub use self::admin::members::{Member, MemberStep, Members, Producer};
+#[cfg(feature = "cli")]
+pub(crate) use self::admin::states::StateTable;
 pub use self::admin::status::{NodeStatus, PeerStatus, StandbyProgress};
 pub use self::admin::topics::TopicStatus;
 #[cfg(feature = "cli")]

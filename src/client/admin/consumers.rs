@@ -10,11 +10,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::ids::{COUNTER_MAX, Offset};
 use crate::client::admin::archive::Reader;
+use crate::client::admin::states::StateTable;
 use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
 use crate::client::consumer::check_name;
 use crate::client::error::Error;
-use crate::client::error::warn::warn;
+use crate::client::error::warn::{log_warnings, warn};
 use crate::client::subscriber::StartAt;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
@@ -284,6 +285,8 @@ impl Cluster {
 
     /// Deletes a consumer, and returns what was known of it. If a program opens the name again, it is a new consumer.
     ///
+    /// The consumer's [state](crate::Table::consumer) stays as it is, so the deletion of such a consumer logs a warning.
+    ///
     /// # Errors
     /// No consumer has this name, or there is no leader in time. In the second case, the consumer may be deleted or not.
     pub fn delete_consumer(&self, name: &str) -> Result<ConsumerStatus, Error> {
@@ -291,13 +294,26 @@ impl Cluster {
         // If both requests fail, the deletion has the more useful error. So this result is returned last.
         let status = self.consumer_status(name);
         let mut admin = Admin::new(self)?;
-        match admin.delete_consumer(name) {
-            Ok(true) => {}
+        // The table is looked up while the consumer still exists. Without a status, this would only wait for another timeout.
+        let state = if status.is_ok() { admin.find_state(name) } else { StateTable::Unknown };
+        let deleted = match admin.delete_consumer(name) {
+            Ok(true) => Ok(()),
             // An older leader knows only the names of the partitions. A publisher can have the consumer's own name.
-            Ok(false) | Err(Error::BadName(_)) => admin.delete_each_name(name)?,
-            Err(error) => return Err(error),
+            Ok(false) | Err(Error::BadName(_)) => admin.delete_each_name(name),
+            Err(error) => Err(error),
+        };
+
+        // The leader has answered just before, so it has probably got the request.
+        let is_unconfirmed = status.is_ok() && deleted.as_ref().is_err_and(Error::is_temporary);
+        if is_unconfirmed {
+            warn(format_args!(
+                "warning: consumer '{name}' may be deleted or not; check with `tercet consumer list`"
+            ));
         }
-        status
+        if deleted.is_ok() || is_unconfirmed {
+            log_warnings(state.explain_unchanged("a new consumer would continue with its rows").as_slice());
+        }
+        deleted.and(status)
     }
 
     fn measure_lag(&self, consumer: &mut ConsumerStatus, last_offset: Offset) {

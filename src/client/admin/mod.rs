@@ -18,6 +18,7 @@ pub(super) mod erasures;
 #[cfg(feature = "cli")]
 pub(super) mod latency;
 pub(super) mod members;
+pub(super) mod states;
 pub(super) mod status;
 pub(super) mod topics;
 pub(super) mod transfer;

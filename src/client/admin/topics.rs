@@ -121,10 +121,7 @@ impl Cluster {
     /// Whether this client may read all topics. False also if the leader can't say.
     #[cfg(feature = "cli")]
     pub(crate) fn may_read_all(&self) -> bool {
-        if self.certificate_name.is_none() {
-            return true;
-        }
-        matches!(Admin::new(self).and_then(|mut admin| admin.may_read("*")), Ok(Some(true)))
+        Admin::new(self).is_ok_and(|mut admin| admin.may_read_all())
     }
 
     /// At most this many deleted events from `offset` up to `log_start` have matched the filter. `None`: the node can't say.
@@ -188,6 +185,11 @@ pub(in super::super) struct TopicPart {
 }
 
 impl Admin {
+    /// False also if the leader can't say.
+    pub(super) fn may_read_all(&mut self) -> bool {
+        self.cluster.certificate_name.is_none() || matches!(self.may_read("*"), Ok(Some(true)))
+    }
+
     /// Whether the leader lets this client read all topics of the filter. `None`: the leader is too old to say.
     pub(in super::super) fn may_read(&mut self, filter: &str) -> Result<Option<bool>, Error> {
         // The leader takes `orders.*` for a topic. Only a permission for the whole prefix matches that topic.

@@ -52,6 +52,8 @@ impl Cluster {
     /// [`Earliest`](StartAt::Earliest) is the first stored event of its topics. But if events may be missing after its position, it
     /// repeats nothing, and continues with its next stored event. From an offset, it passes what retention has deleted by now.
     ///
+    /// The consumer's [state](crate::Table::consumer) stays as it is, so a reset of such a consumer logs a warning.
+    ///
     /// # Errors
     /// No consumer has this name, no event is stored at that offset, or there is no leader in time. Then only some partitions of a
     /// shared consumer may have moved, so repeat the call.
@@ -91,6 +93,8 @@ impl Cluster {
                 start.deleted_before.unwrap_or(start.passing.before.0)
             ));
         }
+        let effect = "it lacks any skipped events, and counts any repeated ones twice";
+        start.warnings.extend(admin.find_state(name).explain_unchanged(effect));
         log_warnings(&start.warnings);
         Ok(lowest)
     }

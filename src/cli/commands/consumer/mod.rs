@@ -1,7 +1,5 @@
 //! `tercet consumer` shows the consumers, resets or deletes their positions in the cluster, and publishes their dead letters again.
 //!
-//! A consumer can keep its state in a table. A reset or a deletion leaves that table unchanged, so these commands warn of it.
-//!
 //! `retry` publishes as the producer `NAME/retry`, which ends an earlier retry. It records its progress in the names of further producers,
 //! which it creates and deletes (`cli/events/retry/`). It deletes no dead letter, and doesn't move the consumer.
 
@@ -22,8 +20,8 @@ use crate::cli::health::lists::{consumer_json, consumer_with_workers_json, consu
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::entry::consumer_of;
-use crate::{Cluster, ConsumerStatus, Error, StartAt};
+use crate::client::StateTable;
+use crate::{Cluster, ConsumerStatus, StartAt};
 
 const CONSUMER_COLUMNS: &str = "POSITION       first event that is not done\n\
 EVENTS BEHIND  events from there to the end of the log, of all topics\n\
@@ -132,35 +130,14 @@ fn show(ConsumerOptions { name, cluster: options }: &ConsumerOptions) -> Outcome
             "\nit is the offset of a Kafka group; Kafka's tools show the members\n"
         ))?;
     }
-    match find_state(&cluster, name) {
-        State::Table(table) => output::print_stdout(format_args!("\nits state is the table '{table}'\n"))?,
-        State::Unknown => output::print_stdout("\nthis client can't see whether it has a state\n")?,
-        State::Absent => {}
+    match cluster.with_timeout(ANSWER_TIMEOUT).find_state(name) {
+        StateTable::Named(table) => {
+            output::print_stdout(format_args!("\nits state is the table '{table}'\n"))?
+        }
+        StateTable::Unknown => output::print_stdout("\nthis client can't see whether it has a state\n")?,
+        StateTable::Absent => {}
     }
     Ok(printed)
-}
-
-/// Where a consumer keeps its state.
-enum State {
-    Table(String),
-    /// The cluster has not answered, or the client's permissions can hide the table.
-    Unknown,
-    Absent,
-}
-
-const UNKNOWN_STATE_STAYS: &str = "warning: this client can't see whether the consumer has a state in a table. If so, that state stays \
-                                   as it is; an administrator can check with `tercet table list`";
-
-fn find_state(cluster: &Cluster, name: &str) -> State {
-    let cluster = cluster.clone().with_timeout(ANSWER_TIMEOUT);
-    // A partition's name is reduced to that of its consumer. The empty name stands for any table.
-    match cluster.list_state_owners(consumer_of(name), "").map(|mut owners| owners.pop()) {
-        Ok(Some(owner)) => State::Table(owner.table),
-        Ok(None) if cluster.may_read_all() => State::Absent,
-        // Older nodes have no states.
-        Err(Error::NeedsUpgrade { .. } | Error::OldClusterVersion) => State::Absent,
-        Ok(None) | Err(_) => State::Unknown,
-    }
 }
 
 fn reset(options: &ConsumerResetOptions) -> Outcome {
@@ -193,29 +170,12 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
             "warning: the consumer skips any unread events before that offset; a timer among them doesn't fire again",
         );
     }
-    match find_state(&cluster, name) {
-        State::Table(table) => output::print_stderr(format_args!(
-            "warning: the consumer's state in the table '{table}' stays as it is, so it lacks any skipped events, and counts any \
-             repeated ones twice; see `tercet table list {table}`"
-        )),
-        State::Unknown => output::print_stderr(UNKNOWN_STATE_STAYS),
-        State::Absent => {}
-    }
     Ok(ExitCode::SUCCESS)
 }
 
 fn delete(options: &ConsumerOptions) -> Outcome {
     let cluster = cluster(&options.cluster)?;
-    // The table is looked up while the consumer still exists.
-    let state = find_state(&cluster, &options.name);
     let deleted = cluster.delete_consumer(&options.name)?;
-    match state {
-        State::Table(table) => output::print_stderr(format_args!(
-            "warning: the consumer's state in the table '{table}' stays; see `tercet table list {table}`"
-        )),
-        State::Unknown => output::print_stderr(UNKNOWN_STATE_STAYS),
-        State::Absent => {}
-    }
     if options.cluster.json {
         output::print_json(&consumer_json(&deleted))?;
     } else {

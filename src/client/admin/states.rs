@@ -1,0 +1,52 @@
+//! Finds the table in which a consumer keeps its state.
+//!
+//! A reset or a deletion of a consumer leaves that table unchanged, so its rows no longer fit the consumer's position. Both calls warn of
+//! this. The warnings are here and not in the commands, so that a program in any language gets them too.
+
+use crate::client::admin::Admin;
+#[cfg(feature = "cli")]
+use crate::client::cluster::Cluster;
+use crate::entry::consumer_of;
+
+/// Where a consumer keeps its state.
+pub(crate) enum StateTable {
+    Named(String),
+    /// The cluster has not answered, or the client's permissions can hide the table.
+    Unknown,
+    Absent,
+}
+
+impl StateTable {
+    /// The warning after a reset or a deletion. `effect` says what is now wrong with the rows.
+    pub(in super::super) fn explain_unchanged(&self, effect: &str) -> Option<String> {
+        match self {
+            Self::Named(table) => Some(format!(
+                "the consumer's state in the table '{table}' stays as it is, so {effect}; see `tercet table list {table}`"
+            )),
+            Self::Unknown => Some(
+                "this client can't see whether the consumer has a state in a table. If so, that state stays as it is; an \
+                 administrator can check with `tercet table list`"
+                    .to_owned(),
+            ),
+            Self::Absent => None,
+        }
+    }
+}
+
+impl Admin {
+    /// `name` can also be that of a partition.
+    pub(in super::super) fn find_state(&mut self, name: &str) -> StateTable {
+        match self.find_state_table(consumer_of(name)) {
+            Ok(Some(table)) => StateTable::Named(table),
+            Ok(None) if self.may_read_all() => StateTable::Absent,
+            Ok(None) | Err(_) => StateTable::Unknown,
+        }
+    }
+}
+
+#[cfg(feature = "cli")]
+impl Cluster {
+    pub(crate) fn find_state(&self, name: &str) -> StateTable {
+        Admin::new(self).map_or(StateTable::Unknown, |mut admin| admin.find_state(name))
+    }
+}
