@@ -127,7 +127,8 @@ use crate::client::error::warn::warn;
 /// The position also passes events that don't match the filter, so another filter doesn't bring back older events. For that,
 /// use [`Cluster::reset_consumer`](crate::Cluster::reset_consumer).
 ///
-/// A consumer doesn't receive the events that it has published itself.
+/// A consumer doesn't receive its own outputs, except [delayed](Outputs::send_later) ones. It logs a warning if its filter names the
+/// exact topic of such an output.
 pub struct Consumer {
     name: String,
     engine: Handle,

@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use super::passed::Passed;
 use crate::base::ids::{EntryId, LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
+use crate::client::error::warn::GivenWarnings;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{
@@ -163,6 +164,8 @@ impl KeptEvent {
     }
 }
 
+static OWN_OUTPUT_WARNINGS: GivenWarnings = GivenWarnings::new();
+
 /// A consumer that must not get its own outputs.
 pub(super) struct Excluded {
     pub name: String,
@@ -178,10 +181,20 @@ impl Excluded {
             return true;
         }
         let producer = current.producer(&event);
-        match self.id {
+        let is_own = match self.id {
             Some(id) => self.name == producer && current.is_output(id, &event, rest),
             None => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
+        };
+        // A prefix often covers the outputs by the way, and a row has its effect without a reader. Otherwise the program may expect the
+        // event, for example as a retry.
+        if is_own && filter.names(event.topic) && event.row().is_none() {
+            OWN_OUTPUT_WARNINGS.warn_once(format!(
+                "consumer '{}' reads the topic '{}', but skips the events that it has sent there itself; if the consumer should get \
+                 them, use `send_later`",
+                self.name, event.topic
+            ));
         }
+        is_own
     }
 }
 

@@ -76,6 +76,17 @@ fn program() {
                 std::process::exit(0);
             }
         }
+        "refusal" | "refusal and exit" => {
+            drop(publisher.close());
+            end_after_refusal(ending.ends_with("exit"));
+        }
+        "deletion" => {
+            drop(publisher.close());
+            let cluster = super::consumer::start(1);
+            drop(super::consumer::open(&cluster).unwrap());
+            // The fake leader answers no deletion.
+            cluster.client().with_timeout(Duration::from_secs(3)).delete_consumer("mailer").unwrap_err();
+        }
         "filters" => {
             drop(publisher.close());
             for filter in ["a,b", "orders.*", "orders.>", "a,b"] {
@@ -89,6 +100,21 @@ fn program() {
             drop(publisher);
         }
         _ => panic!("{ending}"),
+    }
+}
+
+/// Ends a consumer after its thread has received the refusal of an output.
+fn end_after_refusal(exits: bool) {
+    let cluster = super::consumer::start(1);
+    let mut consumer = super::consumer::open(&cluster).unwrap();
+    let (_, mut outputs) = consumer.begin(TIMEOUT).unwrap().unwrap();
+    outputs.send(Event::new("mails", "hello")).unwrap();
+    cluster.state().consumer.allows_outputs = false;
+    // The refusal can arrive during this call, or not before the end.
+    drop(consumer.commit(outputs));
+    if exits {
+        std::thread::sleep(Duration::from_secs(1));
+        std::process::exit(0);
     }
 }
 
@@ -117,6 +143,20 @@ fn subscriber_of_the_program_gets_the_warnings() {
 fn foreign_filter_is_reported_once() {
     let lines = run("filters");
     assert!(lines.len() == 2 && lines[0].contains("'a,b'") && lines[1].contains("'orders.>'"), "{lines:?}");
+}
+
+#[test]
+fn consumer_warns_of_refused_outputs() {
+    for ending in ["refusal", "refusal and exit"] {
+        let lines = run(ending);
+        assert!(lines.iter().any(|line| line.contains("consumer 'mailer' has ended")), "{ending}: {lines:?}");
+    }
+}
+
+#[test]
+fn unconfirmed_deletion_gets_a_warning() {
+    let lines = run("deletion");
+    assert!(lines.iter().any(|line| line.contains("'mailer' may be deleted or not")), "{lines:?}");
 }
 
 #[test]

@@ -509,7 +509,13 @@ impl Engine {
     /// Call this at the end of each call, and while a call waits: another thread can end the process.
     pub fn note_pending_position(&self) {
         let load = self.leader.requests().load();
-        self.pending_position.set(self.partitions.returned() + load.done() + load.bytes() > 0);
+        let has_requests = self.partitions.returned() + load.done() + load.bytes() > 0;
+        self.pending_position.set(has_requests || self.has_unreported_refusal());
+    }
+
+    /// The cluster has refused a request, and no call has returned this error. Refused outputs are dropped, so no request shows them.
+    fn has_unreported_refusal(&self) -> bool {
+        !self.has_reported_end && matches!(self.leader.check(), Err(Error::Refused { .. }))
     }
 
     /// Call this before the unanswered requests are dropped.
@@ -529,6 +535,9 @@ impl Engine {
                 warn(format_args!(
                     "consumer '{name}' has ended, so its last position may not be stored: {error}"
                 ));
+            }
+            Err(error) if self.has_unreported_refusal() => {
+                warn(format_args!("consumer '{name}' has ended, and its last events come again: {error}"));
             }
             _ => {}
         }

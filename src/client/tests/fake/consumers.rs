@@ -29,11 +29,20 @@ pub struct StoredConsumer {
     pub answer_limit: usize,
     /// Each request to open it is answered with this.
     pub refuse: Option<(RequestErrorCode, &'static str)>,
+    /// False: the client lacks the permission for the topics of its outputs.
+    pub allows_outputs: bool,
 }
 
 impl Default for StoredConsumer {
     fn default() -> Self {
-        Self { epoch: 0, is_reset: false, steps: Vec::new(), answer_limit: usize::MAX, refuse: None }
+        Self {
+            epoch: 0,
+            is_reset: false,
+            steps: Vec::new(),
+            answer_limit: usize::MAX,
+            refuse: None,
+            allows_outputs: true,
+        }
     }
 }
 
@@ -49,6 +58,14 @@ impl StoredConsumer {
                 Some(self.open(*request_id, *reset_to))
             }
             ClientMessage::ListConsumers { request_id, after } => Some(self.list(*request_id, after)),
+            ClientMessage::Advance(advance) if advance.event_count > 0 && !self.allows_outputs => {
+                let code = RequestErrorCode::NotAllowed;
+                Some(ServerMessage::RequestError {
+                    request_id: advance.request_id,
+                    code,
+                    text: "no permission",
+                })
+            }
             ClientMessage::Advance(advance) => self.advance(advance),
             _ => None,
         }
