@@ -388,6 +388,10 @@ class Consumers(unittest.TestCase):
             CLUSTER.consumer("counter-2", ["counted", ""], state="counts").close()
         self.assertIn("an empty filter stands beside 'counted'", logs.output[0])
         self.assertRegex(logs.output[-1], "'counter-2' is new .* 'counts' has rows already")
+        with self.assertLogs("tercet") as logs:
+            CLUSTER.reset_consumer("counter-2", "earliest")
+            CLUSTER.delete_consumer("counter-2")
+        self.assertEqual("".join(logs.output).count("state in the table 'counts' stays"), 2)
 
     def test_new_consumer_of_a_table_warns_after_retention(self) -> None:
         TRIMMED.table("limits").put("alice", "5")

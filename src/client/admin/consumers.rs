@@ -290,6 +290,18 @@ impl Cluster {
     /// # Errors
     /// No consumer has this name, or there is no leader in time. In the second case, the consumer may be deleted or not.
     pub fn delete_consumer(&self, name: &str) -> Result<ConsumerStatus, Error> {
+        let mut warnings = Vec::new();
+        let deleted = self.delete_consumer_with(name, &mut warnings);
+        log_warnings(&warnings);
+        deleted
+    }
+
+    /// Like [`delete_consumer`](Self::delete_consumer), but collects the warnings, also after an error.
+    pub(crate) fn delete_consumer_with(
+        &self,
+        name: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<ConsumerStatus, Error> {
         check_name(name)?;
         // If both requests fail, the deletion has the more useful error. So this result is returned last.
         let status = self.consumer_status(name);
@@ -303,16 +315,22 @@ impl Cluster {
             Err(error) => Err(error),
         };
 
-        // The leader has answered just before, so it has probably got the request.
-        let is_unconfirmed = status.is_ok() && deleted.as_ref().is_err_and(Error::is_temporary);
-        if is_unconfirmed {
-            warn(format_args!(
-                "warning: consumer '{name}' may be deleted or not; check with `tercet consumer list`"
-            ));
+        match (&status, &deleted) {
+            (Ok(_), Ok(())) => {}
+            // The leader has answered just before, so it has probably got the request.
+            (Ok(_), Err(error)) if error.is_temporary() => {
+                warnings.push(format!(
+                    "consumer '{name}' may be deleted or not; check with `tercet consumer list`"
+                ));
+            }
+            (Err(error), Ok(())) if error.is_temporary() => {
+                warnings
+                    .push(format!("consumer '{name}' is deleted, but its last position could not be read"));
+            }
+            // There is no such consumer, or the deletion has failed.
+            _ => return deleted.and(status),
         }
-        if deleted.is_ok() || is_unconfirmed {
-            log_warnings(state.explain_unchanged("a new consumer would continue with its rows").as_slice());
-        }
+        warnings.extend(state.explain_unchanged("a new consumer would continue with its rows"));
         deleted.and(status)
     }
 

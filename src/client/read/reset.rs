@@ -67,6 +67,19 @@ impl Cluster {
     /// As for `reset_consumer`.
     #[doc(hidden)]
     pub fn reset_consumer_to(&self, name: &str, to: ReadFrom) -> Result<u64, Error> {
+        let mut warnings = Vec::new();
+        let position = self.reset_consumer_with(name, to, &mut warnings)?;
+        log_warnings(&warnings);
+        Ok(position)
+    }
+
+    /// Like [`reset_consumer_to`](Self::reset_consumer_to), but collects the warnings.
+    pub(crate) fn reset_consumer_with(
+        &self,
+        name: &str,
+        to: ReadFrom,
+        warnings: &mut Vec<String>,
+    ) -> Result<u64, Error> {
         check_name(consumer_of(name))?;
         let mut admin = Admin::new(self)?;
         let names = admin.stored_names(name)?;
@@ -94,8 +107,8 @@ impl Cluster {
             ));
         }
         let effect = "it lacks any skipped events, and counts any repeated ones twice";
-        start.warnings.extend(admin.find_state(name).explain_unchanged(effect));
-        log_warnings(&start.warnings);
+        warnings.extend(start.warnings);
+        warnings.extend(admin.find_state(name).explain_unchanged(effect));
         Ok(lowest)
     }
 

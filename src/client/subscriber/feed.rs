@@ -21,8 +21,8 @@ use crate::client::error::warn::GivenWarnings;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{
-    AttributesView, EntryKind, EntryView, EventView, Passing, Stored, next_checked, raw_events,
-    split_partition,
+    AttributesView, DEAD_LETTER_SUFFIX, EntryKind, EntryView, EventView, Passing, Stored, next_checked,
+    raw_events, split_partition,
 };
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
@@ -185,9 +185,7 @@ impl Excluded {
             Some(id) => self.name == producer && current.is_output(id, &event, rest),
             None => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
         };
-        // A prefix often covers the outputs by the way, and a row has its effect without a reader. Otherwise the program may expect the
-        // event, for example as a retry.
-        if is_own && filter.names(event.topic) && event.row().is_none() {
+        if is_own && may_expect_output(&event, filter) {
             OWN_OUTPUT_WARNINGS.warn_once(format!(
                 "consumer '{}' reads the topic '{}', but skips the events that it has sent there itself; if the consumer should get \
                  them, use `send_later`",
@@ -196,6 +194,12 @@ impl Excluded {
         }
         is_own
     }
+}
+
+/// Whether the program may wait for its own output, for example as a retry. A prefix often covers outputs without that intent. A row
+/// has its effect without a reader, and dead letters have their own warning.
+fn may_expect_output(output: &EventView<'_>, filter: &Filter) -> bool {
+    filter.names(output.topic) && output.row().is_none() && !output.topic.ends_with(DEAD_LETTER_SUFFIX)
 }
 
 /// The subscription has been at this position, on this connection, since this time.

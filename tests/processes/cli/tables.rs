@@ -263,14 +263,19 @@ fn commands_warn_of_a_consumers_state() {
     let list = table(&cluster, "list --json").json();
     assert_eq!((&list["tables"][0]["state_of"], &list["bytes_max"]), (&json!(["sums"]), &json!(256 << 20)));
     let reset = ["consumer", "reset", "sums", "--to", "earliest", "--servers", &cluster.servers()];
-    run(&reset).expect_code(0).expect_line("state in the table 'totals' stays");
+    let run_quietly = |arguments: &[&str]| {
+        spawn_program(std::process::Command::new(TERCET[0]).args(arguments).env("TERCET_LOG", "error")).wait()
+    };
+    run_quietly(&reset).expect_code(0).expect_line("state in the table 'totals' stays");
     assert_eq!(printed(&cluster, "get totals k"), "1");
     table(&cluster, "delete totals k").expect_code(0).expect_line("the state of the consumer 'sums'");
     assert_eq!(table(&cluster, "put other k v").expect_code(0).stderr, "");
     let import = ["publish", "--topic", "totals", "--key", "k", "--rows", "--servers", &cluster.servers()];
     run_with(&import, br#"{"k":1}"#).expect_code(0).expect_line("the state of the consumer 'sums'");
     let delete = ["consumer", "delete", "sums", "--servers", &cluster.servers()];
-    run(&delete).expect_code(0).expect_line("state in the table 'totals' stays");
+    run_quietly(&delete).expect_code(0).expect_line("state in the table 'totals' stays");
+    let repeated = run(&delete);
+    assert!(repeated.code != Some(0) && !repeated.stderr.contains("state"), "{}", repeated.stderr);
 }
 
 #[test]

@@ -154,7 +154,9 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
     // The old position is needed only for the warning. Its error is not returned, because an error of the reset says more.
     let before = matches!(to, ReadFrom::At(StartAt::Latest) | ReadFrom::Time(_))
         .then(|| cluster.consumer_status(name));
-    let position = cluster.reset_consumer_to(name, to)?;
+    let mut warnings = Vec::new();
+    let position = cluster.reset_consumer_with(name, to, &mut warnings)?;
+    print_warnings(&warnings);
     if options.json {
         output::print_json(&json!({ "name": name, "position": position }))?;
     } else {
@@ -175,7 +177,10 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
 
 fn delete(options: &ConsumerOptions) -> Outcome {
     let cluster = cluster(&options.cluster)?;
-    let deleted = cluster.delete_consumer(&options.name)?;
+    let mut warnings = Vec::new();
+    let deleted = cluster.delete_consumer_with(&options.name, &mut warnings);
+    print_warnings(&warnings);
+    let deleted = deleted?;
     if options.cluster.json {
         output::print_json(&consumer_json(&deleted))?;
     } else {
@@ -184,6 +189,13 @@ fn delete(options: &ConsumerOptions) -> Outcome {
         output::print_stdout(format_args!("consumer '{name}' is deleted; its position was {position}\n"))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Unlike the library's log, these lines don't depend on `TERCET_LOG`.
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        output::print_stderr(format_args!("warning: {warning}"));
+    }
 }
 
 fn position(consumer: &ConsumerStatus) -> String {
