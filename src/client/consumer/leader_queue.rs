@@ -46,6 +46,8 @@ pub(super) struct LeaderQueue {
     was_woken: bool,
     /// When the lease was last valid, in the time of `Links::active_ns`.
     allowed_ns: u64,
+    /// The consumer has ended because the cluster has refused its outputs.
+    has_refused_outputs: bool,
 }
 
 impl LeaderQueue {
@@ -57,6 +59,7 @@ impl LeaderQueue {
             queue: Queue::new(cluster, links, ConsumerRequests::new(worker)),
             was_woken: false,
             allowed_ns: 0,
+            has_refused_outputs: false,
         })
     }
 
@@ -195,7 +198,12 @@ impl LeaderQueue {
         let Some(refusal) = self.queue.requests.take_refusal() else { return Ok(()) };
         // A last request stores the position before the refused outputs. This waits up to a second for its answer.
         self.queue.finish();
+        self.has_refused_outputs = true;
         Err(self.end(refusal))
+    }
+
+    pub(super) const fn has_refused_outputs(&self) -> bool {
+        self.has_refused_outputs
     }
 
     /// Ends the consumer: `check` returns this error from now on.

@@ -103,7 +103,7 @@ fn program() {
     }
 }
 
-/// Ends a consumer after its thread has received the refusal of an output.
+/// Ends a consumer whose output the cluster refuses. Before an exit, the consumer's thread gets time to receive the refusal.
 fn end_after_refusal(exits: bool) {
     let cluster = super::consumer::start(1);
     let mut consumer = super::consumer::open(&cluster).unwrap();
@@ -111,7 +111,9 @@ fn end_after_refusal(exits: bool) {
     outputs.send(Event::new("mails", "hello")).unwrap();
     cluster.state().consumer.allows_outputs = false;
     // The refusal can arrive during this call, or not before the end.
-    drop(consumer.commit(outputs));
+    if let Err(error) = consumer.commit(outputs) {
+        warn(format_args!("consumer 'mailer' has ended in its commit: {error}"));
+    }
     if exits {
         std::thread::sleep(Duration::from_secs(1));
         std::process::exit(0);
@@ -149,7 +151,8 @@ fn foreign_filter_is_reported_once() {
 fn consumer_warns_of_refused_outputs() {
     for ending in ["refusal", "refusal and exit"] {
         let lines = run(ending);
-        assert!(lines.iter().any(|line| line.contains("consumer 'mailer' has ended")), "{ending}: {lines:?}");
+        let warnings = lines.iter().filter(|line| line.contains("consumer 'mailer' has ended"));
+        assert_eq!(warnings.count(), 1, "{ending}: {lines:?}");
     }
 }
 

@@ -212,8 +212,13 @@ impl Engine {
 
     /// Returns the error, unless it is temporary and the cluster retries forever. Then it only logs a warning.
     fn tolerate(&mut self, error: Error) -> Result<(), Error> {
-        self.has_reported_end |= !error.is_temporary() && self.leader.check().is_err();
+        self.note_reported(&error);
         self.cluster().tolerate("consumer", self.worker().name(), error)
+    }
+
+    /// The program gets this error. If the error has ended the consumer, no warning needs to repeat it.
+    pub fn note_reported(&mut self, error: &Error) {
+        self.has_reported_end |= !error.is_temporary() && self.leader.check().is_err();
     }
 
     /// The program makes a call, so it doesn't wait for the descriptor any more.
@@ -513,9 +518,9 @@ impl Engine {
         self.pending_position.set(has_requests || self.has_unreported_refusal());
     }
 
-    /// The cluster has refused a request, and no call has returned this error. Refused outputs are dropped, so no request shows them.
-    fn has_unreported_refusal(&self) -> bool {
-        !self.has_reported_end && matches!(self.leader.check(), Err(Error::Refused { .. }))
+    /// The cluster has refused outputs, and no call has returned this error. Refused outputs are dropped, so no request shows them.
+    const fn has_unreported_refusal(&self) -> bool {
+        self.leader.has_refused_outputs() && !self.has_reported_end
     }
 
     /// Call this before the unanswered requests are dropped.
