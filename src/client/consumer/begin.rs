@@ -84,7 +84,7 @@ impl Consumer {
             return Err(Error::NotBegun);
         }
         match all.as_ref().iter().try_for_each(Outputs::check) {
-            Ok(()) => engine.commit(&mut self.readers, all).inspect_err(|error| engine.note_reported(error)),
+            Ok(()) => engine.commit(&mut self.readers, all),
             Err(error) => {
                 // `fail` takes the lock itself.
                 drop(engine);

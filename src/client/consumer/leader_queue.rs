@@ -46,7 +46,7 @@ pub(super) struct LeaderQueue {
     was_woken: bool,
     /// When the lease was last valid, in the time of `Links::active_ns`.
     allowed_ns: u64,
-    /// The consumer has ended because the cluster has refused its outputs.
+    /// The cluster has refused outputs, and no warning has said so yet.
     has_refused_outputs: bool,
 }
 
@@ -204,6 +204,11 @@ impl LeaderQueue {
 
     pub(super) const fn has_refused_outputs(&self) -> bool {
         self.has_refused_outputs
+    }
+
+    /// Like [`has_refused_outputs`](Self::has_refused_outputs), for a caller that gives the warning.
+    pub(super) fn take_refused_outputs(&mut self) -> bool {
+        std::mem::take(&mut self.has_refused_outputs)
     }
 
     /// Ends the consumer: `check` returns this error from now on.

@@ -103,19 +103,16 @@ fn program() {
     }
 }
 
-/// Ends a consumer whose output the cluster refuses. Before an exit, the consumer's thread gets time to receive the refusal.
+/// Ends a consumer after the cluster has refused its output.
 fn end_after_refusal(exits: bool) {
     let cluster = super::consumer::start(1);
     let mut consumer = super::consumer::open(&cluster).unwrap();
     let (_, mut outputs) = consumer.begin(TIMEOUT).unwrap().unwrap();
     outputs.send(Event::new("mails", "hello")).unwrap();
     cluster.state().consumer.allows_outputs = false;
-    // The refusal can arrive during this call, or not before the end.
-    if let Err(error) = consumer.commit(outputs) {
-        warn(format_args!("consumer 'mailer' has ended in its commit: {error}"));
-    }
+    let refused = consumer.commit(outputs).and_then(|()| consumer.flush());
+    assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
     if exits {
-        std::thread::sleep(Duration::from_secs(1));
         std::process::exit(0);
     }
 }

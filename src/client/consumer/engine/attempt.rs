@@ -558,6 +558,6 @@ impl Engine {
             self.put_back();
         }
         self.store_last(0);
-        self.leader.check().inspect_err(|error| self.note_reported(error))
+        self.leader.check()
     }
 }

@@ -212,13 +212,8 @@ impl Engine {
 
     /// Returns the error, unless it is temporary and the cluster retries forever. Then it only logs a warning.
     fn tolerate(&mut self, error: Error) -> Result<(), Error> {
-        self.note_reported(&error);
-        self.cluster().tolerate("consumer", self.worker().name(), error)
-    }
-
-    /// The program gets this error. If the error has ended the consumer, no warning needs to repeat it.
-    pub fn note_reported(&mut self, error: &Error) {
         self.has_reported_end |= !error.is_temporary() && self.leader.check().is_err();
+        self.cluster().tolerate("consumer", self.worker().name(), error)
     }
 
     /// The program makes a call, so it doesn't wait for the descriptor any more.
@@ -515,16 +510,12 @@ impl Engine {
     pub fn note_pending_position(&self) {
         let load = self.leader.requests().load();
         let has_requests = self.partitions.returned() + load.done() + load.bytes() > 0;
-        self.pending_position.set(has_requests || self.has_unreported_refusal());
-    }
-
-    /// The cluster has refused outputs, and no call has returned this error. Refused outputs are dropped, so no request shows them.
-    const fn has_unreported_refusal(&self) -> bool {
-        self.leader.has_refused_outputs() && !self.has_reported_end
+        self.pending_position.set(has_requests || self.leader.has_refused_outputs());
     }
 
     /// Call this before the unanswered requests are dropped.
-    fn warn_of_unstored_work(&self) {
+    fn warn_of_unstored_work(&mut self) {
+        let has_refused_outputs = self.leader.take_refused_outputs();
         let name = self.worker().name();
         let load = self.leader.requests().load();
         match self.leader.check() {
@@ -541,7 +532,9 @@ impl Engine {
                     "consumer '{name}' has ended, so its last position may not be stored: {error}"
                 ));
             }
-            Err(error) if self.has_unreported_refusal() => {
+            // Refused outputs are dropped, so no request shows them. A call may have returned the error, but the program can still have
+            // missed it: in Python, the exception of a signal handler replaces it.
+            Err(error) if has_refused_outputs => {
                 warn(format_args!("consumer '{name}' has ended, and its last events come again: {error}"));
             }
             _ => {}
