@@ -18,6 +18,21 @@ use crate::python::program;
 const PAGE: &str = "docs/PYTHON.md";
 
 #[test]
+fn exit_during_logging_loses_no_warning() {
+    let cluster = TestCluster::start(1);
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("exits.py");
+    // The filter stands for a signal handler that runs while Python logs.
+    let text = "import logging, sys, tercet\n\
+                logging.getLogger('tercet').addFilter(lambda _: sys.exit(0))\n\
+                tercet.Cluster().subscribe('orders.>')\n";
+    fs::write(&file, text).expect("a writable directory");
+    let output = program(&file).env("TERCET_SERVERS", cluster.servers()).output().expect("it starts");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("tercet: ") && stderr.contains("'orders.>'"), "{stderr}");
+}
+
+#[test]
 fn edges_of_python() {
     let mut program = program(&root().join("tests/clients/edges.py"));
     let cluster = TestCluster::start(1);

@@ -61,9 +61,13 @@ fn write(line: String) {
             lines.push_back(line);
             HAS_LINES.store(true, Ordering::Relaxed);
         }
-        // stderr can be closed.
-        _ => drop(writeln!(std::io::stderr(), "tercet: {line}")),
+        _ => write_to_stderr(&line),
     }
+}
+
+fn write_to_stderr(line: &str) {
+    // stderr can be closed.
+    let _ = writeln!(std::io::stderr(), "tercet: {line}");
 }
 
 /// Gives the lines to the logger `tercet`, with the exception that has caused them. This runs signal handlers
@@ -72,11 +76,24 @@ pub fn pass_on(py: Python<'_>, exception: Option<&Bound<'_, PyAny>>) -> PyResult
     if !HAS_LINES.load(Ordering::Relaxed) || !HAS_LINES.swap(false, Ordering::Relaxed) {
         return Ok(());
     }
-    let lines = lock().and_then(|mut lines| lines.as_mut().map(std::mem::take));
+    let mut lines = lock().and_then(|mut lines| lines.as_mut().map(std::mem::take)).unwrap_or_default();
+    let logged = log_each(py, &mut lines, exception);
+    // An exception has ended the logging, for example `SystemExit` from a signal handler. The program may make no further call.
+    lines.iter().for_each(|line| write_to_stderr(line));
+    logged
+}
+
+/// Removes each line that the logger has taken.
+fn log_each(
+    py: Python<'_>,
+    lines: &mut VecDeque<String>,
+    exception: Option<&Bound<'_, PyAny>>,
+) -> PyResult<()> {
     let logger = py.import("logging")?.call_method1("getLogger", ("tercet",))?;
     let arguments = [("exc_info", exception)].into_py_dict(py)?;
-    for line in lines.unwrap_or_default() {
+    while let Some(line) = lines.front() {
         logger.call_method("warning", ("%s", line), Some(&arguments))?;
+        lines.pop_front();
     }
     Ok(())
 }
