@@ -1,7 +1,7 @@
 //! Finds the table in which a consumer keeps its state.
 //!
-//! A reset or a deletion of a consumer leaves that table unchanged, so its rows no longer fit the consumer's position. Both calls warn of
-//! this. The warnings are here and not in the commands, so that a program in any language gets them too.
+//! A reset or a deletion changes the consumer's position, but not that table. So the rows can disagree with the position, and both calls
+//! warn of this. The library makes the warnings, so that programs get them as well as the commands.
 
 use crate::client::admin::Admin;
 #[cfg(feature = "cli")]
