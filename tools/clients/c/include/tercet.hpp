@@ -445,7 +445,7 @@ public:
     if (size == 0) return std::nullopt;
     return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
   }
-  /// Of the current attempt. In a batch, their calls throw: use `batch.outputs(place)`.
+  /// The outputs of the current event. In a batch, their calls throw: use `batch.outputs(place)`.
   tercet::outputs outputs() { return tercet::outputs(handle_.get(), detail::only_event); }
   /// The event is done, or the whole batch.
   void commit() { detail::check(tercet_consumer_commit(handle_.get())); }

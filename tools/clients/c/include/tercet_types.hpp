@@ -65,7 +65,7 @@ using duration = std::chrono::duration<double, std::nano>;
 
 namespace detail {
 
-/// As a place: the event of an attempt that is no batch. The library refuses this place in a batch.
+/// The place that stands for the event of `begin`. The library refuses this place in a batch.
 inline constexpr std::size_t only_event = static_cast<std::size_t>(-1);
 
 inline int check(int result) {

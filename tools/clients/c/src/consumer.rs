@@ -32,7 +32,7 @@ enum Attempt {
     Batch(Batch, Vec<Shown>),
 }
 
-/// The place of the event in an attempt that is no batch. `tercet.hpp` has the same value.
+/// The place that stands for the event of `begin`. `tercet_types.hpp` has the same value.
 const ONLY_EVENT: usize = usize::MAX;
 
 fn bad_place(place: usize) -> Error {
