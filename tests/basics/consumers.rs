@@ -188,6 +188,22 @@ fn refused_outputs_are_no_failure() {
 }
 
 #[test]
+fn refused_outputs_count_in_no_partition() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = start_with_clients(dir.path(), "");
+    let with = |name: &str| client(&cluster).with_tls_cert(dir.path().join(name)).expect("a certificate");
+    let admin = with("admin.pem");
+    let billing = with("billing.pem");
+    publish(&admin, "p", "jobs", &["1", "2", "3", "4"]);
+    for _ in 0..3 {
+        let mut consumer = billing.shared_consumer("billing", StartAt::Earliest, "jobs").expect("its name");
+        let ended = consumer.run(|job, outputs| Ok(outputs.send(Event::new("results", job.body))?));
+        assert!(matches!(ended, Err(Error::Refused { .. })), "{ended:?}");
+        assert_eq!(admin.consumer_status("billing").expect("a leader").attempts, 0);
+    }
+}
+
+#[test]
 fn permission_for_a_name_covers_its_partitions() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = start_with_clients(dir.path(), "producers = ['mailer']");

@@ -79,6 +79,10 @@ pub(super) struct Advances {
     next_sequence: Sequence,
     /// The lease's number of renewals when the partition was opened.
     renewals: u32,
+    /// The stored count of attempts at the opening.
+    inherited_attempts: u32,
+    /// The position and attempts of the last request since the opening, answered or not.
+    last: Progress,
     list: VecDeque<Request>,
     /// The number of the first request in `list`.
     first_number: u64,
@@ -107,6 +111,8 @@ impl Advances {
         self.epoch = opened.epoch;
         self.renewals = renewals;
         self.next_sequence = opened.next_sequence.max(Sequence(1));
+        self.inherited_attempts = opened.attempts;
+        self.last = Progress { position: opened.position, attempts: opened.attempts };
     }
 
     pub fn check_invariants(&self) {
@@ -177,6 +183,7 @@ impl Advances {
 
     /// `done` more events are done, and the next one was started `attempts` times.
     pub fn add(&mut self, progress: Progress, done: usize, outputs: Option<Outputs>, load: &mut Load) {
+        self.last = progress;
         let Progress { position, attempts } = progress;
         let before = outputs.as_ref().map_or(progress, Outputs::before);
         let (output_count, outputs) = outputs.map_or((0, Vec::new()), Outputs::into_encoded);
@@ -255,6 +262,12 @@ impl Advances {
 
     pub fn clear(&mut self, load: &mut Load) {
         self.remove(self.list.len(), load);
+    }
+
+    /// The last position, without the attempts that this program has added. `None`: it has added none.
+    pub fn find_uncounted_progress(&self) -> Option<Progress> {
+        let attempts = self.inherited_attempts;
+        (self.last.attempts > attempts).then_some(Progress { attempts, ..self.last })
     }
 
     /// Outputs were refused, so their event isn't done. But its handler hasn't failed, so the attempt doesn't count. False: this

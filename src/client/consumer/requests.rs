@@ -447,9 +447,20 @@ impl ConsumerRequests {
             if !advances.take_back(number, &mut self.load) {
                 return Err(error);
             }
+            self.take_back_attempts(self.worker.held() & !self.opening & !(1 << partition));
             self.refusal = Some(error);
         }
         Ok(())
+    }
+
+    /// Removes the attempts that this program has stored in advance for these open partitions. Otherwise its end would count as a crash
+    /// there, and repeated starts would turn good events into dead letters.
+    fn take_back_attempts(&mut self, partitions: u64) {
+        for partition in partitions_in(partitions) {
+            if let Some(progress) = self.advances[partition].find_uncounted_progress() {
+                self.add(partition, progress, 0, None);
+            }
+        }
     }
 }
 
