@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use super::passed::Passed;
 use crate::base::ids::{EntryId, LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
-use crate::client::error::warn::GivenWarnings;
+use crate::client::error::warn::warn;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{
@@ -164,18 +164,18 @@ impl KeptEvent {
     }
 }
 
-static OWN_OUTPUT_WARNINGS: GivenWarnings = GivenWarnings::new();
-
 /// A consumer that must not get its own outputs.
 pub(super) struct Excluded {
     pub name: String,
     /// `None` for a shared consumer.
     pub id: Option<ProducerId>,
+    /// The topics that have had a warning about a skipped output. The filter names each of them, so there are few.
+    pub warned_topics: Vec<String>,
 }
 
 impl Excluded {
     /// Whether the consumer must not get the first event of `bytes`, which are the rest of the current entry.
-    fn covers(&self, bytes: &[u8], current: &Current, filter: &Filter) -> bool {
+    fn covers(&mut self, bytes: &[u8], current: &Current, filter: &Filter) -> bool {
         let (event, rest) = next_checked(bytes).expect("the bytes begin with a checked event");
         if event.is_timer_row() && !filter.names_timers(event.topic) {
             return true;
@@ -185,10 +185,14 @@ impl Excluded {
             Some(id) => self.name == producer && current.is_output(id, &event, rest),
             None => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
         };
-        if is_own && may_expect_output(&event, filter) {
-            OWN_OUTPUT_WARNINGS.warn_once(format!(
-                "consumer '{}' reads the topic '{}', but skips the events that it has sent there itself; if the consumer should get \
-                 them, use `send_later`",
+        if is_own
+            && !self.warned_topics.iter().any(|topic| topic == event.topic)
+            && may_expect_output(&event, filter)
+        {
+            self.warned_topics.push(event.topic.to_owned());
+            warn(format_args!(
+                "warning: consumer '{}' reads the topic '{}', but skips the events that it has sent there itself; if the consumer should \
+                 get them, use `send_later`",
                 self.name, event.topic
             ));
         }
@@ -425,7 +429,7 @@ impl Feed {
                     if current.next_offset >= self.position.unwrap_or(Offset(1)) {
                         let is_excluded = self
                             .excluded
-                            .as_ref()
+                            .as_mut()
                             .is_some_and(|excluded| excluded.covers(bytes, current, &self.filter));
                         if self.filter.matches(raw.topic_text(bytes)) && !is_excluded {
                             // The node may have left out entries before it.

@@ -369,7 +369,8 @@ impl Subscriber {
 
     /// Leaves out what a consumer with this name publishes, or has published. Without an id, it is a shared one.
     pub(super) fn exclude_outputs(&mut self, name: &str, consumer: Option<ProducerId>) {
-        self.feed.excluded = Some(Excluded { name: name.to_owned(), id: consumer });
+        let warned_topics = self.feed.excluded.take().map(|old| old.warned_topics).unwrap_or_default();
+        self.feed.excluded = Some(Excluded { name: name.to_owned(), id: consumer, warned_topics });
     }
 
     pub(super) const fn links(&self) -> &Links {
