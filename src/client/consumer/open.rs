@@ -248,13 +248,37 @@ fn begin_new(
     }
 }
 
-/// Each opening replaces the stored name of the consumer's state, so nothing can warn of the old table afterwards.
-fn warn_of_replaced_state(admin: &mut Admin, wanted: &Wanted<'_>) -> Result<(), Error> {
-    let name = wanted.name;
-    if let Some(table) = admin.find_state_table(name)?.filter(|table| table != wanted.table) {
+/// Warns if a table may not agree with the consumer's position. `start` is `None` for a known consumer. `has_rows` is about the wanted
+/// table.
+///
+/// Each opening replaces the stored name of the state. After an opening without the state, a reset can't warn of that table. So the next
+/// program that names the table gets the warning.
+fn check_state(
+    admin: &mut Admin,
+    wanted: &Wanted<'_>,
+    start: Option<ReadFrom>,
+    has_rows: bool,
+) -> Result<(), Error> {
+    let Wanted { name, table, .. } = *wanted;
+    let stored = admin.find_state_table(name)?;
+    if let Some(stored) = stored.as_deref().filter(|stored| *stored != table) {
         warn(format_args!(
-            "warning: this program opens consumer '{name}' without its state, the table '{table}'. So the table will lack the events that \
-             this program handles. If that is a mistake, stop the program, and correct the table's rows for any such events"
+            "warning: this program opens consumer '{name}' without its state, the table '{stored}'. So the table will lack the events \
+             that this program handles. If that is a mistake, stop the program, and correct the table's rows for any such events"
+        ));
+    }
+    if has_rows && start.is_none() && stored.as_deref() != Some(table) {
+        warn(format_args!(
+            "warning: the last program of consumer '{name}' has not used the state '{table}', which has rows already. If that program \
+             has handled events, the rows lack them. If the consumer was reset since, events can count twice. In these cases, stop this \
+             program, and correct the rows"
+        ));
+    }
+    let reads_old_events = start == Some(wanted.read.from) && start != Some(ReadFrom::At(StartAt::Latest));
+    if has_rows && reads_old_events {
+        warn(format_args!(
+            "warning: the consumer '{name}' is new and reads old events, but its state '{table}' has rows already; if these include \
+             those events, they count twice. Then use a new table, or start at the latest event"
         ));
     }
     Ok(())
@@ -265,14 +289,7 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
     let state = (!table.is_empty()).then(|| State::open(cluster, name, is_shared, table)).transpose()?;
     let mut admin = Admin::new(cluster)?;
     let start = choose_start(&mut admin, name, is_shared, wanted.read.from)?;
-    warn_of_replaced_state(&mut admin, wanted)?;
-    let reads_old_events = start == Some(wanted.read.from) && start != Some(ReadFrom::At(StartAt::Latest));
-    if reads_old_events && state.as_ref().is_some_and(|opened| opened.has_rows) {
-        warn(format_args!(
-            "warning: the consumer '{name}' is new and reads old events, but its state '{table}' has rows already; if these include \
-             those events, they count twice. Then use a new table, or start at the latest event"
-        ));
-    }
+    check_state(&mut admin, wanted, start, state.as_ref().is_some_and(|opened| opened.has_rows))?;
 
     let begun = match start {
         Some(from) => begin_new(cluster, &mut admin, wanted, filter, from)?,
