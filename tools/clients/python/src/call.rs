@@ -8,7 +8,7 @@ use client::{Client, Error};
 use pyo3::prelude::*;
 
 use crate::error::{bad_input, to_exception};
-use crate::log::pass_on;
+use crate::log::{pass_on, pass_on_late};
 
 /// How long a signal can wait for its handler, if it arrives right before the network is awaited.
 pub const SIGNALS_INTERVAL: Duration = Duration::from_millis(200);
@@ -72,13 +72,22 @@ pub fn call_for<T: Send>(
     Err(raised)
 }
 
-/// Drops a client without the global lock, because that can wait for the cluster.
+/// Drops a client without the global lock, because that can wait for the cluster. Returns the exception of a signal
+/// handler.
+pub fn close<T: Send>(client: T) -> PyResult<()> {
+    Python::attach(|py| {
+        py.detach(|| drop(client));
+        pass_on(py, None)
+    })
+}
+
+/// Like [`close`], where no exception can be raised: Python frees an object, or handles another exception.
 pub fn release<T: Send>(client: T) {
     Python::attach(|py| {
         py.detach(|| drop(client));
         // Its last warnings can't wait: a worker of `multiprocessing` makes no further call, and skips `atexit`.
         let unwinding = PyErr::take(py);
-        if let Err(error) = pass_on(py, None) {
+        if let Err(error) = pass_on_late(py) {
             error.write_unraisable(py, None);
         }
         if let Some(exception) = unwinding {

@@ -143,13 +143,13 @@ impl Consumer {
 
 /// A task that waits for the consumer then gets an error.
 fn close_and_wake(consumer: &Bound<'_, Consumer>) -> PyResult<()> {
-    consumer.get().worker.close()?;
+    let closed = consumer.get().worker.close();
     // Without the module, no task waits.
     let modules = consumer.py().import("sys").and_then(|sys| sys.getattr("modules"));
     if let Ok(module) = modules.and_then(|modules| modules.get_item("tercet._asyncio")) {
         module.call_method1("wake", (consumer,))?;
     }
-    Ok(())
+    closed
 }
 
 /// Otherwise a mistake here would make each event a dead letter.

@@ -7,7 +7,7 @@ use client::{Error, Waker};
 use pyo3::PyResult;
 use pyo3::exceptions::PyStopAsyncIteration;
 
-use crate::call::{Found, release};
+use crate::call::{Found, close, release};
 use crate::error::{bad_input, to_exception};
 
 /// An event loop serves its other tasks after this many events.
@@ -62,8 +62,7 @@ impl<T: Send> Handle<T> {
             self.with(|_| Ok(()))?;
         }
         let client = self.client.lock().unwrap_or_else(PoisonError::into_inner).take();
-        release(client);
-        Ok(())
+        close(client)
     }
 
     /// Ends the current loop, or the next one.

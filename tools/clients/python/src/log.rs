@@ -44,7 +44,7 @@ pub fn start(py: Python<'_>) -> PyResult<()> {
 /// What the client logs later goes to stderr.
 #[pyfunction]
 fn end(py: Python<'_>) -> PyResult<()> {
-    let passed = pass_on(py, None);
+    let passed = pass_on_late(py);
     use_stderr();
     passed
 }
@@ -81,6 +81,29 @@ pub fn pass_on(py: Python<'_>, exception: Option<&Bound<'_, PyAny>>) -> PyResult
     // An exception has ended the logging, for example `SystemExit` from a signal handler. The program may make no further call.
     lines.iter().for_each(|line| write_to_stderr(line));
     logged
+}
+
+/// Like [`pass_on`], at a time that the program doesn't choose: Python frees an object, or ends. If the logger
+/// writes into a queue, the program may have stopped its listener by now. So the lines then go to stderr too.
+pub fn pass_on_late(py: Python<'_>) -> PyResult<()> {
+    if HAS_LINES.load(Ordering::Relaxed) && has_queue(py).unwrap_or(true) {
+        let lines = lock().and_then(|lines| lines.clone()).unwrap_or_default();
+        lines.iter().for_each(|line| write_to_stderr(line));
+    }
+    pass_on(py, None)
+}
+
+/// Whether the logger `tercet` or the root logger has a `QueueHandler`.
+fn has_queue(py: Python<'_>) -> PyResult<bool> {
+    for name in ["tercet", ""] {
+        let logger = py.import("logging")?.call_method1("getLogger", (name,))?;
+        for handler in logger.getattr("handlers")?.try_iter()? {
+            if handler?.hasattr("queue")? {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Removes each line that the logger has taken.
