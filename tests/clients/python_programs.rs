@@ -33,6 +33,14 @@ fn exit_during_logging_loses_no_warning() {
 }
 
 #[test]
+fn consumers_warn_of_mistakes() {
+    let mut program = program(&root().join("tests/clients/warnings_of_consumers.py"));
+    let cluster = TestCluster::start(1);
+    let output = program.env("TERCET_SERVERS", cluster.servers()).output().expect("it starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
 fn edges_of_python() {
     let mut program = program(&root().join("tests/clients/edges.py"));
     let cluster = TestCluster::start(1);

@@ -4,6 +4,7 @@
 //! at the commit. It remembers the first error, so a handler that ignores an error can't commit a part of its outputs. `get` looks into
 //! this buffer first, and then into the consumer's state (`table/state.rs`), which also learns of each put.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -56,6 +57,8 @@ pub struct Outputs {
     last_at: usize,
     /// The first error of a call. It makes the attempt fail at its commit.
     error: Option<Error>,
+    /// The first error that a client in another language has found itself. It causes a warning at the commit.
+    failed_call: Option<String>,
     is_takeover: bool,
     /// The program has called `is_takeover`.
     was_asked: AtomicBool,
@@ -115,6 +118,7 @@ impl Outputs {
             count: 0,
             last_at: 0,
             error: None,
+            failed_call: None,
             is_takeover: false,
             was_asked: AtomicBool::new(false),
             has_rows: false,
@@ -184,13 +188,20 @@ impl Outputs {
         self.note_error(added)
     }
 
-    /// Makes the attempt fail at its commit if `result` is an error. The C library also passes the errors of its own checks.
-    ///
-    /// # Errors
-    /// The error of `result`.
-    #[doc(hidden)]
-    pub fn note_error<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
+    /// Makes the attempt fail at its commit if `result` is an error.
+    fn note_error<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         result.inspect_err(|error| self.error = self.error.take().or_else(|| Some(error.clone())))
+    }
+
+    /// For clients in other languages, which refuse some arguments themselves. Released programs may catch such an error and continue,
+    /// so the attempt doesn't fail. Its commit logs a warning instead.
+    #[doc(hidden)]
+    pub fn note_failed_call(&mut self, error: impl Display) {
+        self.failed_call.get_or_insert_with(|| error.to_string());
+    }
+
+    pub(super) fn failed_call(&self) -> Option<&str> {
+        self.failed_call.as_deref()
     }
 
     /// Adds an event that puts a row into a [table](crate::Table).

@@ -123,6 +123,8 @@ static void check_batches(const tercet::cluster &cluster) {
       batch.outputs(place).send("inserted", last = batch[place].body);
       if (last == "x") throw tercet::reject("no number");
     }
+    expect(kind_of([&] { batch.outputs(batch.size()).send("t", ""); }) == tercet::error_kind::bad_input,
+           "there is no such place");
     if (last == "6") rows.wake();
   });
   expect(read_to_end(cluster, {"inserted"}) == "13456", "each output is written once");
@@ -131,36 +133,43 @@ static void check_batches(const tercet::cluster &cluster) {
   }
 }
 
-// A program that ignores a refused output must not commit its other outputs.
+static std::string take_log() {
+  std::string lines;
+  while (auto line = tercet::next_log_line()) lines += *line;
+  return lines;
+}
+
+// A program may ignore a bad argument, but it must not commit its other outputs without a warning.
 static void check_refused_outputs(const tercet::cluster &cluster) {
   const auto past = tercet::due::after(-1s);
-  const std::function<void(tercet::consumer &, const tercet::batch &)> mistakes[] = {
-      [](auto &, auto &batch) { batch.outputs(batch.size()).send("t", ""); },
-      [](auto &, auto &batch) { batch.outputs(0).send("\xff", ""); },
-      [&](auto &, auto &batch) { batch.outputs(0).send_later({"t", ""}, past); },
-      [](auto &, auto &batch) { batch.outputs(0).put("\xff", "k", ""); },
-      [&](auto &, auto &batch) { batch.outputs(0).put_expiring("t", "k", "", past); },
-      [](auto &, auto &batch) { batch.outputs(0).erase("\xff", "k"); },
-      [](auto &, auto &batch) { batch.outputs(0).cancel("\xff", "k"); },
-      [](auto &, auto &batch) { batch.outputs(0).get("\xff", "k"); },
-      [](auto &consumer, auto &) { consumer.outputs().send("t", ""); },
-      [](auto &consumer, auto &) { consumer.outputs().put("t", "k", ""); },
+  const std::function<void(const tercet::batch &)> mistakes[] = {
+      [](auto &batch) { batch.outputs(batch.size()).send("t", ""); },
+      [](auto &batch) { batch.outputs(0).send("\xff", ""); },
+      [&](auto &batch) { batch.outputs(0).send_later({"t", ""}, past); },
+      [](auto &batch) { batch.outputs(0).put("\xff", "k", ""); },
+      [&](auto &batch) { batch.outputs(0).put_expiring("t", "k", "", past); },
+      [](auto &batch) { batch.outputs(0).erase("\xff", "k"); },
+      [](auto &batch) { batch.outputs(0).cancel("\xff", "k"); },
+      [](auto &batch) { batch.outputs(0).get("\xff", "k"); },
   };
   auto consumer = cluster.consumer("careless", tercet::latest, "careless");
-  consumer.attempts(1);
   auto publisher = cluster.anonymous_publisher();
   for (const auto &mistake : mistakes) {
     publisher.publish("careless", "x");
     const auto batch = consumer.begin_batch(1, tercet::forever, tercet::forever);
     batch->outputs(0).send("partial", "x");
-    expect(kind_of([&] { mistake(consumer, *batch); }) == tercet::error_kind::bad_input, "the mistake is accepted");
+    expect(kind_of([&] { mistake(*batch); }) == tercet::error_kind::bad_input, "the mistake is accepted");
     consumer.commit();
+    expect(take_log().find("an output can be missing") != std::string::npos, "the commit has no warning");
   }
+
+  publisher.publish("careless", "x");
+  consumer.begin_batch(1, tercet::forever, tercet::forever);
+  consumer.outputs().send("partial", "x");
+  consumer.commit();
+  expect(take_log().find("use `batch.outputs(place)`") != std::string::npos, "outputs without a place get no warning");
   consumer.flush();
-  expect(read_to_end(cluster, {"partial"}).empty(), "a part of the outputs is stored");
-  expect(read_to_end(cluster, {"careless.dead-letter"}).size() == std::size(mistakes), "an attempt has not failed");
-  while (tercet::next_log_line()) {
-  }
+  expect(read_to_end(cluster, {"partial"}).size() == std::size(mistakes) + 1, "an attempt has failed");
 }
 
 static void check_own_outputs(const tercet::cluster &cluster) {
@@ -173,10 +182,15 @@ static void check_own_outputs(const tercet::cluster &cluster) {
     consumer.commit();
     consumer.flush();
   }
-  std::string lines;
-  while (auto line = tercet::next_log_line()) lines += *line;
+  const std::string lines = take_log();
   expect(lines.find("reads the topic 'echo', but skips") != std::string::npos, "a named topic gets no warning");
   expect(lines.find("echoes.a") == std::string::npos, "a prefix gets a warning");
+
+  publisher.publish("echo", "delay");
+  consumer.begin(tercet::forever);
+  consumer.outputs().send_later({"echo", "again"}, tercet::due::after(0s));
+  consumer.commit();
+  expect(consumer.begin(tercet::forever)->body == "again", "the consumer skips its own delayed event");
 }
 
 static void check_past_deadlines(const tercet::cluster &cluster) {

@@ -368,7 +368,7 @@ impl Engine {
         for (place, outputs) in all.into_iter().enumerate() {
             let found = self.held.events[place];
             if open & 1 << found.partition != 0 {
-                self.reports.on_success(self.leader.requests().worker().name(), found);
+                self.reports.on_success(self.leader.requests().worker().name(), found, outputs.failed_call());
                 due |= self.finish(readers, found, outputs);
             }
         }

@@ -24,15 +24,18 @@ pub struct Worker {
     attempt: Option<Attempt>,
     /// The last value of `get`.
     value: Vec<u8>,
+    /// The program was warned of using [`ONLY_EVENT`] in a batch.
+    has_warned_of_batch: bool,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each event")]
 enum Attempt {
     Event(Outputs),
     /// A batch, and its events as C sees them.
     Batch(Batch, Vec<Shown>),
 }
 
-/// The place that stands for the event of `begin`. `tercet_types.hpp` has the same value.
+/// The place that `consumer.outputs()` uses in C++. `tercet_types.hpp` has the same value.
 const ONLY_EVENT: usize = usize::MAX;
 
 fn bad_place(place: usize) -> Error {
@@ -41,10 +44,15 @@ fn bad_place(place: usize) -> Error {
 
 impl Worker {
     pub fn wrap(consumer: client::Consumer) -> Box<Consumer> {
-        Handle::new(
-            consumer.waker(),
-            Self { consumer: Some(consumer), shown: Shown::nothing(), attempt: None, value: Vec::new() },
-        )
+        let waker = consumer.waker();
+        let worker = Self {
+            consumer: Some(consumer),
+            shown: Shown::nothing(),
+            attempt: None,
+            value: Vec::new(),
+            has_warned_of_batch: false,
+        };
+        Handle::new(waker, worker)
     }
 
     fn consumer(&mut self) -> Result<&mut client::Consumer, Error> {
@@ -54,28 +62,63 @@ impl Worker {
     fn outputs(&mut self, place: usize) -> Result<&mut Outputs, Error> {
         let outputs = match self.attempt.as_mut().ok_or(Error::NotBegun)? {
             Attempt::Event(outputs) => matches!(place, 0 | ONLY_EVENT).then_some(outputs),
-            // With the first event's position, a crash would double the outputs of the later events.
-            Attempt::Batch(..) if place == ONLY_EVENT => {
-                return Err(bad_input(
-                    "each event of a batch has its own outputs; use `tercet_consumer_send_for` and `tercet_consumer_get_for`, or \
-                     `batch.outputs(place)` in C++",
-                ));
+            Attempt::Batch(batch, _) => {
+                // Released programs may do this, so it is no error.
+                if place == ONLY_EVENT && !std::mem::replace(&mut self.has_warned_of_batch, true) {
+                    tercet_common::warn(
+                        "warning: in a batch, `consumer.outputs()` belongs to the first event, so a crash can double the outputs for \
+                         later events; use `batch.outputs(place)`",
+                    );
+                }
+                batch.outputs(if place == ONLY_EVENT { 0 } else { place })
             }
-            Attempt::Batch(batch, _) => batch.outputs(place),
         };
         outputs.ok_or_else(|| bad_place(place))
     }
 
-    /// Runs a call for the outputs at this place. Each error makes the attempt fail, also a bad place or a bad argument. Otherwise a
-    /// program that ignores the error would commit only a part of its outputs.
+    /// Runs a call for the outputs at this place. They learn of each error, also of a bad argument. Otherwise a program that ignores the
+    /// error would commit a part of its outputs without a warning.
     fn with_outputs<T>(
         &mut self,
         place: usize,
         work: impl FnOnce(&mut Outputs) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let result = self.outputs(place).and_then(work);
-        // An error in the outputs of any event makes the whole batch fail, and there always is a first event.
-        self.outputs(0)?.note_error(result)
+        match self.outputs(place) {
+            Ok(outputs) => work(outputs).inspect_err(|error| outputs.note_failed_call(error)),
+            Err(error) => Err(self.refuse_call(error)),
+        }
+    }
+
+    /// Returns the error of a call that belongs to no event. The first event of the attempt gets the warning for it.
+    fn refuse_call(&mut self, error: Error) -> Error {
+        if let Ok(outputs) = self.outputs(0) {
+            outputs.note_failed_call(&error);
+        }
+        error
+    }
+
+    /// For the functions without a place, which don't work in a batch.
+    fn check_single_event(&mut self, advice: &str) -> Result<(), Error> {
+        match self.attempt {
+            Some(Attempt::Batch(..)) => Err(self.refuse_call(bad_input(advice))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns 1 if the key has a row, otherwise 0.
+    fn read_state(
+        &mut self,
+        place: usize,
+        table: &Bytes,
+        key: &Bytes,
+        value: Out<Bytes>,
+    ) -> Result<c_int, Error> {
+        let found =
+            self.with_outputs(place, |outputs| outputs.get(table.text().ok_or_else(bad_text)?, data(key)?))?;
+        let result = c_int::from(found.is_some());
+        self.value = found.unwrap_or_default();
+        put(value, Bytes::of(&self.value));
+        Ok(result)
     }
 
     /// The consumer, for a call that ends the attempt.
@@ -268,7 +311,14 @@ extern "C" fn tercet_consumer_send(
     body: Bytes,
     options: Option<&Options>,
 ) -> c_int {
-    tercet_consumer_send_for(consumer, ONLY_EVENT, topic, body, options)
+    guard(|| {
+        let mut worker = Handle::lock(consumer)?;
+        worker.check_single_event(
+            "each event of a batch has its own outputs; use `tercet_consumer_send_for`",
+        )?;
+        worker.with_outputs(0, |outputs| with_event(&topic, &body, options, |event| outputs.send(event)))?;
+        Ok(0)
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -289,7 +339,12 @@ extern "C" fn tercet_consumer_get(
     key: Bytes,
     value: Out<Bytes>,
 ) -> c_int {
-    tercet_consumer_get_for(consumer, ONLY_EVENT, table, key, value)
+    guard(|| {
+        let mut worker = Handle::lock(consumer)?;
+        worker
+            .check_single_event("each event of a batch sees another state; use `tercet_consumer_get_for`")?;
+        worker.read_state(0, &table, &key, value)
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -300,15 +355,7 @@ extern "C" fn tercet_consumer_get_for(
     key: Bytes,
     value: Out<Bytes>,
 ) -> c_int {
-    guard(|| {
-        let mut worker = Handle::lock(consumer)?;
-        let found = worker
-            .with_outputs(place, |outputs| outputs.get(table.text().ok_or_else(bad_text)?, data(&key)?))?;
-        let result = c_int::from(found.is_some());
-        worker.value = found.unwrap_or_default();
-        put(value, Bytes::of(&worker.value));
-        Ok(result)
-    })
+    guard(|| Handle::lock(consumer)?.read_state(place, &table, &key, value))
 }
 
 #[unsafe(no_mangle)]

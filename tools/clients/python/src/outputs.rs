@@ -1,6 +1,7 @@
 //! `tercet.Outputs`.
 
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 use client::{Batch, Error};
 use pyo3::prelude::*;
@@ -16,55 +17,82 @@ use crate::time::{Delay, Expiry, due_of, timing_of};
 #[pyclass(frozen, module = "tercet")]
 pub struct Outputs(Owner);
 
-/// `None`: the attempt has ended.
 #[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each event")]
 enum Owner {
-    Event(Mutex<Option<client::Outputs>>),
+    Event(Attempt<client::Outputs>),
     /// A batch, and the place of the event in it.
-    Batch(Arc<Mutex<Option<Batch>>>, usize),
+    Batch(Arc<Attempt<Batch>>, usize),
 }
 
-/// Never waits: the caller may have the global lock, which a waiting `get` needs.
-fn lock<T>(mutex: &Mutex<T>) -> Result<MutexGuard<'_, T>, Error> {
-    match mutex.try_lock() {
-        Ok(guard) => Ok(guard),
-        Err(TryLockError::Poisoned(poisoned)) => Ok(poisoned.into_inner()),
-        Err(TryLockError::WouldBlock) => {
-            Err(Error::BadName("another call uses these outputs; wait until it has returned".to_owned()))
+struct Attempt<T> {
+    /// `None`: the attempt has ended.
+    outputs: Mutex<Option<T>>,
+    /// The first error for each place. It has its own lock, because a call also fails if `outputs` is locked.
+    failed_calls: Mutex<BTreeMap<usize, String>>,
+}
+
+impl<T> Attempt<T> {
+    const fn new(outputs: T) -> Self {
+        Self { outputs: Mutex::new(Some(outputs)), failed_calls: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// Never waits: the caller may have the global lock, which a waiting `get` needs.
+    fn lock(&self) -> Result<MutexGuard<'_, Option<T>>, Error> {
+        match self.outputs.try_lock() {
+            Ok(guard) => Ok(guard),
+            Err(TryLockError::Poisoned(poisoned)) => Ok(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => {
+                Err(Error::BadName("another call uses these outputs; wait until it has returned".to_owned()))
+            }
         }
+    }
+
+    fn end(&self) -> Result<T, Error> {
+        self.lock()?.take().ok_or(Error::NotBegun)
+    }
+
+    fn failed_calls(&self) -> MutexGuard<'_, BTreeMap<usize, String>> {
+        self.failed_calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Outputs {
     pub const fn new(outputs: client::Outputs) -> Self {
-        Self(Owner::Event(Mutex::new(Some(outputs))))
+        Self(Owner::Event(Attempt::new(outputs)))
     }
 
     pub fn of_batch(batch: Batch) -> impl Iterator<Item = Self> {
         let count = batch.len();
-        let batch = Arc::new(Mutex::new(Some(batch)));
+        let batch = Arc::new(Attempt::new(batch));
         (0..count).map(move |place| Self(Owner::Batch(Arc::clone(&batch), place)))
     }
 
     /// The event is done, or its whole batch.
     pub fn commit(&self, consumer: &mut client::Consumer) -> Result<(), Error> {
         match &self.0 {
-            Owner::Event(outputs) => {
-                let outputs = lock(outputs)?.take();
-                consumer.commit(outputs.ok_or(Error::NotBegun)?)
+            Owner::Event(attempt) => {
+                let mut outputs = attempt.end()?;
+                attempt.failed_calls().values().for_each(|error| outputs.note_failed_call(error));
+                consumer.commit(outputs)
             }
-            Owner::Batch(batch, _) => {
-                let batch = lock(batch)?.take();
-                consumer.commit_batch(batch.ok_or(Error::NotBegun)?)
+            Owner::Batch(attempt, _) => {
+                let mut batch = attempt.end()?;
+                for (place, error) in attempt.failed_calls().iter() {
+                    batch
+                        .outputs(*place)
+                        .expect("each object has a place of its batch")
+                        .note_failed_call(error);
+                }
+                consumer.commit_batch(batch)
             }
         }
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut client::Outputs) -> Result<T, Error>) -> Result<T, Error> {
         let result = match &self.0 {
-            Owner::Event(outputs) => lock(outputs)?.as_mut().map(work),
-            Owner::Batch(batch, place) => {
-                lock(batch)?.as_mut().and_then(|batch| batch.outputs(*place)).map(work)
+            Owner::Event(attempt) => attempt.lock()?.as_mut().map(work),
+            Owner::Batch(attempt, place) => {
+                attempt.lock()?.as_mut().and_then(|batch| batch.outputs(*place)).map(work)
             }
         };
         result.unwrap_or(Err(Error::NotBegun))
@@ -143,5 +171,14 @@ impl Outputs {
     /// Adds an event that deletes a row.
     fn delete(&self, table: &str, key: Data<'_>) -> PyResult<()> {
         self.with(|outputs| outputs.delete(table, key.0)).map_err(to_exception)
+    }
+
+    /// For `_outputs.py`.
+    fn _note_failed_call(&self, error: String) {
+        let (mut failed_calls, place) = match &self.0 {
+            Owner::Event(attempt) => (attempt.failed_calls(), 0),
+            Owner::Batch(attempt, place) => (attempt.failed_calls(), *place),
+        };
+        failed_calls.entry(place).or_insert(error);
     }
 }

@@ -475,6 +475,7 @@ class Outputs:
         """Adds an event that puts a row into a table. `expire` is as for `Table.put`, and not for the `state`."""
     def delete(self, table: str, key: _Data) -> None:
         """Adds an event that deletes a row."""
+    def _note_failed_call(self, error: str) -> None: ...
 
 @final
 class Consumer(Iterator[Event], AsyncIterator[Event]):

@@ -1,0 +1,106 @@
+"""A consumer warns of each mistake that its program could overlook. `python_programs.rs` starts the node."""
+
+import inspect
+import logging
+import subprocess
+import sys
+import unittest
+from collections.abc import Callable
+
+import tercet
+
+CLUSTER = tercet.Cluster()
+
+# The program ends with a warning that waits: the consumer has ended before the deletion was noticed.
+PROGRAM = """
+import logging, logging.handlers, queue, sys, tercet
+cluster = tercet.Cluster()
+consumer = cluster.consumer(sys.argv[1], "last")
+with cluster.publisher() as publisher:
+    publisher.publish("last", "x")
+event, outputs = consumer.begin()
+consumer.commit(outputs)
+cluster.delete_consumer(sys.argv[1])
+logger = logging.getLogger("tercet")
+"""
+
+
+def run_program(name: str, ending: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, "-c", PROGRAM + ending, name], capture_output=True, text=True, check=False)
+
+
+def read_bodies(topic: str) -> list[bytes]:
+    return [event.body for event in CLUSTER.subscribe(topic, start="earliest", until_end=True)]
+
+
+class CaughtErrors(unittest.TestCase):
+    def test_commit_warns_of_each_caught_error(self) -> None:
+        mistakes: list[Callable[[tercet.Outputs], object]] = [
+            lambda outputs: outputs.send("t", None),  # type: ignore[arg-type]
+            lambda outputs: outputs.send("t"),  # type: ignore[call-arg]
+            lambda outputs: outputs.send("t", "", priority=256),
+            lambda outputs: outputs.send_later("t", "", after=-1),
+            lambda outputs: outputs.send_later("t", ""),
+            lambda outputs: outputs.cancel("t", 1),  # type: ignore[arg-type]
+            lambda outputs: outputs.get("t", 1),  # type: ignore[arg-type]
+            lambda outputs: outputs.put("t", "k", "", expire=-1),
+            lambda outputs: outputs.delete("t", 1),  # type: ignore[arg-type]
+        ]
+        with CLUSTER.consumer("careless", "careless") as consumer, CLUSTER.publisher() as publisher:
+            for mistake in mistakes:
+                publisher.publish("careless", "x")
+                attempt = consumer.begin()
+                assert attempt
+                event, outputs = attempt
+                outputs.send("partial", "x")
+                self.assertRaises((tercet.BadInput, TypeError, OverflowError), mistake, outputs)
+                with self.assertLogs("tercet") as logs:
+                    consumer.commit(outputs)
+                self.assertRegex(logs.output[0], f"offset {event.offset}, .* an output can be missing: .")
+        self.assertEqual(len(read_bodies("partial")), len(mistakes))
+
+    def test_warning_names_the_event_of_a_batch(self) -> None:
+        def handle(batch: list[tuple[tercet.Event, tercet.Outputs]]) -> None:
+            self.assertRaises(tercet.BadInput, batch[1][1].send_later, "t", "", after=-1)
+            consumer.stop()
+
+        with CLUSTER.consumer("batches", "batches") as consumer, CLUSTER.publisher() as publisher:
+            offsets = [publisher.publish("batches", "x").offset for _ in range(3)]
+            with self.assertLogs("tercet") as logs:
+                consumer.run_batch(handle, size=3, wait=3600)
+        self.assertEqual(len(logs.output), 1)
+        self.assertIn(f"offset {offsets[1]},", logs.output[0])
+
+    def test_wrapped_methods_keep_their_help(self) -> None:
+        self.assertEqual(list(inspect.signature(tercet.Outputs.delete).parameters), ["self", "table", "key"])
+        self.assertIn("deletes a row", tercet.Outputs.delete.__doc__ or "")
+
+
+class States(unittest.TestCase):
+    def test_returning_state_gets_one_warning(self) -> None:
+        CLUSTER.consumer("sums", "sales", state="totals").close()
+        CLUSTER.table("totals").put("tea", "1")
+        with self.assertLogs("tercet"):
+            CLUSTER.consumer("sums", "sales").close()
+        CLUSTER.reset_consumer("sums", "earliest")
+        with self.assertLogs("tercet") as logs:
+            CLUSTER.consumer("sums", "sales", state="totals").close()
+            CLUSTER.consumer("sums", "sales", state="totals").close()
+        self.assertEqual(len(logs.output), 1)
+        self.assertIn("has not used the state 'totals'", logs.output[0])
+
+
+class LastWarnings(unittest.TestCase):
+    def test_queue_without_a_listener_hides_no_warning(self) -> None:
+        ending = "logger.addHandler(logging.handlers.QueueHandler(queue.Queue()))\ndel consumer"
+        self.assertIn("consumer 'queued' has ended", run_program("queued", ending).stderr)
+
+    def test_close_passes_on_an_exit(self) -> None:
+        # The filter stands for a signal handler that runs while Python logs.
+        ending = "logger.addFilter(lambda _: sys.exit(7))\nconsumer.close()"
+        self.assertEqual(run_program("exits", ending).returncode, 7)
+
+
+if __name__ == "__main__":
+    logging.basicConfig()
+    unittest.main()
