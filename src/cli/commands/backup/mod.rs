@@ -419,7 +419,8 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
             ),
         };
         output::print_stdout(format_args!(
-            "{} for node {} of the new cluster {}. {end}. Both clusters have the events up to offset {offset}\nCaution: {caution}\n",
+            "{} for node {} of the new cluster {}. {end}. The old and the new cluster have the same events up to offset \
+             {offset}\nCaution: {caution}\n",
             if restored.was_restored {
                 format!("{dir} was already restored")
             } else {

@@ -360,7 +360,7 @@ pub(super) fn review(dir: &Path, prunes: bool) -> Result<Vec<PathBuf>, Failure> 
             fs::write(dir.join(PRUNED_NAME), format!("{}\n", read_last_index(dir)?)).map_err(explain)?;
         } else {
             print_stderr(format_args!(
-                "warning: the previous backup stays in {}. {contents}. It can also hold erased events. To delete it, add --prune",
+                "warning: the previous backup stays in {}. {contents}. It can also hold erased events. To delete that backup, add --prune",
                 previous.display()
             ));
             kept.push(previous);
