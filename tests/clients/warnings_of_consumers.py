@@ -39,6 +39,7 @@ class CaughtErrors(unittest.TestCase):
             lambda outputs: outputs.send("t", None),  # type: ignore[arg-type]
             lambda outputs: outputs.send("t"),  # type: ignore[call-arg]
             lambda outputs: outputs.send("t", "", priority=256),
+            lambda outputs: outputs.send("t", "\udcff secret"),
             lambda outputs: outputs.send_later("t", "", after=-1),
             lambda outputs: outputs.send_later("t", ""),
             lambda outputs: outputs.cancel("t", 1),  # type: ignore[arg-type]
@@ -53,10 +54,11 @@ class CaughtErrors(unittest.TestCase):
                 assert attempt
                 event, outputs = attempt
                 outputs.send("partial", "x")
-                self.assertRaises((tercet.BadInput, TypeError, OverflowError), mistake, outputs)
+                self.assertRaises((tercet.BadInput, TypeError, OverflowError, UnicodeError), mistake, outputs)
                 with self.assertLogs("tercet") as logs:
                     consumer.commit(outputs)
                 self.assertRegex(logs.output[0], f"offset {event.offset}, .* an output can be missing: .")
+                self.assertNotIn("secret", logs.output[0])
         self.assertEqual(len(read_bodies("partial")), len(mistakes))
 
     def test_warning_names_the_event_of_a_batch(self) -> None:
@@ -94,6 +96,15 @@ class LastWarnings(unittest.TestCase):
     def test_queue_without_a_listener_hides_no_warning(self) -> None:
         ending = "logger.addHandler(logging.handlers.QueueHandler(queue.Queue()))\ndel consumer"
         self.assertIn("consumer 'queued' has ended", run_program("queued", ending).stderr)
+
+    def test_closed_file_hides_no_warning(self) -> None:
+        ending = "logging.basicConfig(filename='/dev/null', filemode='w')\nlogging.shutdown()"
+        self.assertIn("consumer 'late' has ended", run_program("late", ending).stderr)
+
+    def test_stderr_gets_no_second_copy(self) -> None:
+        for name, setup in [("default", ""), ("basic", "logging.basicConfig()")]:
+            stderr = run_program(name, f"{setup}\ndel consumer").stderr
+            self.assertEqual(stderr.count(f"consumer '{name}' has ended"), 1, stderr)
 
     def test_close_passes_on_an_exit(self) -> None:
         # The filter stands for a signal handler that runs while Python logs.

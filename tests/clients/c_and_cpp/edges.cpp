@@ -1,5 +1,6 @@
 // Mistakes become errors, and waiting calls can be ended. The test gives the servers of a cluster, an address without a node,
 // and that of a node with a service.
+#include <atomic>
 #include <csignal>
 #include <cstdlib>
 #include <fcntl.h>
@@ -170,6 +171,25 @@ static void check_refused_outputs(const tercet::cluster &cluster) {
   expect(take_log().find("use `batch.outputs(place)`") != std::string::npos, "outputs without a place get no warning");
   consumer.flush();
   expect(read_to_end(cluster, {"partial"}).size() == std::size(mistakes) + 1, "an attempt has failed");
+}
+
+static void check_outputs_of_two_threads(const tercet::cluster &cluster) {
+  auto consumer = cluster.table("threads-state").consumer("threads", tercet::latest, {"threads"});
+  cluster.anonymous_publisher().publish("threads", "x");
+  consumer.begin(tercet::forever);
+  std::atomic<bool> has_collided{false};
+  const auto read_until_collision = [&] {
+    try {
+      while (!has_collided) consumer.outputs().get("threads-state", "k");
+    } catch (const tercet::error &) {
+      has_collided = true;
+    }
+  };
+  std::thread other(read_until_collision);
+  read_until_collision();
+  other.join();
+  consumer.commit();
+  expect(take_log().find("two threads have used the consumer") != std::string::npos, "the commit has no warning");
 }
 
 static void check_own_outputs(const tercet::cluster &cluster) {
@@ -458,6 +478,7 @@ int main(int, char **arguments) {
   check_open_attempt(arguments[1]);
   check_batches(cluster);
   check_refused_outputs(cluster);
+  check_outputs_of_two_threads(cluster);
   check_own_outputs(cluster);
   check_queries(arguments[3]);
   check_table_arguments(arguments[1]);

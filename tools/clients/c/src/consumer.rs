@@ -8,7 +8,7 @@ use client::{Batch, Error, Outputs, Reject};
 
 use crate::cluster::{Cluster, filter_list, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, bad_text, guard};
-use crate::handle::{Handle, none};
+use crate::handle::{Handle, Use, none};
 use crate::publisher::with_event;
 use crate::rows::{data, with_row};
 use crate::subscriber::{Shown, start_at};
@@ -128,13 +128,20 @@ impl Worker {
     }
 }
 
+/// For a call that begins an attempt. A collision in an earlier attempt doesn't concern the new one.
+fn lock_for_attempt(consumer: Option<&Consumer>) -> Result<Use<'_, Worker>, Error> {
+    let worker = Handle::lock(consumer)?;
+    consumer.ok_or_else(none)?.take_collision();
+    Ok(worker)
+}
+
 /// The result of a C function that adds an output.
 fn add_output(
     consumer: Option<&Consumer>,
     place: usize,
     add: impl FnOnce(&mut Outputs) -> Result<(), Error>,
 ) -> c_int {
-    guard(|| Handle::lock(consumer)?.with_outputs(place, add).map(|()| 0))
+    guard(|| Handle::lock_or_note(consumer)?.with_outputs(place, add).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
@@ -247,7 +254,7 @@ extern "C" fn tercet_consumer_begin_ns(
     event: Out<*const StoredEvent>,
 ) -> c_int {
     guard(|| {
-        let mut worker = Handle::lock(consumer)?;
+        let mut worker = lock_for_attempt(consumer)?;
         let Worker { consumer, shown, attempt, .. } = &mut *worker;
         *attempt = None;
         let (found, empty) = consumer.as_mut().ok_or_else(none)?.begin(timeout(timeout_ns))?.unzip();
@@ -276,7 +283,7 @@ extern "C" fn tercet_consumer_begin_batch_ns(
     timeout_ns: i64,
 ) -> c_int {
     guard(|| {
-        let mut worker = Handle::lock(consumer)?;
+        let mut worker = lock_for_attempt(consumer)?;
         let events_max = events_max.min(c_int::MAX as usize);
         let begun = worker.end_attempt()?.begin_batch(events_max, timeout(wait_ns), timeout(timeout_ns))?;
         let Some(batch) = begun else { return Ok(0) };
@@ -312,7 +319,7 @@ extern "C" fn tercet_consumer_send(
     options: Option<&Options>,
 ) -> c_int {
     guard(|| {
-        let mut worker = Handle::lock(consumer)?;
+        let mut worker = Handle::lock_or_note(consumer)?;
         worker.check_single_event(
             "each event of a batch has its own outputs; use `tercet_consumer_send_for`",
         )?;
@@ -340,7 +347,7 @@ extern "C" fn tercet_consumer_get(
     value: Out<Bytes>,
 ) -> c_int {
     guard(|| {
-        let mut worker = Handle::lock(consumer)?;
+        let mut worker = Handle::lock_or_note(consumer)?;
         worker
             .check_single_event("each event of a batch sees another state; use `tercet_consumer_get_for`")?;
         worker.read_state(0, &table, &key, value)
@@ -355,7 +362,7 @@ extern "C" fn tercet_consumer_get_for(
     key: Bytes,
     value: Out<Bytes>,
 ) -> c_int {
-    guard(|| Handle::lock(consumer)?.read_state(place, &table, &key, value))
+    guard(|| Handle::lock_or_note(consumer)?.read_state(place, &table, &key, value))
 }
 
 #[unsafe(no_mangle)]
@@ -427,6 +434,11 @@ extern "C" fn tercet_consumer_is_takeover(consumer: Option<&Consumer>) -> c_int 
 extern "C" fn tercet_consumer_commit(consumer: Option<&Consumer>) -> c_int {
     guard(|| {
         let mut worker = Handle::lock(consumer)?;
+        if consumer.is_some_and(Handle::take_collision) {
+            worker.refuse_call(bad_input(
+                "two threads have used the consumer at once, for this event or a later one of its batch; use one thread for all outputs",
+            ));
+        }
         match worker.attempt.take().ok_or(Error::NotBegun)? {
             Attempt::Event(outputs) => worker.consumer()?.commit(outputs)?,
             Attempt::Batch(batch, _) => worker.consumer()?.commit_batch(batch)?,

@@ -13,6 +13,8 @@ pub struct Handle<T> {
     /// A table has none.
     waker: Option<Waker>,
     is_used: AtomicBool,
+    /// [`lock_or_note`](Self::lock_or_note) has failed.
+    has_collision: AtomicBool,
     state: UnsafeCell<T>,
 }
 
@@ -24,7 +26,12 @@ pub struct Use<'a, T> {
 
 impl<T> Handle<T> {
     pub fn new(waker: impl Into<Option<Waker>>, state: T) -> Box<Self> {
-        Box::new(Self { waker: waker.into(), is_used: AtomicBool::new(false), state: UnsafeCell::new(state) })
+        Box::new(Self {
+            waker: waker.into(),
+            is_used: AtomicBool::new(false),
+            has_collision: AtomicBool::new(false),
+            state: UnsafeCell::new(state),
+        })
     }
 
     pub fn into_state(self) -> T {
@@ -41,6 +48,18 @@ impl<T> Handle<T> {
         }
         // SAFETY: `is_used` allows one `Use` at a time.
         Ok(Use { is_used: &handle.is_used, state: unsafe { &mut *handle.state.get() } })
+    }
+
+    /// Like [`lock`](Self::lock), for a call whose failure a later call must report.
+    pub fn lock_or_note(handle: Option<&Self>) -> Result<Use<'_, T>, Error> {
+        let has_collision = &handle.ok_or_else(none)?.has_collision;
+        Self::lock(handle).inspect_err(|_| has_collision.store(true, Ordering::Relaxed))
+    }
+
+    /// Whether [`lock_or_note`](Self::lock_or_note) has failed since the last call of this function.
+    pub fn take_collision(&self) -> bool {
+        // A load is cheaper, and this runs for each event.
+        self.has_collision.load(Ordering::Relaxed) && self.has_collision.swap(false, Ordering::Relaxed)
     }
 
     /// Does no more than a system call, so signal handlers can use it.

@@ -83,27 +83,38 @@ pub fn pass_on(py: Python<'_>, exception: Option<&Bound<'_, PyAny>>) -> PyResult
     logged
 }
 
-/// Like [`pass_on`], at a time that the program doesn't choose: Python frees an object, or ends. If the logger
-/// writes into a queue, the program may have stopped its listener by now. So the lines then go to stderr too.
+/// Like [`pass_on`], at a time that the program doesn't choose: Python frees an object, or ends. By then, the log's
+/// file may be closed, or its queue may have no listener. So the lines also go to stderr.
 pub fn pass_on_late(py: Python<'_>) -> PyResult<()> {
-    if HAS_LINES.load(Ordering::Relaxed) && has_queue(py).unwrap_or(true) {
+    if HAS_LINES.load(Ordering::Relaxed) && needs_copy_on_stderr(py).unwrap_or(true) {
         let lines = lock().and_then(|lines| lines.clone()).unwrap_or_default();
         lines.iter().for_each(|line| write_to_stderr(line));
     }
     pass_on(py, None)
 }
 
-/// Whether the logger `tercet` or the root logger has a `QueueHandler`.
-fn has_queue(py: Python<'_>) -> PyResult<bool> {
-    for name in ["tercet", ""] {
-        let logger = py.import("logging")?.call_method1("getLogger", (name,))?;
+/// False: the logger writes to stderr itself, or the program has turned its warnings off.
+fn needs_copy_on_stderr(py: Python<'_>) -> PyResult<bool> {
+    let logging = py.import("logging")?;
+    let mut logger = logging.call_method1("getLogger", ("tercet",))?;
+    let is_enabled = logger.call_method1("isEnabledFor", (logging.getattr("WARNING")?,))?.is_truthy()?;
+    // Without a handler, Python uses stderr.
+    if !is_enabled || !logger.call_method0("hasHandlers")?.is_truthy()? {
+        return Ok(false);
+    }
+    let stderr = py.import("sys")?.getattr("stderr")?;
+    loop {
         for handler in logger.getattr("handlers")?.try_iter()? {
-            if handler?.hasattr("queue")? {
-                return Ok(true);
+            if handler?.getattr_opt("stream")?.is_some_and(|stream| stream.is(&stderr)) {
+                return Ok(false);
             }
         }
+        let parent = logger.getattr("parent")?;
+        if parent.is_none() || !logger.getattr("propagate")?.is_truthy()? {
+            return Ok(true);
+        }
+        logger = parent;
     }
-    Ok(false)
 }
 
 /// Removes each line that the logger has taken.

@@ -22,7 +22,8 @@ def _wrap(method: Callable[..., object]) -> Callable[..., object]:
         try:
             return method(self, *arguments, **keywords)
         except Exception as error:
-            self._note_failed_call(repr(error))
+            # The `repr` of an exception can contain a whole body.
+            self._note_failed_call(f"{type(error).__name__}: {error}")
             raise
 
     # The module `functools` would slow down the import. `help` and `inspect` need only these attributes.
