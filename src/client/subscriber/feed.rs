@@ -14,15 +14,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use super::excluded::Excluded;
 use super::passed::Passed;
 use crate::base::ids::{EntryId, LogIndex, Offset, ProducerId};
 use crate::client::error::Error;
-use crate::client::error::warn::warn;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
 use crate::entry::{
-    AttributesView, DEAD_LETTER_SUFFIX, EntryKind, EntryView, EventView, Passing, Stored, next_checked,
-    raw_events, split_partition,
+    AttributesView, EntryKind, EntryView, EventView, Passing, Stored, next_checked, raw_events,
 };
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
@@ -100,10 +99,10 @@ struct Taken {
 
 /// The entry whose events are being returned.
 #[derive(Clone)]
-struct Current {
+pub(super) struct Current {
     entry: Taken,
     written_unix_ns: u64,
-    next_offset: Offset,
+    pub next_offset: Offset,
     /// Where in the frame its next event starts, and where the last one ends.
     at: usize,
     end: usize,
@@ -111,17 +110,21 @@ struct Current {
 }
 
 impl Current {
-    fn producer(&self, event: &EventView<'_>) -> &str {
+    pub fn producer(&self, event: &EventView<'_>) -> &str {
         // A run has only one producer, and the slots of its events have no meaning.
         let producer = self.producers.get(usize::from(event.producer_slot)).or(self.producers.first());
         producer.map_or("", |name| name)
     }
 
+    pub const fn is_older_than(&self, consumer: ProducerId) -> bool {
+        // The id is the index of the entry that has created the consumer.
+        self.entry.index.0 <= consumer.0
+    }
+
     /// Whether an event with the name of this consumer is one of its outputs. An earlier publisher may have had the name, or an
     /// earlier consumer. `rest` are the events after it.
-    fn is_output(&self, consumer: ProducerId, event: &EventView<'_>, rest: &[u8]) -> bool {
-        // The id is the index of the entry that has created the consumer.
-        if self.entry.index.0 > consumer.0 {
+    pub fn is_output(&self, consumer: ProducerId, event: &EventView<'_>, rest: &[u8]) -> bool {
+        if !self.is_older_than(consumer) {
             return true;
         }
         // The last output of an entry has a position.
@@ -162,48 +165,6 @@ impl KeptEvent {
     pub(in super::super) fn event(&self) -> Option<StoredEvent<'_>> {
         next_checked(&self.encoded).map(|(event, _)| self.entry.stored(event, self.entry.next_offset))
     }
-}
-
-/// A consumer that must not get its own outputs.
-pub(super) struct Excluded {
-    pub name: String,
-    /// `None` for a shared consumer.
-    pub id: Option<ProducerId>,
-    /// The topics that have had a warning about a skipped output. The filter names each of them, so there are few.
-    pub warned_topics: Vec<String>,
-}
-
-impl Excluded {
-    /// Whether the consumer must not get the first event of `bytes`, which are the rest of the current entry.
-    fn covers(&mut self, bytes: &[u8], current: &Current, filter: &Filter) -> bool {
-        let (event, rest) = next_checked(bytes).expect("the bytes begin with a checked event");
-        if event.is_timer_row() && !filter.names_timers(event.topic) {
-            return true;
-        }
-        let producer = current.producer(&event);
-        let is_own = match self.id {
-            Some(id) => self.name == producer && current.is_output(id, &event, rest),
-            None => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
-        };
-        if is_own
-            && !self.warned_topics.iter().any(|topic| topic == event.topic)
-            && may_expect_output(&event, filter)
-        {
-            self.warned_topics.push(event.topic.to_owned());
-            warn(format_args!(
-                "warning: consumer '{}' reads the topic '{}', but skips the events that it has sent there itself; if the consumer should \
-                 get them, use `send_later`",
-                self.name, event.topic
-            ));
-        }
-        is_own
-    }
-}
-
-/// Whether the program may wait for its own output, for example as a retry. A prefix often covers outputs without that intent. A row
-/// has its effect without a reader, and dead letters have their own warning.
-fn may_expect_output(output: &EventView<'_>, filter: &Filter) -> bool {
-    filter.names(output.topic) && output.row().is_none() && !output.topic.ends_with(DEAD_LETTER_SUFFIX)
 }
 
 /// The subscription has been at this position, on this connection, since this time.

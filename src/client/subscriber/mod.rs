@@ -8,6 +8,7 @@
 //! (`consumer/standby.rs`). An end time, or a start position that its node hasn't reached, needs an answer from the leader.
 
 mod end;
+mod excluded;
 mod feed;
 pub(super) mod filter;
 mod leaderless;
@@ -21,9 +22,10 @@ use std::fmt;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
+use self::excluded::Excluded;
+use self::feed::Feed;
 pub(super) use self::feed::KeptEvent;
 pub use self::feed::StoredEvent;
-use self::feed::{Excluded, Feed};
 use self::leaderless::{Leaderless, WARN_AFTER_S};
 pub(super) use self::passed::Passed;
 use super::cluster::Cluster;
@@ -369,8 +371,8 @@ impl Subscriber {
 
     /// Leaves out what a consumer with this name publishes, or has published. Without an id, it is a shared one.
     pub(super) fn exclude_outputs(&mut self, name: &str, consumer: Option<ProducerId>) {
-        let warned_topics = self.feed.excluded.take().map(|old| old.warned_topics).unwrap_or_default();
-        self.feed.excluded = Some(Excluded { name: name.to_owned(), id: consumer, warned_topics });
+        let warned = self.feed.excluded.take().map(|old| old.warned).unwrap_or_default();
+        self.feed.excluded = Some(Excluded { name: name.to_owned(), id: consumer, warned });
     }
 
     pub(super) const fn links(&self) -> &Links {
