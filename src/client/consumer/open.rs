@@ -267,7 +267,14 @@ fn check_state(
              that this program handles. If that is a mistake, stop the program, and correct the table's rows for any such events"
         ));
     }
-    if has_rows && start.is_none() && stored.as_deref() != Some(table) {
+    let adds_state = start.is_none() && !table.is_empty() && stored.as_deref() != Some(table);
+    if adds_state && admin.has_worker_without_state(name, table)? {
+        warn(format_args!(
+            "warning: another program runs consumer '{name}', and has not opened it with the state '{table}'. The table will lack the \
+             events that the other program handles, so stop that program"
+        ));
+    }
+    if adds_state && has_rows {
         warn(format_args!(
             "warning: the last program of consumer '{name}' has not used the state '{table}', which has rows already. If that program \
              has handled events, the rows lack them. If the consumer was reset since, events can count twice. In these cases, stop this \
