@@ -73,6 +73,15 @@ class CaughtErrors(unittest.TestCase):
         self.assertEqual(len(logs.output), 1)
         self.assertIn(f"offset {offsets[1]},", logs.output[0])
 
+    def test_transaction_warns_of_a_caught_error(self) -> None:
+        transaction = tercet.Transaction()
+        transaction.send("unchecked", "x")
+        self.assertRaises(TypeError, transaction.require, "t", "k", "17")
+        with self.assertLogs("tercet") as logs:
+            CLUSTER.commit(transaction)
+        self.assertIn("a condition or a write can be missing: TypeError", logs.output[0])
+        self.assertEqual(read_bodies("unchecked"), [b"x"])
+
     def test_wrapped_methods_keep_their_help(self) -> None:
         self.assertEqual(list(inspect.signature(tercet.Outputs.delete).parameters), ["self", "table", "key"])
         self.assertIn("deletes a row", tercet.Outputs.delete.__doc__ or "")
@@ -90,6 +99,30 @@ class States(unittest.TestCase):
             CLUSTER.consumer("sums", "sales", state="totals").close()
         self.assertEqual(len(logs.output), 1)
         self.assertIn("has not used the state 'totals'", logs.output[0])
+
+    def test_worker_warns_of_another_without_the_state(self) -> None:
+        with CLUSTER.shared_consumer("mixed", "mixed") as old, CLUSTER.publisher() as publisher:
+            publisher.publish("mixed", "x")
+            self.assertTrue(old.next())
+            with self.assertLogs("tercet") as logs:
+                CLUSTER.shared_consumer("mixed", "mixed", state="mixed-totals").close()
+        self.assertIn("has not opened it with the state 'mixed-totals'", logs.output[0])
+
+
+class Names(unittest.TestCase):
+    def test_consumer_warns_of_outputs_of_its_predecessor(self) -> None:
+        with CLUSTER.consumer("relay", "relay.*") as first, CLUSTER.publisher() as publisher:
+            publisher.publish("relay.in", "1")
+            attempt = first.begin()
+            assert attempt
+            attempt[1].send("relay.out", "2")
+            first.commit(attempt[1])
+            first.flush()
+            publisher.publish("relay.in", "3")
+        CLUSTER.delete_consumer("relay")
+        with self.assertLogs("tercet") as logs, CLUSTER.consumer("relay", "relay.*") as second:
+            self.assertEqual([next(second).body, next(second).body], [b"1", b"3"])
+        self.assertIn("an earlier consumer or publisher with its name", logs.output[0])
 
 
 class LastWarnings(unittest.TestCase):

@@ -173,7 +173,7 @@ impl Outputs {
         self.with(|outputs| outputs.delete(table, key.0)).map_err(to_exception)
     }
 
-    /// For `_outputs.py`.
+    /// For `_failed_calls.py`.
     fn _note_failed_call(&self, error: String) {
         let (mut failed_calls, place) = match &self.0 {
             Owner::Event(attempt) => (attempt.failed_calls(), 0),

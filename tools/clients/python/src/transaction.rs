@@ -1,5 +1,7 @@
 //! `tercet.Transaction` and `tercet.Committed`.
 
+use std::sync::OnceLock;
+
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyType};
@@ -16,7 +18,24 @@ use crate::time::{Delay, Expiry, due_of};
 ///
 /// With an `id`, the transaction is safe to repeat. The id counts in the topic or table of the first write.
 #[pyclass(module = "tercet")]
-pub struct Transaction(pub client::Transaction);
+pub struct Transaction {
+    transaction: client::Transaction,
+    /// The first exception of a call.
+    failed_call: OnceLock<String>,
+}
+
+impl Transaction {
+    /// Warns if a call has failed. That is no error, because released programs may catch the exception and continue.
+    pub fn prepare_commit(&self) -> &client::Transaction {
+        if let Some(error) = self.failed_call.get() {
+            tercet_common::warn(&format!(
+                "the program commits a transaction although it has ignored an error of that transaction, so a condition or a write \
+                 can be missing: {error}"
+            ));
+        }
+        &self.transaction
+    }
+}
 
 /// The offset of a `Row`, or the number itself.
 fn offset_of(key: &[u8], version: &Bound<'_, PyAny>) -> PyResult<u64> {
@@ -45,7 +64,7 @@ impl Transaction {
         if let Some(id) = id {
             transaction.id(id.0);
         }
-        Self(transaction)
+        Self { transaction, failed_call: OnceLock::new() }
     }
 
     /// Adds a condition: the key must still have this result of `Table.get`, or a row with this offset. With
@@ -53,7 +72,7 @@ impl Transaction {
     #[pyo3(signature = (table, key, version))]
     fn require(&mut self, table: &str, key: Data<'_>, version: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
         let offset = version.map(|version| offset_of(&key.0, version)).transpose()?;
-        self.0.require(table, key.0, offset);
+        self.transaction.require(table, key.0, offset);
         Ok(())
     }
 
@@ -69,7 +88,7 @@ impl Transaction {
     ) -> PyResult<()> {
         let options = Options { attributes, priority, timestamp_ns };
         options.with_event(topic, &body, |event| {
-            self.0.send(event);
+            self.transaction.send(event);
             Ok(())
         })
     }
@@ -91,28 +110,33 @@ impl Transaction {
         let options = Options { attributes, priority, timestamp_ns };
         let due = due_of(after, at, name)?;
         options.with_event(topic, &body, |event| {
-            self.0.send_later(event, due);
+            self.transaction.send_later(event, due);
             Ok(())
         })
     }
 
     /// Cancels the timer with this name. It is no error if the timer has fired already.
     fn cancel(&mut self, topic: &str, name: Data<'_>) {
-        self.0.cancel(topic, name.0);
+        self.transaction.cancel(topic, name.0);
     }
 
     /// Puts a row into a table. `expire` is as for `Table.put`.
     #[pyo3(signature = (table, key, value, *, expire=None))]
     fn put(&mut self, table: &str, key: Data<'_>, value: Data<'_>, expire: Option<Expiry>) {
         match expire {
-            Some(Expiry(time)) => self.0.put_expiring(table, key.0, value.0, time),
-            None => self.0.put(table, key.0, value.0),
+            Some(Expiry(time)) => self.transaction.put_expiring(table, key.0, value.0, time),
+            None => self.transaction.put(table, key.0, value.0),
         }
     }
 
     /// Deletes a row. It is no error if the key has no row.
     fn delete(&mut self, table: &str, key: Data<'_>) {
-        self.0.delete(table, key.0);
+        self.transaction.delete(table, key.0);
+    }
+
+    /// For `_failed_calls.py`.
+    fn _note_failed_call(&self, error: String) {
+        self.failed_call.get_or_init(|| error);
     }
 }
 

@@ -1,7 +1,7 @@
 """A client of the Tercet event log. The calls that wait let other threads run, and Ctrl-C ends them."""
 
 # A worker may be unable to read `_workers` later, for example after it has changed its user.
-from . import _loops, _outputs, _workers  # noqa: F401
+from . import _failed_calls, _loops, _workers  # noqa: F401
 from ._errors import (
     BadInput,
     Conflict,
@@ -40,7 +40,8 @@ from ._tercet import (
 Consumer.run = _loops.run
 Consumer.run_batch = _loops.run_batch
 Publisher.send_many = _loops.send_many
-_outputs.wrap_calls(Outputs)
+_failed_calls.wrap_methods(Outputs, "send", "send_later", "cancel", "put", "delete", "get")
+_failed_calls.wrap_methods(Transaction, "send", "send_later", "cancel", "put", "delete", "require")
 
 __all__ = [
     "Ack",

@@ -719,6 +719,7 @@ class Transaction:
         """Puts a row into a table. `expire` is as for `Table.put`."""
     def delete(self, table: str, key: _Data) -> None:
         """Deletes a row. It is no error if the key has no row."""
+    def _note_failed_call(self, error: str) -> None: ...
 
 @final
 class Committed:

@@ -1,4 +1,4 @@
-"""Lets `Outputs` learn of each exception of its calls, so that a commit can warn if the handler has caught one.
+"""Lets outputs and transactions learn of each exception of their calls, so that their commit can warn of it.
 
 Python refuses some arguments before the method in Rust runs, so only a wrapper sees all exceptions.
 """
@@ -9,16 +9,16 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from . import Outputs
+    from . import Outputs, Transaction
 
 
-def wrap_calls(outputs_class: type[Outputs]) -> None:
-    for name in ("send", "send_later", "cancel", "get", "put", "delete"):
-        setattr(outputs_class, name, _wrap(getattr(outputs_class, name)))
+def wrap_methods(owner: type[Outputs | Transaction], *names: str) -> None:
+    for name in names:
+        setattr(owner, name, _wrap(getattr(owner, name)))
 
 
 def _wrap(method: Callable[..., object]) -> Callable[..., object]:
-    def call(self: Outputs, /, *arguments: object, **keywords: object) -> object:
+    def call(self: Outputs | Transaction, /, *arguments: object, **keywords: object) -> object:
         try:
             return method(self, *arguments, **keywords)
         except Exception as error:
