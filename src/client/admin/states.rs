@@ -3,12 +3,10 @@
 //! A reset or a deletion changes the consumer's position, but not that table. So the rows can disagree with the position, and both calls
 //! warn of this. The library makes the warnings, so that programs get them as well as the commands.
 
-use crate::client::admin::{Admin, Verdict};
+use crate::client::admin::Admin;
 #[cfg(feature = "cli")]
 use crate::client::cluster::Cluster;
-use crate::client::error::Error;
 use crate::entry::consumer_of;
-use crate::protocol::client::{ClientMessage, ServerMessage};
 
 /// Where a consumer keeps its state.
 pub(crate) enum StateTable {
@@ -43,25 +41,6 @@ impl Admin {
             Ok(None) if self.may_read_all() => StateTable::Absent,
             Ok(None) | Err(_) => StateTable::Unknown,
         }
-    }
-
-    /// Whether a program handles this consumer's events now, and has not opened it with this state.
-    pub(in super::super) fn has_worker_without_state(
-        &mut self,
-        name: &str,
-        table: &str,
-    ) -> Result<bool, Error> {
-        let has_worker = self.ask(
-            |request_id, _| ClientMessage::ListWorkers { request_id, name },
-            |answer| match answer {
-                ServerMessage::Workers { workers, .. } => {
-                    Some(Verdict::Done(workers.iter().any(|worker| worker.partitions != 0)))
-                }
-                _ => None,
-            },
-        )?;
-        // The state is read last, because a worker that has just started stores it only after it has got its partitions.
-        Ok(has_worker && self.find_state_table(name)?.as_deref() != Some(table))
     }
 }
 

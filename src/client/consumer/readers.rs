@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::partitions::{BEHIND, FRONT, NEAR, Partitions, Retry, State};
-use crate::base::ids::Offset;
+use super::worker::Worker;
+use crate::base::ids::{Offset, ProducerId};
 use crate::client::error::Error;
 use crate::client::subscriber::{KeptEvent, Passed, StoredEvent, Subscriber};
 use crate::client::wait::sealed::Wait;
@@ -61,6 +62,12 @@ impl Readers {
 
     pub fn front_mut(&mut self) -> &mut Subscriber {
         &mut self.list[FRONT]
+    }
+
+    pub fn exclude_outputs(&mut self, worker: &Worker, id: ProducerId) {
+        for reader in &mut self.list {
+            reader.exclude_outputs(worker.name(), worker.is_shared(), id);
+        }
     }
 
     /// The newest entry on which a position can depend.

@@ -19,7 +19,7 @@ use super::outputs::Outputs;
 use super::partitions::Progress;
 use super::worker::{WORK_ID, Worker};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{NodeId, Offset, Term};
+use crate::base::ids::{NodeId, Offset, ProducerId, Term};
 use crate::client::admin::{Verdict, explain_old_node, judge_consumer_error};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
@@ -252,6 +252,12 @@ impl ConsumerRequests {
     /// One for each partition.
     pub fn advances(&self) -> &[Advances] {
         &self.advances
+    }
+
+    /// The lowest id of the partitions that this program has opened. Zero: it has opened none.
+    pub fn first_producer_id(&self) -> ProducerId {
+        let ids = self.advances.iter().map(Advances::producer_id);
+        ids.filter(|id| *id != ProducerId::ZERO).min().unwrap_or_default()
     }
 
     pub const fn storing(&self) -> u64 {

@@ -12,8 +12,9 @@ use crate::entry::{DEAD_LETTER_SUFFIX, EventView, next_checked, split_partition}
 /// A consumer that must not get its own outputs.
 pub(super) struct Excluded {
     pub name: String,
-    /// `None` for a shared consumer.
-    pub id: Option<ProducerId>,
+    pub is_shared: bool,
+    /// For a shared consumer, the id of one of its partitions.
+    pub id: ProducerId,
     pub warned: SkipWarnings,
 }
 
@@ -33,9 +34,9 @@ impl Excluded {
             return true;
         }
         let producer = current.producer(&event);
-        let is_own = match self.id {
-            Some(id) => self.name == producer && current.is_output(id, &event, rest),
-            None => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
+        let is_own = match self.is_shared {
+            true => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
+            false => self.name == producer && current.is_output(self.id, &event, rest),
         };
         if is_own {
             self.warn_of_skip(&event, current, filter);
@@ -44,9 +45,9 @@ impl Excluded {
     }
 
     fn warn_of_skip(&mut self, output: &EventView<'_>, current: &Current, filter: &Filter) {
-        let Self { name, id, warned } = self;
+        let Self { name, id, warned, .. } = self;
         let topic = output.topic;
-        if id.is_some_and(|id| current.is_older_than(id)) {
+        if current.is_older_than(*id) {
             // A publisher that copies the attributes of outputs writes the same bytes as a consumer.
             if !warned.has_older_producer && filter.matches(topic) {
                 warned.has_older_producer = true;

@@ -369,10 +369,10 @@ impl Subscriber {
         self.feed.take_event()
     }
 
-    /// Leaves out what a consumer with this name publishes, or has published. Without an id, it is a shared one.
-    pub(super) fn exclude_outputs(&mut self, name: &str, consumer: Option<ProducerId>) {
+    /// Leaves out what a consumer with this name publishes, or has published.
+    pub(super) fn exclude_outputs(&mut self, name: &str, is_shared: bool, id: ProducerId) {
         let warned = self.feed.excluded.take().map(|old| old.warned).unwrap_or_default();
-        self.feed.excluded = Some(Excluded { name: name.to_owned(), id: consumer, warned });
+        self.feed.excluded = Some(Excluded { name: name.to_owned(), is_shared, id, warned });
     }
 
     pub(super) const fn links(&self) -> &Links {

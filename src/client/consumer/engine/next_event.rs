@@ -97,11 +97,7 @@ impl Engine {
         if self.is_plan_due() {
             self.forget_old_passing(readers);
             let requests = self.leader.requests();
-            if !requests.worker().is_shared() {
-                let name = requests.worker().name();
-                let id = requests.advances()[0].producer_id();
-                readers.front_mut().exclude_outputs(name, Some(id));
-            }
+            readers.exclude_outputs(requests.worker(), requests.first_producer_id());
             readers.arrange(&mut self.partitions);
         }
     }
