@@ -8,7 +8,7 @@ use client::{Client, Error};
 use pyo3::prelude::*;
 
 use crate::error::{bad_input, to_exception};
-use crate::log::{pass_on, pass_on_late};
+use crate::log::{pass_on, pass_on_last};
 
 /// How long a signal can wait for its handler, if it arrives right before the network is awaited.
 pub const SIGNALS_INTERVAL: Duration = Duration::from_millis(200);
@@ -77,7 +77,7 @@ pub fn call_for<T: Send>(
 pub fn close<T: Send>(client: T) -> PyResult<()> {
     Python::attach(|py| {
         py.detach(|| drop(client));
-        pass_on(py, None)
+        pass_on_last(py)
     })
 }
 
@@ -87,7 +87,7 @@ pub fn release<T: Send>(client: T) {
         py.detach(|| drop(client));
         // Its last warnings can't wait: a worker of `multiprocessing` makes no further call, and skips `atexit`.
         let unwinding = PyErr::take(py);
-        if let Err(error) = pass_on_late(py) {
+        if let Err(error) = pass_on_last(py) {
             error.write_unraisable(py, None);
         }
         if let Some(exception) = unwinding {

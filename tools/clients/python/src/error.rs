@@ -49,3 +49,9 @@ pub fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyType>> {
 pub fn bad_input(text: impl Into<String>) -> PyErr {
     to_exception(Error::BadName(text.into()))
 }
+
+/// The type and the text of an exception. Unlike `repr`, this includes no arguments, which can be a whole body. It
+/// never fails.
+pub fn describe(exception: Bound<'_, PyAny>) -> String {
+    PyErr::from_value(exception).to_string()
+}

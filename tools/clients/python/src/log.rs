@@ -44,7 +44,7 @@ pub fn start(py: Python<'_>) -> PyResult<()> {
 /// What the client logs later goes to stderr.
 #[pyfunction]
 fn end(py: Python<'_>) -> PyResult<()> {
-    let passed = pass_on_late(py);
+    let passed = pass_on_last(py);
     use_stderr();
     passed
 }
@@ -83,38 +83,19 @@ pub fn pass_on(py: Python<'_>, exception: Option<&Bound<'_, PyAny>>) -> PyResult
     logged
 }
 
-/// Like [`pass_on`], at a time that the program doesn't choose: Python frees an object, or ends. By then, the log's
-/// file may be closed, or its queue may have no listener. So the lines also go to stderr.
-pub fn pass_on_late(py: Python<'_>) -> PyResult<()> {
-    if HAS_LINES.load(Ordering::Relaxed) && needs_copy_on_stderr(py).unwrap_or(true) {
+/// Like [`pass_on`], at the end of a client or of Python. These lines can report lost work, and the program may have
+/// shut down its logging by now. So they always go to stderr too.
+pub fn pass_on_last(py: Python<'_>) -> PyResult<()> {
+    // Without a handler, Python writes to stderr itself.
+    if HAS_LINES.load(Ordering::Relaxed) && has_handlers(py).unwrap_or(true) {
         let lines = lock().and_then(|lines| lines.clone()).unwrap_or_default();
         lines.iter().for_each(|line| write_to_stderr(line));
     }
     pass_on(py, None)
 }
 
-/// False: the logger writes to stderr itself, or the program has turned its warnings off.
-fn needs_copy_on_stderr(py: Python<'_>) -> PyResult<bool> {
-    let logging = py.import("logging")?;
-    let mut logger = logging.call_method1("getLogger", ("tercet",))?;
-    let is_enabled = logger.call_method1("isEnabledFor", (logging.getattr("WARNING")?,))?.is_truthy()?;
-    // Without a handler, Python uses stderr.
-    if !is_enabled || !logger.call_method0("hasHandlers")?.is_truthy()? {
-        return Ok(false);
-    }
-    let stderr = py.import("sys")?.getattr("stderr")?;
-    loop {
-        for handler in logger.getattr("handlers")?.try_iter()? {
-            if handler?.getattr_opt("stream")?.is_some_and(|stream| stream.is(&stderr)) {
-                return Ok(false);
-            }
-        }
-        let parent = logger.getattr("parent")?;
-        if parent.is_none() || !logger.getattr("propagate")?.is_truthy()? {
-            return Ok(true);
-        }
-        logger = parent;
-    }
+fn has_handlers(py: Python<'_>) -> PyResult<bool> {
+    py.import("logging")?.call_method1("getLogger", ("tercet",))?.call_method0("hasHandlers")?.is_truthy()
 }
 
 /// Removes each line that the logger has taken.

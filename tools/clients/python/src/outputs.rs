@@ -7,7 +7,7 @@ use client::{Batch, Error};
 use pyo3::prelude::*;
 
 use crate::call::call;
-use crate::error::to_exception;
+use crate::error::{describe, to_exception};
 use crate::event::{Data, Options};
 use crate::selection::Time;
 use crate::time::{Delay, Expiry, due_of, timing_of};
@@ -174,7 +174,8 @@ impl Outputs {
     }
 
     /// For `_failed_calls.py`.
-    fn _note_failed_call(&self, error: String) {
+    fn _note_failed_call(&self, error: Bound<'_, PyAny>) {
+        let error = describe(error);
         let (mut failed_calls, place) = match &self.0 {
             Owner::Event(attempt) => (attempt.failed_calls(), 0),
             Owner::Batch(attempt, place) => (attempt.failed_calls(), *place),

@@ -6,7 +6,7 @@ use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyType};
 
-use crate::error::bad_input;
+use crate::error::{bad_input, describe};
 use crate::event::{Data, Options};
 use crate::pickle::{Reduced, reduce};
 use crate::selection::Time;
@@ -135,7 +135,9 @@ impl Transaction {
     }
 
     /// For `_failed_calls.py`.
-    fn _note_failed_call(&self, error: String) {
+    fn _note_failed_call(&self, error: Bound<'_, PyAny>) {
+        // This can run code of the program, so it comes before `get_or_init`.
+        let error = describe(error);
         self.failed_call.get_or_init(|| error);
     }
 }

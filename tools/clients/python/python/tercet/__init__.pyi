@@ -475,7 +475,7 @@ class Outputs:
         """Adds an event that puts a row into a table. `expire` is as for `Table.put`, and not for the `state`."""
     def delete(self, table: str, key: _Data) -> None:
         """Adds an event that deletes a row."""
-    def _note_failed_call(self, error: str) -> None: ...
+    def _note_failed_call(self, error: Exception) -> None: ...
 
 @final
 class Consumer(Iterator[Event], AsyncIterator[Event]):
@@ -719,7 +719,7 @@ class Transaction:
         """Puts a row into a table. `expire` is as for `Table.put`."""
     def delete(self, table: str, key: _Data) -> None:
         """Deletes a row. It is no error if the key has no row."""
-    def _note_failed_call(self, error: str) -> None: ...
+    def _note_failed_call(self, error: Exception) -> None: ...
 
 @final
 class Committed:

@@ -22,8 +22,7 @@ def _wrap(method: Callable[..., object]) -> Callable[..., object]:
         try:
             return method(self, *arguments, **keywords)
         except Exception as error:
-            # The `repr` of an exception can contain a whole body.
-            self._note_failed_call(f"{type(error).__name__}: {error}")
+            self._note_failed_call(error)
             raise
 
     # The module `functools` would slow down the import. `help` and `inspect` need only these attributes.
