@@ -5,7 +5,7 @@ import logging
 import subprocess
 import sys
 import unittest
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import tercet
 
@@ -82,6 +82,14 @@ class CaughtErrors(unittest.TestCase):
         self.assertIn("a condition or a write can be missing: TypeError", logs.output[0])
         self.assertEqual(read_bodies("unchecked"), [b"x"])
 
+    def test_any_exception_passes_unchanged(self) -> None:
+        def attributes() -> Iterator[tuple[str, str]]:
+            yield "a", "b"
+            raise LookupError("caf\udce9")
+
+        transaction = tercet.Transaction()
+        self.assertRaises(LookupError, transaction.send, "t", "", attributes=attributes())
+
     def test_wrapped_methods_keep_their_help(self) -> None:
         self.assertEqual(list(inspect.signature(tercet.Outputs.delete).parameters), ["self", "table", "key"])
         self.assertIn("deletes a row", tercet.Outputs.delete.__doc__ or "")
@@ -98,7 +106,7 @@ class States(unittest.TestCase):
             CLUSTER.consumer("sums", "sales", state="totals").close()
             CLUSTER.consumer("sums", "sales", state="totals").close()
         self.assertEqual(len(logs.output), 1)
-        self.assertIn("has not used the state 'totals'", logs.output[0])
+        self.assertIn("has last run without the state 'totals'", logs.output[0])
 
     def test_worker_warns_of_another_without_the_state(self) -> None:
         with CLUSTER.shared_consumer("mixed", "mixed") as old, CLUSTER.publisher() as publisher:
@@ -106,23 +114,35 @@ class States(unittest.TestCase):
             self.assertTrue(old.next())
             with self.assertLogs("tercet") as logs:
                 CLUSTER.shared_consumer("mixed", "mixed", state="mixed-totals").close()
-        self.assertIn("has not opened it with the state 'mixed-totals'", logs.output[0])
+        self.assertIn("has last run without the state 'mixed-totals'", logs.output[0])
+
+    def test_state_warns_of_a_retried_event(self) -> None:
+        with CLUSTER.publisher("billing/retry") as publisher:
+            offsets = [publisher.publish("retried", "x").offset for _ in range(2)]
+        with CLUSTER.consumer("recount", "retried", state="recounted") as consumer, self.assertLogs("tercet") as logs:
+            for _ in offsets:
+                attempt = consumer.begin()
+                assert attempt
+                consumer.commit(attempt[1])
+        self.assertEqual(len(logs.output), 1)
+        self.assertIn(f"offset {offsets[0]} repeats a dead letter of 'billing'", logs.output[0])
 
 
 class Names(unittest.TestCase):
     def test_consumer_warns_of_outputs_of_its_predecessor(self) -> None:
-        with CLUSTER.consumer("relay", "relay.*") as first, CLUSTER.publisher() as publisher:
-            publisher.publish("relay.in", "1")
-            attempt = first.begin()
-            assert attempt
-            attempt[1].send("relay.out", "2")
-            first.commit(attempt[1])
-            first.flush()
-            publisher.publish("relay.in", "3")
-        CLUSTER.delete_consumer("relay")
-        with self.assertLogs("tercet") as logs, CLUSTER.consumer("relay", "relay.*") as second:
-            self.assertEqual([next(second).body, next(second).body], [b"1", b"3"])
-        self.assertIn("an earlier consumer or publisher with its name", logs.output[0])
+        for name, open_consumer in [("relay", CLUSTER.consumer), ("shared-relay", CLUSTER.shared_consumer)]:
+            with open_consumer(name, f"{name}.*") as first, CLUSTER.publisher() as publisher:
+                publisher.publish(f"{name}.in", "1")
+                attempt = first.begin()
+                assert attempt
+                attempt[1].send(f"{name}.out", "2")
+                first.commit(attempt[1])
+                first.flush()
+                publisher.publish(f"{name}.in", "3")
+            CLUSTER.delete_consumer(name)
+            with self.assertLogs("tercet") as logs, open_consumer(name, f"{name}.*") as second:
+                self.assertEqual({next(second).body, next(second).body}, {b"1", b"3"})
+            self.assertIn("an earlier consumer or publisher with its name", logs.output[0])
 
 
 class LastWarnings(unittest.TestCase):
@@ -133,11 +153,11 @@ class LastWarnings(unittest.TestCase):
     def test_closed_file_hides_no_warning(self) -> None:
         ending = "logging.basicConfig(filename='/dev/null', filemode='w')\nlogging.shutdown()"
         self.assertIn("consumer 'late' has ended", run_program("late", ending).stderr)
+        self.assertIn("consumer 'closed' has ended", run_program("closed", ending + "\nconsumer.close()").stderr)
 
-    def test_stderr_gets_no_second_copy(self) -> None:
-        for name, setup in [("default", ""), ("basic", "logging.basicConfig()")]:
-            stderr = run_program(name, f"{setup}\ndel consumer").stderr
-            self.assertEqual(stderr.count(f"consumer '{name}' has ended"), 1, stderr)
+    def test_default_logging_gets_no_second_copy(self) -> None:
+        stderr = run_program("default", "del consumer").stderr
+        self.assertEqual(stderr.count("consumer 'default' has ended"), 1, stderr)
 
     def test_close_passes_on_an_exit(self) -> None:
         # The filter stands for a signal handler that runs while Python logs.

@@ -157,10 +157,7 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::ReadTable { is_current, offset, read, .. } => {
                 self.read_table(to, (!is_current).then_some(offset), read, limited);
             }
-            ClientMessage::PlaceConsumer { name, position, passing, is_new, is_shared, filter, .. } => {
-                let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
-                self.place_consumer(to, open, is_new, is_shared);
-            }
+            ClientMessage::PlaceConsumer { .. } => self.place_consumer(to, &message),
             ClientMessage::OpenWithFilter { name, filter, .. } => {
                 self.open_consumer(to, name, Offset::ZERO, filter, "");
             }

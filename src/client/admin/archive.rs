@@ -88,6 +88,8 @@ pub(in super::super) struct NewConsumer<'a> {
     pub is_shared: bool,
     /// As for a subscription, but `*` for all topics.
     pub filter: &'a str,
+    /// The table with its state, or empty.
+    pub table: &'a str,
 }
 
 impl Admin {
@@ -219,7 +221,7 @@ impl Admin {
         new: Option<NewConsumer<'_>>,
     ) -> Result<ConsumerOpened, Error> {
         let is_new = new.is_some();
-        let NewConsumer { is_shared, filter } = new.unwrap_or_default();
+        let NewConsumer { is_shared, filter, table } = new.unwrap_or_default();
         self.ask(
             |request_id, _| ClientMessage::PlaceConsumer {
                 request_id,
@@ -229,6 +231,7 @@ impl Admin {
                 is_new,
                 is_shared,
                 filter,
+                table,
             },
             |answer| match answer {
                 ServerMessage::ConsumerOpened(opened) => Some(Verdict::Done(*opened)),

@@ -220,7 +220,11 @@ fn begin_new(
     if !wanted.is_shared && passing.is_none() {
         return Ok(Some(Begun { subscriber, is_stored: false }));
     }
-    let new = NewConsumer { is_shared: wanted.is_shared, filter: stored_filter(filter.text()) };
+    let new = NewConsumer {
+        is_shared: wanted.is_shared,
+        filter: stored_filter(filter.text()),
+        table: wanted.table,
+    };
     match admin.place_consumer(wanted.name, position, passing, Some(new)) {
         Ok(stored) => {
             // This subscription must not pass events that were deleted after another program's start.
@@ -267,18 +271,11 @@ fn check_state(
              that this program handles. If that is a mistake, stop the program, and correct the table's rows for any such events"
         ));
     }
-    let adds_state = start.is_none() && !table.is_empty() && stored.as_deref() != Some(table);
-    if adds_state && admin.has_worker_without_state(name, table)? {
+    if start.is_none() && !table.is_empty() && stored.as_deref() != Some(table) {
         warn(format_args!(
-            "warning: another program runs consumer '{name}', and has not opened it with the state '{table}'. The table will lack the \
-             events that the other program handles, so stop that program"
-        ));
-    }
-    if adds_state && has_rows {
-        warn(format_args!(
-            "warning: the last program of consumer '{name}' has not used the state '{table}', which has rows already. If that program \
-             has handled events, the rows lack them. If the consumer was reset since, events can count twice. In these cases, stop this \
-             program, and correct the rows"
+            "warning: consumer '{name}' has last run without the state '{table}', so the table lacks the events of that time. Stop any \
+             copy that still runs without the state. If the table has older rows and the consumer was reset, events can also count \
+             twice; then correct the rows"
         ));
     }
     let reads_old_events = start == Some(wanted.read.from) && start != Some(ReadFrom::At(StartAt::Latest));
@@ -319,7 +316,6 @@ fn open_once(cluster: &Cluster, wanted: &Wanted<'_>, filter: &Filter) -> Result<
         // The second reader serves partitions that are far behind. With `watch_other`, a wait for the first reader covers it too.
         list.push(Subscriber::paused(&expected, filter.clone())?);
         list[FRONT].links().watch_other(list[BEHIND].links())?;
-        list.iter_mut().for_each(|reader| reader.exclude_outputs(name, None));
     }
     let worker =
         Worker::new(name, filter.text(), is_shared, start.is_some(), &*cluster.system).with_table(table);

@@ -9,6 +9,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::read::{OtherWrite, RowReader};
@@ -20,7 +21,7 @@ use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::subscriber::StoredEvent;
 use crate::client::system::System;
-use crate::entry::{KEY_ATTRIBUTE, PARTITIONS, RowChange, checked_events, partitions_in};
+use crate::entry::{KEY_ATTRIBUTE, PARTITIONS, RETRY_SUFFIX, RowChange, checked_events, partitions_in};
 
 /// Above this size, the cache forgets all rows whose outputs are acknowledged.
 const BYTES_MAX: usize = 64 << 20;
@@ -90,6 +91,7 @@ pub(in super::super) struct State {
     table: String,
     consumer: String,
     is_shared: bool,
+    has_warned_of_retry: AtomicBool,
     system: Arc<dyn System>,
     rows: Mutex<Rows>,
 }
@@ -134,7 +136,8 @@ impl State {
         let table = table.to_owned();
         let consumer = consumer.to_owned();
         let system = Arc::clone(&cluster.system);
-        let state = Arc::new(Self { table, consumer, is_shared, system, rows });
+        let has_warned_of_retry = AtomicBool::new(false);
+        let state = Arc::new(Self { table, consumer, is_shared, has_warned_of_retry, system, rows });
         Ok(OpenedState { state, has_rows })
     }
 
@@ -177,11 +180,25 @@ impl State {
         partition: usize,
         place: PlaceInAttempt,
     ) -> StateOfEvent {
+        self.warn_of_retry(event);
         let key = || {
             let (_, key) = event.attributes().find(|(name, _)| *name == KEY_ATTRIBUTE).unwrap_or_default();
             key.into()
         };
         StateOfEvent { state: Arc::clone(self), partition, place, key: self.is_shared.then(key) }
+    }
+
+    /// The log has a retried event twice. The consumer can't know whether its rows include the original, so it only warns.
+    fn warn_of_retry(&self, event: &StoredEvent<'_>) {
+        let Some(failed) = event.producer.strip_suffix(RETRY_SUFFIX) else { return };
+        if !self.has_warned_of_retry.swap(true, Ordering::Relaxed) {
+            warn(format_args!(
+                "warning: the event at offset {} repeats a dead letter of '{failed}'. If consumer '{}' has handled the original \
+                 successfully, for example in a replay, its state '{}' counts the event twice; then skip events with the attribute \
+                 `tercet.dead_letter`. Further retried events get no warning",
+                event.offset, self.consumer, self.table
+            ));
+        }
     }
 
     /// Why the attempt that ends now doesn't count.

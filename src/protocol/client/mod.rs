@@ -369,6 +369,8 @@ wire_messages! {
             is_shared: bool,
             /// With `is_new`: the filter to store.
             filter: &'a str as name(FILTER_BYTES_MAX),
+            /// With `is_new`: the table with the consumer's state, or empty.
+            table: &'a str as name(TOPIC_BYTES_MAX),
         },
         /// Like `AddMember`, and the learner is a standby node. Requires the feature `FEATURE_CLUSTER_VERSION_8`.
         ADD_STANDBY => AddStandby {

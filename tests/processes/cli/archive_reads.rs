@@ -207,6 +207,7 @@ fn interrupted_creation_keeps_its_start() {
             is_new: true,
             is_shared,
             filter: "*",
+            table: "",
         };
         let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
         wait_for("a position", || nodes.consumer_status(last_name).ok()?.position)
@@ -223,6 +224,26 @@ fn interrupted_creation_keeps_its_start() {
     create("rest*63", 3, false, "rest*63");
     let worker = tercet(&cluster, "subscribe --consumer rest --share --count 1");
     worker.expect_code(0).expect_line("only 1 of the 64 partitions");
+}
+
+/// Otherwise a second worker that starts at the same time would warn that the consumer has run without its state.
+#[test]
+fn creation_stores_the_state() {
+    let cluster = TestCluster::start(1);
+    let request = ClientMessage::PlaceConsumer {
+        request_id: 1,
+        name: "team",
+        position: Offset(1),
+        passing: Passing::NONE,
+        is_new: true,
+        is_shared: true,
+        filter: "*",
+        table: "totals",
+    };
+    let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
+    wait_for("a position", || client(&cluster).consumer_status("team*63").ok()?.position);
+    let shown = tercet(&cluster, "consumer show team").expect_code(0).text();
+    assert!(shown.contains("its state is the table 'totals'"), "{shown}");
 }
 
 #[test]

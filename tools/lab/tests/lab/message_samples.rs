@@ -710,6 +710,7 @@ const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
             is_new: true,
             is_shared: true,
             filter: "orders.*",
+            table: "totals",
         },
     ),
     ("", ClientMessage::AskArchive { request_id: 5, question: ArchiveQuestion::State {} }),

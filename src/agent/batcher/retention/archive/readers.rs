@@ -10,7 +10,7 @@ use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
 use crate::entry::{HISTORY_SINCE, NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};
-use crate::protocol::client::RequestErrorCode;
+use crate::protocol::client::{ClientMessage, RequestErrorCode};
 use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_8, FEATURE_STORED};
 use crate::stream::{ConsumerState, join_filter};
 
@@ -104,20 +104,20 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Creates a consumer, or resets it to a position from which it passes missing events.
-    pub(in super::super::super) fn place_consumer(
-        &mut self,
-        reply_to: ReplyTo,
-        open: OpenProducer<'_>,
-        is_new: bool,
-        is_shared: bool,
-    ) {
-        let is_valid_reset = !open.passing.is_none() && open.filter.is_empty() && !is_shared;
-        if open.consumer == Some(Offset::ZERO) || !(is_new || is_valid_reset) {
-            let text = "a consumer is placed with a position; a reset needs events to pass, and has one name and no filter";
+    pub(in super::super::super) fn place_consumer(&mut self, reply_to: ReplyTo, request: &ClientMessage<'_>) {
+        let ClientMessage::PlaceConsumer {
+            name, position, passing, is_new, is_shared, filter, table, ..
+        } = *request
+        else {
+            unreachable!("the caller has matched this request");
+        };
+        let is_valid_reset = !passing.is_none() && filter.is_empty() && table.is_empty() && !is_shared;
+        if position == Offset::ZERO || !(is_new || is_valid_reset) {
+            let text = "a consumer is placed with a position; a reset needs events to pass, and has one name, no filter and no table";
             return self.cx.refuse(reply_to, RequestErrorCode::BadFilter, text);
         }
-        let filter = &join_filter(open.filter, "");
-        let open = OpenProducer { filter, ..open };
+        let filter = &join_filter(filter, table);
+        let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
         let what = match open.passing.is_none() {
             true => "common starts for all workers",
             false => "consumers that pass missing events",

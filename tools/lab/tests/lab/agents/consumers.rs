@@ -102,6 +102,7 @@ const fn create_at_offset_2(name: &str) -> ClientMessage<'_> {
         is_new: true,
         is_shared: false,
         filter: "*",
+        table: "",
     }
 }
 
