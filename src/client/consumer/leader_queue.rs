@@ -21,7 +21,6 @@ use crate::base::ids::Offset;
 use crate::client::admin::Admin;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::client::error::warn::warn;
 use crate::client::links::{Links, Waker};
 use crate::client::requests::queue::{Queue, Requests};
 use crate::client::system::ns;
@@ -47,6 +46,8 @@ pub(super) struct LeaderQueue {
     was_woken: bool,
     /// When the lease was last valid, in the time of `Links::active_ns`.
     allowed_ns: u64,
+    /// The cluster has refused outputs, and no warning has said so yet.
+    has_refused_outputs: bool,
 }
 
 impl LeaderQueue {
@@ -58,6 +59,7 @@ impl LeaderQueue {
             queue: Queue::new(cluster, links, ConsumerRequests::new(worker)),
             was_woken: false,
             allowed_ns: 0,
+            has_refused_outputs: false,
         })
     }
 
@@ -198,10 +200,17 @@ impl LeaderQueue {
         self.queue.finish();
         // Other partitions may have got the same refusal meanwhile.
         self.queue.requests.take_refusal();
-        // The error alone is not enough: the program may make no further call.
-        let name = self.queue.requests.worker().name();
-        warn(format_args!("consumer '{name}' has ended, and its last events come again: {refusal}"));
+        self.has_refused_outputs = true;
         Err(self.end(refusal))
+    }
+
+    pub(super) const fn has_refused_outputs(&self) -> bool {
+        self.has_refused_outputs
+    }
+
+    /// Like [`has_refused_outputs`](Self::has_refused_outputs), for a caller that gives the warning.
+    pub(super) fn take_refused_outputs(&mut self) -> bool {
+        std::mem::take(&mut self.has_refused_outputs)
     }
 
     /// Ends the consumer: `check` returns this error from now on.

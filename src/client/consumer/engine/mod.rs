@@ -509,11 +509,13 @@ impl Engine {
     /// Call this at the end of each call, and while a call waits: another thread can end the process.
     pub fn note_pending_position(&self) {
         let load = self.leader.requests().load();
-        self.pending_position.set(self.partitions.returned() + load.done() + load.bytes() > 0);
+        let has_requests = self.partitions.returned() + load.done() + load.bytes() > 0;
+        self.pending_position.set(has_requests || self.leader.has_refused_outputs());
     }
 
     /// Call this before the unanswered requests are dropped.
-    fn warn_of_unstored_work(&self) {
+    fn warn_of_unstored_work(&mut self) {
+        let has_refused_outputs = self.leader.take_refused_outputs();
         let name = self.worker().name();
         let load = self.leader.requests().load();
         match self.leader.check() {
@@ -529,6 +531,11 @@ impl Engine {
                 warn(format_args!(
                     "consumer '{name}' has ended, so its last position may not be stored: {error}"
                 ));
+            }
+            // Refused outputs are dropped, so no request shows them. A call may have returned the error, but the program can still have
+            // missed it: in Python, the exception of a signal handler replaces it.
+            Err(error) if has_refused_outputs => {
+                warn(format_args!("consumer '{name}' has ended, and its last events come again: {error}"));
             }
             _ => {}
         }
