@@ -145,6 +145,7 @@ static void check_refused_outputs(const tercet::cluster &cluster) {
   const auto past = tercet::due::after(-1s);
   const std::function<void(const tercet::batch &)> mistakes[] = {
       [](auto &batch) { batch.outputs(batch.size()).send("t", ""); },
+      [](auto &batch) { batch.outputs(batch.size() - 2).send("t", ""); },
       [](auto &batch) { batch.outputs(0).send("\xff", ""); },
       [&](auto &batch) { batch.outputs(0).send_later({"t", ""}, past); },
       [](auto &batch) { batch.outputs(0).put("\xff", "k", ""); },

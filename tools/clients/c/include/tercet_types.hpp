@@ -66,7 +66,7 @@ using duration = std::chrono::duration<double, std::nano>;
 namespace detail {
 
 /// The place that stands for the event of `begin`. In a batch, the library warns of this place.
-inline constexpr std::size_t only_event = static_cast<std::size_t>(-1);
+inline constexpr std::size_t only_event = static_cast<std::size_t>(-1) / 2;
 
 inline int check(int result) {
   if (result < 0) throw error(result);

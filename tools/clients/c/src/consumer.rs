@@ -35,8 +35,9 @@ enum Attempt {
     Batch(Batch, Vec<Shown>),
 }
 
-/// The place that `consumer.outputs()` uses in C++. `tercet_types.hpp` has the same value.
-const ONLY_EVENT: usize = usize::MAX;
+/// The place that `consumer.outputs()` uses in C++. `tercet_types.hpp` has the same value. It is not `usize::MAX`, which a program
+/// gets by mistake from `0 - 1`.
+const ONLY_EVENT: usize = usize::MAX / 2;
 
 fn bad_place(place: usize) -> Error {
     bad_input(format!("the batch has no event at place {place}; places begin at 0"))
