@@ -2,7 +2,7 @@
 //! warnings, so that it logs each only once.
 //!
 //! Nodes can send whole entries with events of other topics, so the client must filter too. Consumers get the rows of timers only if a
-//! filter names their table, so such filters are also kept separately.
+//! filter names their table. So the filter also remembers the user's list, in which `*` replaces nothing.
 
 use crate::base::limits::FILTERS_MAX;
 use crate::client::error::Error;
@@ -14,8 +14,8 @@ use crate::entry::{LATER_PREFIX, matches_prefix, validate_topic};
 pub(crate) struct Filter {
     /// Sorted, so that copies of a program have the same list.
     parts: Vec<String>,
-    /// The filters that name tables of timers. They stay here even if `*` has replaced them in `parts`.
-    of_timers: Vec<String>,
+    /// All filters of the user, even if `*` has replaced them in `parts`.
+    given: Vec<String>,
     /// The filters joined by spaces, as in a request. No topic contains a space.
     text: String,
     /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this. Those of release 0.3.1 send them.
@@ -48,11 +48,11 @@ impl Filter {
         let mut parts: Vec<String> = list.iter().map(|text| (*text).to_owned()).collect();
         parts.sort_unstable();
         parts.dedup();
-        let of_timers = parts.iter().filter(|part| part.starts_with(LATER_PREFIX)).cloned().collect();
+        let given = parts.clone();
         if let Some(all) = parts.iter().position(|part| matches!(&**part, "" | "*")) {
             parts = vec![parts.swap_remove(all)];
         }
-        Ok(Self { text: parts.join(" "), parts, of_timers, key_prefix: None })
+        Ok(Self { text: parts.join(" "), parts, given, key_prefix: None })
     }
 
     pub fn error(text: &str) -> Error {
@@ -74,26 +74,30 @@ impl Filter {
 
     /// Whether it selects this topic without a wildcard.
     pub fn names(&self, topic: &str) -> bool {
-        self.parts.iter().any(|part| part == topic)
+        self.given.iter().any(|part| part == topic)
     }
 
     pub fn matches(&self, topic: &str) -> bool {
-        matches_any(&self.parts, topic)
+        self.parts.iter().any(|part| matches_part(part, topic))
     }
 
-    pub const fn names_any_timers(&self) -> bool {
-        !self.of_timers.is_empty()
+    pub fn names_any_timers(&self) -> bool {
+        self.parts_of_timers().next().is_some()
     }
 
     /// Whether it asks for this table of timers, and not just for all topics.
     pub fn names_timers(&self, table: &str) -> bool {
-        matches_any(&self.of_timers, table)
+        self.parts_of_timers().any(|part| matches_part(part, table))
+    }
+
+    fn parts_of_timers(&self) -> impl Iterator<Item = &String> {
+        self.given.iter().filter(|part| part.starts_with(LATER_PREFIX))
     }
 }
 
-fn matches_any(parts: &[String], topic: &str) -> bool {
-    parts.iter().any(|part| match part.strip_suffix('*') {
+fn matches_part(part: &str, topic: &str) -> bool {
+    match part.strip_suffix('*') {
         Some(prefix) => matches_prefix(topic, prefix),
         None => part.is_empty() || part == topic,
-    })
+    }
 }
