@@ -144,6 +144,21 @@ class Names(unittest.TestCase):
                 self.assertEqual({next(second).body, next(second).body}, {b"1", b"3"})
             self.assertIn("an earlier consumer or publisher with its name", logs.output[0])
 
+    def test_named_topic_beside_a_star_gets_its_warning(self) -> None:
+        with (
+            CLUSTER.consumer("starred", ["*", "starred"], start="latest") as consumer,
+            CLUSTER.publisher() as publisher,
+            self.assertLogs("tercet") as logs,
+        ):
+            for _ in range(2):
+                publisher.publish("starred", "x")
+                attempt = consumer.begin()
+                assert attempt
+                attempt[1].send("starred", "own")
+                consumer.commit(attempt[1])
+                consumer.flush()
+        self.assertIn("reads the topic 'starred', but skips", logs.output[0])
+
 
 class LastWarnings(unittest.TestCase):
     def test_queue_without_a_listener_hides_no_warning(self) -> None:
@@ -154,6 +169,12 @@ class LastWarnings(unittest.TestCase):
         ending = "logging.basicConfig(filename='/dev/null', filemode='w')\nlogging.shutdown()"
         self.assertIn("consumer 'late' has ended", run_program("late", ending).stderr)
         self.assertIn("consumer 'closed' has ended", run_program("closed", ending + "\nconsumer.close()").stderr)
+
+    def test_disabled_logger_hides_no_warning(self) -> None:
+        endings = ["logger.disabled = True", "logger.setLevel(logging.ERROR)", "logging.lastResort = None"]
+        for number, ending in enumerate(endings):
+            stderr = run_program(f"quiet-{number}", f"{ending}\ndel consumer").stderr
+            self.assertIn(f"consumer 'quiet-{number}' has ended", stderr)
 
     def test_default_logging_gets_no_second_copy(self) -> None:
         stderr = run_program("default", "del consumer").stderr

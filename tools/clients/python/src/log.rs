@@ -86,16 +86,20 @@ pub fn pass_on(py: Python<'_>, exception: Option<&Bound<'_, PyAny>>) -> PyResult
 /// Like [`pass_on`], at the end of a client or of Python. These lines can report lost work, and the program may have
 /// shut down its logging by now. So they always go to stderr too.
 pub fn pass_on_last(py: Python<'_>) -> PyResult<()> {
-    // Without a handler, Python writes to stderr itself.
-    if HAS_LINES.load(Ordering::Relaxed) && has_handlers(py).unwrap_or(true) {
+    if HAS_LINES.load(Ordering::Relaxed) && !uses_default_handler(py).unwrap_or(false) {
         let lines = lock().and_then(|lines| lines.clone()).unwrap_or_default();
         lines.iter().for_each(|line| write_to_stderr(line));
     }
     pass_on(py, None)
 }
 
-fn has_handlers(py: Python<'_>) -> PyResult<bool> {
-    py.import("logging")?.call_method1("getLogger", ("tercet",))?.call_method0("hasHandlers")?.is_truthy()
+/// Whether Python's default handler will write a warning to stderr, so that a copy would double it.
+fn uses_default_handler(py: Python<'_>) -> PyResult<bool> {
+    let logging = py.import("logging")?;
+    let logger = logging.call_method1("getLogger", ("tercet",))?;
+    Ok(logger.call_method1("isEnabledFor", (logging.getattr("WARNING")?,))?.is_truthy()?
+        && !logger.call_method0("hasHandlers")?.is_truthy()?
+        && !logging.getattr("lastResort")?.is_none())
 }
 
 /// Removes each line that the logger has taken.
