@@ -221,6 +221,11 @@ fn consumer_without_its_state_gets_a_warning() {
     }
     let plain = ["subscribe", "--consumer", "sums", "--topic", "t", "--until-end", "--servers", &servers];
     assert_eq!(run(&plain).expect_code(0).stderr, "");
+
+    let addition = "with the state 'totals', but the previous program had no state";
+    drop(totals.consumer("sums", StartAt::Earliest, &["t"]).expect("a leader"));
+    let log = cluster.nodes[0].wait_log(addition);
+    assert_eq!(log.matches(addition).count(), 1, "a new consumer gets no warning: {log}");
 }
 
 /// The cluster version can't rise while a node is down, so the leader refuses each question about states.

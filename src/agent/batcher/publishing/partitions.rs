@@ -25,7 +25,7 @@ use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
 /// The shortest time between two warnings about one consumer and filter, or state.
 const WARNING_INTERVAL_NS: u64 = 10 * NS_PER_S;
 
-/// A recent warning that a consumer may have dropped a topic, or has dropped its state.
+/// A recent warning that a consumer may have dropped a topic, or has changed its state.
 pub(super) struct OpeningWarning {
     /// The offset for the reset that it has advised.
     position: Offset,
@@ -153,21 +153,31 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Warns if a program opens this name without its stored state. The program warns too, unless it is old or may not read that table.
+    /// Warns if a program opens this name with another state than the stored one, or with a first one. `table` is empty for no state.
+    ///
+    /// The program warns too, unless it is old, may not read the stored table, or has started together with the other program.
     pub fn warn_of_replaced_state(&mut self, name: &str, table: &str, now_ns: u64) {
         let Some(known) = self.producers.find(name) else { return };
-        let Some(stored) = self.producers.state_of(known.id).filter(|stored| *stored != table) else {
+        let stored = self.producers.state_of(known.id).unwrap_or("");
+        let placed = placed_state(&known);
+        if stored == table || (stored.is_empty() && placed.is_none()) {
             return;
-        };
+        }
         let consumer = consumer_of(name);
         // The partitions of a shared consumer have different positions.
-        let position = placed_state(&known).filter(|_| name == consumer).map(|state| state.position);
+        let position = placed.filter(|_| name == consumer).map(|state| state.position);
         let at_offset = position.map(|position| format!(" at offset {position}")).unwrap_or_default();
-        // A reset would be the wrong advice: the right program may continue before anybody reads this, and would count events twice.
-        let warning = format!(
-            "a program continues consumer '{consumer}'{at_offset} without its state, the table '{stored}'. So the table lacks the events \
-             that this program handles. If that is a mistake, stop the program, and correct the table's rows for these events"
-        );
+        let warning = match stored {
+            "" => format!(
+                "a program continues consumer '{consumer}'{at_offset} with the state '{table}', but the previous program had no state. \
+                 So the table lacks the events that the previous program has handled. Stop any copy that still runs without the state"
+            ),
+            // A reset would be the wrong advice: the right program may continue before anybody reads this, and would count events twice.
+            _ => format!(
+                "a program continues consumer '{consumer}'{at_offset} without its state, the table '{stored}'. So the table lacks the \
+                 events that this program handles. If that is a mistake, stop the program, and correct the table's rows for these events"
+            ),
+        };
         if self.note_warning(hash_texts(&[&warning]), Offset::ZERO, now_ns) {
             tracing::warn!("{warning}");
         }
