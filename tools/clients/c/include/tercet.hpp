@@ -412,7 +412,7 @@ public:
   }
   template <class Handler> bool run_once_for(duration timeout, Handler &&handler) {
     const auto event = begin_for(timeout);
-    tercet::outputs outputs = this->outputs();
+    tercet::outputs outputs(handle_.get());
     if (event) attempt([&] { handler(*event, outputs); });
     return event.has_value();
   }
