@@ -273,9 +273,9 @@ fn check_state(
     }
     if start.is_none() && !table.is_empty() && stored.as_deref() != Some(table) {
         warn(format_args!(
-            "warning: consumer '{name}' has last run without the state '{table}', so the table lacks the events of that time. Stop any \
-             copy that still runs without the state. If the table has older rows and the consumer was reset, events can also count \
-             twice; then correct the rows"
+            "warning: consumer '{name}' has last run without the state '{table}', so the table lacks the events of that time, unless \
+             a reset repeats them. Stop any copy that still runs without the state. If the table has older rows and the consumer was \
+             reset, events can also count twice; then correct the rows"
         ));
     }
     let reads_old_events = start == Some(wanted.read.from) && start != Some(ReadFrom::At(StartAt::Latest));

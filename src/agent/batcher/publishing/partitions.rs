@@ -170,7 +170,8 @@ impl<C: Clock> Publishing<C> {
         let warning = match stored {
             "" => format!(
                 "a program continues consumer '{consumer}'{at_offset} with the state '{table}', but the previous program had no state. \
-                 So the table lacks the events that the previous program has handled. Stop any copy that still runs without the state"
+                 So the table lacks the events that the previous program has handled, unless a reset repeats them. Stop any copy that \
+                 still runs without the state"
             ),
             // A reset would be the wrong advice: the right program may continue before anybody reads this, and would count events twice.
             _ => format!(
