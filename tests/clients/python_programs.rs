@@ -35,6 +35,7 @@ fn exit_during_logging_loses_no_warning() {
 #[test]
 fn consumers_warn_of_mistakes() {
     let mut program = program(&root().join("tests/clients/warnings_of_consumers.py"));
+    program.env("TEST_TERCET", env!("CARGO_BIN_EXE_tercet"));
     let cluster = TestCluster::start(1);
     let output = program.env("TERCET_SERVERS", cluster.servers()).output().expect("it starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

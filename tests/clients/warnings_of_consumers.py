@@ -2,6 +2,7 @@
 
 import inspect
 import logging
+import os
 import subprocess
 import sys
 import unittest
@@ -142,22 +143,33 @@ class Names(unittest.TestCase):
             CLUSTER.delete_consumer(name)
             with self.assertLogs("tercet") as logs, open_consumer(name, f"{name}.*") as second:
                 self.assertEqual({next(second).body, next(second).body}, {b"1", b"3"})
-            self.assertIn("an earlier consumer or publisher with its name", logs.output[0])
+            self.assertIn(f"an earlier consumer or publisher with the name '{name}'", logs.output[0])
 
-    def test_named_topic_beside_a_star_gets_its_warning(self) -> None:
-        with (
-            CLUSTER.consumer("starred", ["*", "starred"], start="latest") as consumer,
-            CLUSTER.publisher() as publisher,
-            self.assertLogs("tercet") as logs,
-        ):
-            for _ in range(2):
-                publisher.publish("starred", "x")
-                attempt = consumer.begin()
-                assert attempt
-                attempt[1].send("starred", "own")
-                consumer.commit(attempt[1])
-                consumer.flush()
-        self.assertIn("reads the topic 'starred', but skips", logs.output[0])
+    def test_consumer_warns_of_older_events_that_it_gets(self) -> None:
+        # In the archive, a predecessor's output can look like this event.
+        with CLUSTER.publisher("heir") as publisher:
+            publisher.publish("heirloom", "1")
+        subprocess.run([os.environ["TEST_TERCET"], "producer", "delete", "heir"], check=True, capture_output=True)
+        with self.assertLogs("tercet") as logs, CLUSTER.consumer("heir", "heirloom") as consumer:
+            self.assertEqual(next(consumer).body, b"1")
+        self.assertIn("an earlier consumer or publisher with the name 'heir'", logs.output[0])
+
+    def test_each_named_topic_gets_its_warning(self) -> None:
+        for name, filters in [("starred", ["*", "starred"]), ("requeuer", ["jobs.dead-letter"])]:
+            topic = filters[-1]
+            with (
+                CLUSTER.consumer(name, filters, start="latest") as consumer,
+                CLUSTER.publisher() as publisher,
+                self.assertLogs("tercet") as logs,
+            ):
+                for _ in range(2):
+                    publisher.publish(topic, "x")
+                    attempt = consumer.begin()
+                    assert attempt
+                    attempt[1].send(topic, "own")
+                    consumer.commit(attempt[1])
+                    consumer.flush()
+            self.assertIn(f"reads the topic '{topic}', but skips", logs.output[0])
 
 
 class LastWarnings(unittest.TestCase):

@@ -128,7 +128,7 @@ use crate::client::error::warn::warn;
 /// use [`Cluster::reset_consumer`](crate::Cluster::reset_consumer).
 ///
 /// A consumer doesn't receive its own outputs, except [delayed](Outputs::send_later) ones. It logs a warning if its filter names the
-/// exact topic of a skipped output, except for rows and dead letters.
+/// exact topic of a skipped output.
 pub struct Consumer {
     name: String,
     engine: Handle,

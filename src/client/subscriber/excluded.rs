@@ -7,7 +7,7 @@ use super::feed::Current;
 use super::filter::Filter;
 use crate::base::ids::ProducerId;
 use crate::client::error::warn::warn;
-use crate::entry::{DEAD_LETTER_SUFFIX, EventView, next_checked, split_partition};
+use crate::entry::{next_checked, split_partition};
 
 /// A consumer that must not get its own outputs.
 pub(super) struct Excluded {
@@ -15,12 +15,12 @@ pub(super) struct Excluded {
     pub is_shared: bool,
     /// For a shared consumer, the id of one of its partitions.
     pub id: ProducerId,
-    pub warned: SkipWarnings,
+    pub warned: OutputWarnings,
 }
 
-/// The warnings about skipped outputs that a reader has given.
+/// The warnings about events with the consumer's name that a reader has given.
 #[derive(Default)]
-pub(super) struct SkipWarnings {
+pub(super) struct OutputWarnings {
     /// The filter names each of these topics, so there are few.
     topics: Vec<String>,
     has_older_producer: bool,
@@ -34,41 +34,45 @@ impl Excluded {
             return true;
         }
         let producer = current.producer(&event);
-        let is_own = match self.is_shared {
+        let has_own_name = match self.is_shared {
             true => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
-            false => self.name == producer && current.is_output(self.id, &event, rest),
+            false => self.name == producer,
         };
-        if is_own {
-            self.warn_of_skip(&event, current, filter);
+        if !has_own_name {
+            return false;
         }
-        is_own
+        if current.is_older_than(self.id) {
+            self.warn_of_older_producer(event.topic, current, filter);
+            return self.is_shared || current.looks_like_output(&event, rest);
+        }
+        self.warn_of_named_topic(event.topic, filter);
+        true
     }
 
-    fn warn_of_skip(&mut self, output: &EventView<'_>, current: &Current, filter: &Filter) {
-        let Self { name, id, warned, .. } = self;
-        let topic = output.topic;
-        if current.is_older_than(*id) {
-            // A publisher that copies the attributes of outputs writes the same bytes as a consumer.
-            if !warned.has_older_producer && filter.matches(topic) {
-                warned.has_older_producer = true;
-                warn(format_args!(
-                    "warning: consumer '{name}' skips events that an earlier consumer or publisher with its name has written, from \
-                     offset {} on, because they look like its outputs; to get them, use another name",
-                    current.next_offset
-                ));
-            }
-        } else if !warned.topics.iter().any(|known| known == topic) && may_expect_output(output, filter) {
-            warned.topics.push(topic.to_owned());
-            warn(format_args!(
-                "warning: consumer '{name}' reads the topic '{topic}', but skips the events that it has sent there itself; if the \
-                 consumer should get them, use `send_later`"
-            ));
+    /// The reader can only guess whether such an event is an output. A publisher can copy the attributes of outputs, and the archive can
+    /// lack the output that has them. So it warns whether it skips the event or not.
+    fn warn_of_older_producer(&mut self, topic: &str, current: &Current, filter: &Filter) {
+        if self.warned.has_older_producer || !filter.matches(topic) {
+            return;
         }
+        self.warned.has_older_producer = true;
+        warn(format_args!(
+            "warning: an earlier consumer or publisher with the name '{}' has written events that this consumer reads, from offset {} \
+             on. The consumer skips those that look like its outputs, and gets the others. To get all of them, use another name",
+            self.name, current.next_offset
+        ));
     }
-}
 
-/// Whether the program may wait for its own output, for example as a retry. A prefix often covers outputs without that intent. A row
-/// has its effect without a reader, and dead letters have their own warning.
-fn may_expect_output(output: &EventView<'_>, filter: &Filter) -> bool {
-    filter.names(output.topic) && output.row().is_none() && !output.topic.ends_with(DEAD_LETTER_SUFFIX)
+    /// The program may wait for its own output, for example as a retry. A prefix often covers outputs without that intent.
+    fn warn_of_named_topic(&mut self, topic: &str, filter: &Filter) {
+        if !filter.names(topic) || self.warned.topics.iter().any(|known| known == topic) {
+            return;
+        }
+        self.warned.topics.push(topic.to_owned());
+        warn(format_args!(
+            "warning: consumer '{}' reads the topic '{topic}', but skips the events that it has sent there itself; to get them, read \
+             them with another consumer, or send them with `send_later`",
+            self.name
+        ));
+    }
 }

@@ -121,12 +121,8 @@ impl Current {
         self.entry.index.0 <= consumer.0
     }
 
-    /// Whether an event with the name of this consumer is one of its outputs. An earlier publisher may have had the name, or an
-    /// earlier consumer. `rest` are the events after it.
-    pub fn is_output(&self, consumer: ProducerId, event: &EventView<'_>, rest: &[u8]) -> bool {
-        if !self.is_older_than(consumer) {
-            return true;
-        }
+    /// Whether a consumer seems to have written this event, rather than a publisher. `rest` are the events after it.
+    pub fn looks_like_output(&self, event: &EventView<'_>, rest: &[u8]) -> bool {
         // The last output of an entry has a position.
         let rest = std::iter::successors(next_checked(rest), |(_, rest)| next_checked(rest));
         let mut later =
