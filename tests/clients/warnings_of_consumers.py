@@ -145,6 +145,21 @@ class Names(unittest.TestCase):
                 self.assertEqual({next(second).body, next(second).body}, {b"1", b"3"})
             self.assertIn(f"an earlier consumer or publisher with the name '{name}'", logs.output[0])
 
+    def test_consumer_warns_of_a_predecessor_of_the_other_kind(self) -> None:
+        kinds = [CLUSTER.consumer, CLUSTER.shared_consumer]
+        for name, (open_first, open_second) in [("to-shared", kinds), ("to-plain", kinds[::-1])]:
+            with open_first(name, f"{name}.*") as first, CLUSTER.publisher() as publisher:
+                publisher.publish(f"{name}.in", "1")
+                attempt = first.begin()
+                assert attempt
+                attempt[1].send(f"{name}.out", "2")
+                first.commit(attempt[1])
+                first.flush()
+            CLUSTER.delete_consumer(name)
+            with self.assertLogs("tercet") as logs, open_second(name, f"{name}.*") as second:
+                self.assertEqual({next(second).body, next(second).body}, {b"1", b"2"})
+            self.assertIn(f"an earlier consumer or publisher with the name '{name}'", logs.output[0])
+
     def test_consumer_warns_of_older_events_that_it_gets(self) -> None:
         # In the archive, a predecessor's output can look like this event.
         with CLUSTER.publisher("heir") as publisher:

@@ -347,6 +347,7 @@ fn commands_treat_the_partitions_as_one() {
     command("consumer delete mailer").expect_code(0);
     assert_eq!(client.consumers(), Ok(Vec::new()));
     command("subscribe --consumer mailer --count 1").expect_code(0);
-    let refusal = "'mailer' is not a shared consumer; choose another name, and start it at offset 2";
+    let refusal = "'mailer' is not a shared consumer; choose another name, and start it at offset 2. The new consumer gets the outputs of \
+                   'mailer' as events";
     command("subscribe --consumer mailer --share").expect_code(2).expect_line(refusal);
 }

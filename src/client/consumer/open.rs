@@ -358,7 +358,8 @@ fn choose_start(
     }
     if let Some(position) = position {
         return Err(Error::BadName(format!(
-            "'{name}' is not a shared consumer; choose another name, and start it at offset {position}"
+            "'{name}' is not a shared consumer; choose another name, and start it at offset {position}. The new consumer gets the \
+             outputs of '{name}' as events, so leave their topics out of its filter"
         )));
     }
     let positions = admin.positions_of(name)?;

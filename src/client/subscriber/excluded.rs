@@ -7,7 +7,7 @@ use super::feed::Current;
 use super::filter::Filter;
 use crate::base::ids::ProducerId;
 use crate::client::error::warn::warn;
-use crate::entry::{next_checked, split_partition};
+use crate::entry::{consumer_of, next_checked};
 
 /// A consumer that must not get its own outputs.
 pub(super) struct Excluded {
@@ -34,19 +34,19 @@ impl Excluded {
             return true;
         }
         let producer = current.producer(&event);
-        let has_own_name = match self.is_shared {
-            true => split_partition(producer).is_some_and(|parts| parts.consumer == self.name),
-            false => self.name == producer,
-        };
-        if !has_own_name {
+        if consumer_of(producer) != self.name {
             return false;
         }
+        let is_partition = producer != self.name;
+        let is_own_kind = is_partition == self.is_shared;
         if current.is_older_than(self.id) {
             self.warn_of_older_producer(event.topic, current, filter);
-            return self.is_shared || current.looks_like_output(&event, rest);
+            return is_own_kind && (is_partition || current.looks_like_output(&event, rest));
         }
-        self.warn_of_named_topic(event.topic, filter);
-        true
+        if is_own_kind {
+            self.warn_of_named_topic(event.topic, filter);
+        }
+        is_own_kind
     }
 
     /// The reader can only guess whether such an event is an output. A publisher can copy the attributes of outputs, and the archive can
@@ -58,7 +58,8 @@ impl Excluded {
         self.warned.has_older_producer = true;
         warn(format_args!(
             "warning: an earlier consumer or publisher with the name '{}' has written events that this consumer reads, from offset {} \
-             on. The consumer skips those that look like its outputs, and gets the others. To get all of them, use another name",
+             on. The consumer skips those that look like its own outputs, and gets the others. To get all of them, use another name; \
+             to get none, leave their topics out of the filter",
             self.name, current.next_offset
         ));
     }
