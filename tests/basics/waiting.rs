@@ -39,6 +39,19 @@ fn only_events_of_its_topics_wait() {
 }
 
 #[test]
+fn events_of_a_publisher_with_its_name_wait() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    let mut consumer = client.shared_consumer("worker", StartAt::Earliest, "jobs").expect("a leader");
+    publish(&client, "worker", "jobs", &["1"]);
+    let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
+    assert_eq!(has_waiting(&client), Some(true));
+    outputs.send(Event::new("jobs", "its own")).and_then(|()| consumer.commit(outputs)).expect("a leader");
+    consumer.flush().expect("a leader");
+    assert_eq!(has_waiting(&client), Some(false));
+}
+
+#[test]
 fn events_that_their_partition_has_passed_do_not_wait() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use super::search::{STEPS_MAX, Search};
 use crate::agent::rings::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
 use crate::base::ids::Offset;
-use crate::entry::{EntryView, EventView, consumer_of, partition_of};
+use crate::entry::{EntryView, EventView, consumer_of, partition_of, split_partition};
 use crate::log::{Disk, ListHeader};
 use crate::protocol::client::Waiting;
 use crate::stream::TopicFilter;
@@ -189,10 +189,16 @@ fn is_waiting<'a>(
         [position] => offset >= position,
         ref positions => offset >= positions[partition_of(offset, event.attributes)],
     };
-    let is_output = || consumer_of(producer()) == consumer_of(&consumer.name);
+    let is_output = || is_output_of(consumer, producer());
     // A consumer gets the row of a timer only if its filter names that table.
     let is_skipped = || consumer.filter == TopicFilter::All && event.is_timer_row();
     consumer.filter.matches(event.topic) && is_unread() && !is_output() && !is_skipped()
+}
+
+/// A shared consumer writes with the names of its partitions, so a publisher can have its plain name.
+fn is_output_of(consumer: &SearchedConsumer, producer: &str) -> bool {
+    let is_shared = consumer.positions.len() > 1 || split_partition(&consumer.name).is_some();
+    consumer_of(producer) == consumer_of(&consumer.name) && split_partition(producer).is_some() == is_shared
 }
 
 fn scan_entry(entry: &EntryView<'_>, scans: &mut [Scan<'_>], log_start: Offset, log_time_ns: u64) {
