@@ -52,6 +52,16 @@ fn events_of_a_publisher_with_its_name_wait() {
 }
 
 #[test]
+fn events_of_an_earlier_publisher_wait() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    publish(&client, "worker", "jobs", &["1"]);
+    client.delete_producer("worker").expect("a leader");
+    drop(open(&client));
+    assert_eq!(has_waiting(&client), Some(true));
+}
+
+#[test]
 fn events_that_their_partition_has_passed_do_not_wait() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::search::{STEPS_MAX, Search};
 use crate::agent::rings::commands::{ColdReadError, SearchedConsumer, WaitingSearch};
-use crate::base::ids::Offset;
+use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{EntryView, EventView, consumer_of, partition_of, split_partition};
 use crate::log::{Disk, ListHeader};
 use crate::protocol::client::Waiting;
@@ -142,7 +142,9 @@ impl<D: Disk> Search<'_, D> {
         let mut waiting = None;
         let mut next = self.read_archive(scan.next, &consumer.filter, consumer.passing, |archived| {
             if waiting.is_none()
-                && is_waiting(consumer, archived.offset, &archived.event, || archived.producer)
+                && is_waiting(consumer, archived.index, archived.offset, &archived.event, || {
+                    archived.producer
+                })
             {
                 waiting = Some((archived.offset, archived.written_unix_ns));
             }
@@ -181,6 +183,7 @@ impl<D: Disk> Search<'_, D> {
 
 fn is_waiting<'a>(
     consumer: &SearchedConsumer,
+    index: LogIndex,
     offset: Offset,
     event: &EventView<'_>,
     producer: impl Fn() -> &'a str,
@@ -189,16 +192,20 @@ fn is_waiting<'a>(
         [position] => offset >= position,
         ref positions => offset >= positions[partition_of(offset, event.attributes)],
     };
-    let is_output = || is_output_of(consumer, producer());
+    let is_output = || is_output_of(consumer, producer(), index);
     // A consumer gets the row of a timer only if its filter names that table.
     let is_skipped = || consumer.filter == TopicFilter::All && event.is_timer_row();
     consumer.filter.matches(event.topic) && is_unread() && !is_output() && !is_skipped()
 }
 
-/// A shared consumer writes with the names of its partitions, so a publisher can have its plain name.
-fn is_output_of(consumer: &SearchedConsumer, producer: &str) -> bool {
-    let is_shared = consumer.positions.len() > 1 || split_partition(&consumer.name).is_some();
-    consumer_of(producer) == consumer_of(&consumer.name) && split_partition(producer).is_some() == is_shared
+/// Whether the consumer certainly skips this producer's event at this index. If it may get the event, the event must count as waiting.
+fn is_output_of(consumer: &SearchedConsumer, producer: &str, index: LogIndex) -> bool {
+    let is_shared = consumer.positions.len() > 1;
+    match split_partition(producer) {
+        Some(parts) => is_shared && parts.consumer == consumer_of(&consumer.name),
+        // A publisher can have the name of a shared consumer, or can have had that of a plain one.
+        None => !is_shared && producer == consumer.name && index > consumer.created,
+    }
 }
 
 fn scan_entry(entry: &EntryView<'_>, scans: &mut [Scan<'_>], log_start: Offset, log_time_ns: u64) {
@@ -209,7 +216,7 @@ fn scan_entry(entry: &EntryView<'_>, scans: &mut [Scan<'_>], log_start: Offset, 
         for Scan { consumer, next, .. } in unfinished(scans).filter(|scan| scan.next <= offset) {
             let producer =
                 || events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
-            if is_waiting(consumer, offset, &event, producer) {
+            if is_waiting(consumer, entry.header().index, offset, &event, producer) {
                 consumer.result =
                     if offset < log_start { Waiting::Unknown } else { Waiting::Since { age_ns } };
             } else {

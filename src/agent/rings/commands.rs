@@ -615,6 +615,8 @@ pub struct WaitingSearch {
 #[derive(Debug)]
 pub struct SearchedConsumer {
     pub name: String,
+    /// The entry that has created a plain consumer.
+    pub created: LogIndex,
     pub filter: TopicFilter,
     /// One for each partition.
     pub positions: Vec<Offset>,

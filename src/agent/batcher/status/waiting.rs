@@ -10,7 +10,7 @@ use crate::agent::batcher::Batcher;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, ReplyTo, SearchedConsumer, WaitingSearch};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
-use crate::base::ids::{COUNTER_MAX, Offset};
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::entry::{PARTITIONS, consumer_of, split_partition};
 use crate::metrics::ConsumerGauges;
 use crate::protocol::client::{RequestErrorCode, SEARCHED_MAX, ServerMessage, Waiting};
@@ -114,7 +114,9 @@ impl<C: Clock> Batcher<C> {
             let (filter, positions) = found.unwrap_or_default();
             // The mask selects all partitions.
             let passing = self.passing_of(name, u64::MAX);
-            SearchedConsumer { name: name.to_owned(), filter, positions, passing, result }
+            // A producer's id is the index of the entry that has created it.
+            let created = LogIndex(self.publishing.producers().find(name).map_or(0, |known| known.id.0));
+            SearchedConsumer { name: name.to_owned(), created, filter, positions, passing, result }
         };
         let upto = self.cx.log.readable().index;
         let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
@@ -124,8 +126,8 @@ impl<C: Clock> Batcher<C> {
     /// `None`: the consumer is unknown, or a partition has no filter or position. If workers have different filters, all of these count.
     fn find_filter_and_positions(&self, name: &str) -> Option<(TopicFilter, Vec<Offset>)> {
         let producers = self.publishing.producers();
-        // A shared consumer is stored as its partitions, with the names `NAME*0`, `NAME*1` and so on.
-        let rows: Vec<_> = match producers.find(name) {
+        // A shared consumer is stored as its partitions, with the names `NAME*0`, `NAME*1` and so on. A publisher can have `NAME`.
+        let rows: Vec<_> = match producers.find(name).filter(|known| known.consumer.is_some()) {
             Some(known) => vec![known],
             None => producers
                 .consumers_after(&format!("{name}*"))
