@@ -3,11 +3,40 @@
 //! Otherwise a consumer whose filter matches its outputs would process them for ever. A program may expect some of these events, so
 //! the reader warns of those.
 
-use super::feed::Current;
 use super::filter::Filter;
-use crate::base::ids::ProducerId;
+use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::client::error::warn::warn;
-use crate::entry::{consumer_of, next_checked};
+use crate::entry::{EventView, consumer_of, next_checked};
+
+/// The place of an event in the log, and the producers of its entry.
+#[derive(Clone, Copy)]
+pub(super) struct Origin<'a> {
+    pub index: LogIndex,
+    pub offset: Offset,
+    pub producers: &'a [Box<str>],
+}
+
+impl<'a> Origin<'a> {
+    pub fn producer(self, event: &EventView<'_>) -> &'a str {
+        // A run has only one producer, and the slots of its events have no meaning.
+        let producer = self.producers.get(usize::from(event.producer_slot)).or(self.producers.first());
+        producer.map_or("", |name| name)
+    }
+
+    const fn is_older_than(self, consumer: ProducerId) -> bool {
+        // The id is the index of the entry that has created the consumer.
+        self.index.0 <= consumer.0
+    }
+
+    /// Whether a consumer seems to have written this event, rather than a publisher. `rest` are the events after it.
+    fn looks_like_output(self, event: &EventView<'_>, rest: &[u8]) -> bool {
+        // The last output of an entry has a position.
+        let rest = std::iter::successors(next_checked(rest), |(_, rest)| next_checked(rest));
+        let mut later =
+            rest.map(|(later, _)| later).filter(|later| self.producer(later) == self.producer(event));
+        event.consumer_position().is_some() || later.any(|later| later.consumer_position().is_some())
+    }
+}
 
 /// A consumer that must not get its own outputs.
 pub(super) struct Excluded {
@@ -28,20 +57,20 @@ pub(super) struct OutputWarnings {
 
 impl Excluded {
     /// Whether the consumer must not get the first event of `bytes`, which are the rest of the current entry.
-    pub fn covers(&mut self, bytes: &[u8], current: &Current, filter: &Filter) -> bool {
+    pub fn covers(&mut self, bytes: &[u8], origin: Origin<'_>, filter: &Filter) -> bool {
         let (event, rest) = next_checked(bytes).expect("the bytes begin with a checked event");
         if event.is_timer_row() && !filter.names_timers(event.topic) {
             return true;
         }
-        let producer = current.producer(&event);
+        let producer = origin.producer(&event);
         if consumer_of(producer) != self.name {
             return false;
         }
         let is_partition = producer != self.name;
         let is_own_kind = is_partition == self.is_shared;
-        if current.is_older_than(self.id) {
-            self.warn_of_older_producer(event.topic, current, filter);
-            return is_own_kind && (is_partition || current.looks_like_output(&event, rest));
+        if origin.is_older_than(self.id) {
+            self.warn_of_older_producer(event.topic, origin, filter);
+            return is_own_kind && (is_partition || origin.looks_like_output(&event, rest));
         }
         if is_own_kind {
             self.warn_of_named_topic(event.topic, filter);
@@ -51,7 +80,7 @@ impl Excluded {
 
     /// The reader can only guess whether such an event is an output. A publisher can copy the attributes of outputs, and the archive can
     /// lack the output that has them. So it warns whether it skips the event or not.
-    fn warn_of_older_producer(&mut self, topic: &str, current: &Current, filter: &Filter) {
+    fn warn_of_older_producer(&mut self, topic: &str, origin: Origin<'_>, filter: &Filter) {
         if self.warned.has_older_producer || !filter.matches(topic) {
             return;
         }
@@ -60,7 +89,7 @@ impl Excluded {
             "warning: an earlier consumer or publisher with the name '{}' has written events that this consumer reads, from offset {} \
              on. The consumer skips those that look like its own outputs, and gets the others. To get all of them, use another name; \
              to get none, leave their topics out of the filter",
-            self.name, current.next_offset
+            self.name, origin.offset
         ));
     }
 

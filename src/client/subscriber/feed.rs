@@ -14,9 +14,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::excluded::Excluded;
+use super::excluded::{Excluded, Origin};
 use super::passed::Passed;
-use crate::base::ids::{EntryId, LogIndex, Offset, ProducerId};
+use crate::base::ids::{EntryId, LogIndex, Offset};
 use crate::client::error::Error;
 use crate::client::links::{Flow, Handler, LinkRef, Links};
 use crate::client::subscriber::filter::Filter;
@@ -99,10 +99,10 @@ struct Taken {
 
 /// The entry whose events are being returned.
 #[derive(Clone)]
-pub(super) struct Current {
+struct Current {
     entry: Taken,
     written_unix_ns: u64,
-    pub next_offset: Offset,
+    next_offset: Offset,
     /// Where in the frame its next event starts, and where the last one ends.
     at: usize,
     end: usize,
@@ -110,24 +110,8 @@ pub(super) struct Current {
 }
 
 impl Current {
-    pub fn producer(&self, event: &EventView<'_>) -> &str {
-        // A run has only one producer, and the slots of its events have no meaning.
-        let producer = self.producers.get(usize::from(event.producer_slot)).or(self.producers.first());
-        producer.map_or("", |name| name)
-    }
-
-    pub const fn is_older_than(&self, consumer: ProducerId) -> bool {
-        // The id is the index of the entry that has created the consumer.
-        self.entry.index.0 <= consumer.0
-    }
-
-    /// Whether a consumer seems to have written this event, rather than a publisher. `rest` are the events after it.
-    pub fn looks_like_output(&self, event: &EventView<'_>, rest: &[u8]) -> bool {
-        // The last output of an entry has a position.
-        let rest = std::iter::successors(next_checked(rest), |(_, rest)| next_checked(rest));
-        let mut later =
-            rest.map(|(later, _)| later).filter(|later| self.producer(later) == self.producer(event));
-        event.consumer_position().is_some() || later.any(|later| later.consumer_position().is_some())
+    fn origin(&self) -> Origin<'_> {
+        Origin { index: self.entry.index, offset: self.next_offset, producers: &self.producers }
     }
 
     fn stored<'a>(&'a self, event: EventView<'a>, offset: Offset) -> StoredEvent<'a> {
@@ -135,7 +119,7 @@ impl Current {
             offset: offset.0,
             index: self.entry.index.0,
             topic: event.topic,
-            producer: self.producer(&event),
+            producer: self.origin().producer(&event),
             sequence: event.sequence.0,
             timestamp_unix_ns: event.timestamp_unix_ns,
             written_unix_ns: self.written_unix_ns,
@@ -387,7 +371,7 @@ impl Feed {
                         let is_excluded = self
                             .excluded
                             .as_mut()
-                            .is_some_and(|excluded| excluded.covers(bytes, current, &self.filter));
+                            .is_some_and(|excluded| excluded.covers(bytes, current.origin(), &self.filter));
                         if self.filter.matches(raw.topic_text(bytes)) && !is_excluded {
                             // The node may have left out entries before it.
                             self.position = Some(current.next_offset);
@@ -429,7 +413,7 @@ impl Feed {
     pub(super) fn copy_event(&self) -> Option<KeptEvent> {
         let current = self.current.as_ref()?;
         let (event, _) = next_checked(&self.frame[current.at..current.end])?;
-        let entry = Current { producers: vec![current.producer(&event).into()], ..*current };
+        let entry = Current { producers: vec![current.origin().producer(&event).into()], ..*current };
         Some(KeptEvent { entry, encoded: event.encoded.to_vec() })
     }
 
