@@ -62,6 +62,23 @@ fn events_of_an_earlier_publisher_wait() {
 }
 
 #[test]
+fn new_consumer_gets_a_new_search() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    publish(&client, "p", "jobs", &["1"]);
+    let mut consumer = open(&client);
+    let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
+    outputs.send(Event::new("jobs", "its own")).and_then(|()| consumer.commit(outputs)).expect("a leader");
+    drop(consumer);
+    client.reset_consumer("worker", StartAt::Offset(2)).expect("a leader");
+    assert_eq!(has_waiting(&client), Some(false));
+    client.delete_consumer("worker").expect("a leader");
+    // The leader can't tell whether the new consumer will skip its predecessor's output.
+    drop(client.consumer("worker", StartAt::Offset(2), "jobs").expect("a leader"));
+    assert_eq!(has_waiting(&client), Some(true));
+}
+
+#[test]
 fn events_that_their_partition_has_passed_do_not_wait() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);

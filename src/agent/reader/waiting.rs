@@ -25,18 +25,21 @@ const REMEMBERED_MAX: usize = 4096;
 pub(super) struct Searched(BTreeMap<String, LastSearch>);
 
 struct LastSearch {
+    created: LogIndex,
     filter: TopicFilter,
     positions: Vec<Offset>,
     next: Offset,
 }
 
 impl Searched {
-    fn resume_offset(&self, SearchedConsumer { name, filter, positions, .. }: &SearchedConsumer) -> Offset {
-        // After a reset, or with another filter, earlier events can wait.
-        let known = self.0.get(name).filter(|LastSearch { filter: old_filter, positions: old, .. }| {
-            old_filter == filter
-                && old.len() == positions.len()
-                && old.iter().zip(positions).all(|(old, new)| old <= new)
+    fn resume_offset(&self, consumer: &SearchedConsumer) -> Offset {
+        let SearchedConsumer { name, created, filter, positions, .. } = consumer;
+        // After a reset, with another filter, or for a new consumer with this name, earlier events can wait.
+        let known = self.0.get(name).filter(|last| {
+            last.created == *created
+                && last.filter == *filter
+                && last.positions.len() == positions.len()
+                && last.positions.iter().zip(positions).all(|(old, new)| old <= new)
         });
         let lowest = positions.iter().min().copied().unwrap_or_default();
         known.map_or(lowest, |known| lowest.max(known.next))
@@ -98,7 +101,8 @@ impl<D: Disk> Search<'_, D> {
         for Scan { consumer, next, .. } in scans {
             let filter = consumer.filter.clone();
             let positions = consumer.positions.clone();
-            searched.0.insert(consumer.name.clone(), LastSearch { filter, positions, next });
+            let last = LastSearch { created: consumer.created, filter, positions, next };
+            searched.0.insert(consumer.name.clone(), last);
         }
         outcome.map(drop)
     }

@@ -425,6 +425,9 @@ fn deleted_timer_rows_stop_no_consumer() {
     cluster.wait_deleted(5);
     assert!(subscribe("--consumer all").expect_code(1).stderr.contains("consumer reset"));
     command(&cluster, "consumer reset all --to latest", "").expect_code(0).expect_line("a timer among them");
+    // This row doesn't count as a waiting event of `all`.
+    command(&cluster, "publish --topic due --after 1h", "row").expect_code(0);
+    command(&cluster, "consumer reset all --to latest", "").expect_code(0).expect_line("a timer among them");
 }
 
 #[test]

@@ -164,9 +164,8 @@ fn reset(options: &ConsumerResetOptions) -> Outcome {
         output::print_stdout(format_args!("consumer '{name}' continues at offset {position}\n"))?;
     }
 
-    // A reset to `latest` or to a time warns, unless the old status shows that it skips nothing.
-    let skips_nothing =
-        |old: ConsumerStatus| old.time_waiting == Some(Duration::ZERO) || old.position >= Some(position);
+    // A reset to `latest` or to a time warns, unless it skips no offset. WAITING is no proof, because it can leave out the rows of timers.
+    let skips_nothing = |old: ConsumerStatus| old.position >= Some(position);
     if before.is_some_and(|status| !status.is_ok_and(skips_nothing)) {
         output::print_stderr(
             "warning: the consumer skips any unread events before that offset; a timer among them doesn't fire again",
