@@ -186,6 +186,16 @@ class Names(unittest.TestCase):
                     consumer.flush()
             self.assertIn(f"reads the topic '{topic}', but skips", logs.output[0])
 
+    def test_reader_of_all_topics_copies_no_dead_letter(self) -> None:
+        with CLUSTER.consumer("audit", ["*", "other.dead-letter"], start="latest") as consumer:
+            with CLUSTER.publisher() as publisher:
+                publisher.publish("other.dead-letter", "x")
+            consumer.begin()
+            with self.assertLogs("tercet") as logs:
+                consumer.fail(tercet.Reject("unreadable"))
+        self.assertIn("skipped the dead letter", logs.output[0])
+        self.assertEqual(read_bodies("audit.dead-letter"), [])
+
 
 class LastWarnings(unittest.TestCase):
     def test_queue_without_a_listener_hides_no_warning(self) -> None:

@@ -56,15 +56,7 @@ impl Reports {
         ));
     }
 
-    /// `failed_call` is an error that the handler has got from its outputs, and has not passed on.
-    pub fn on_success(&mut self, consumer: &str, found: Found, failed_call: Option<&str>) {
-        let Found { partition, offset, .. } = found;
-        if let Some(error) = failed_call {
-            warn(format_args!(
-                "consumer '{consumer}' commits the event at offset {offset}, although its handler has ignored an error of its outputs, so \
-                 an output can be missing: {error}"
-            ));
-        }
+    pub fn on_success(&mut self, consumer: &str, Found { partition, offset, .. }: Found) {
         if self.failing & 1 << partition != 0 {
             self.failing &= !(1 << partition);
             warn(format_args!(

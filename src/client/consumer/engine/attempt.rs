@@ -367,8 +367,17 @@ impl Engine {
         let mut due = 0;
         for (place, outputs) in all.into_iter().enumerate() {
             let found = self.held.events[place];
+            let name = self.leader.requests().worker().name();
+            // In C, the error of a bad place stands at the first event of a batch. So it counts even if that partition is lost.
+            if let Some(error) = outputs.failed_call() {
+                warn(format_args!(
+                    "the handler of consumer '{name}' has ignored an error of its outputs for the event at offset {}, so an output can \
+                     be missing: {error}",
+                    found.offset
+                ));
+            }
             if open & 1 << found.partition != 0 {
-                self.reports.on_success(self.leader.requests().worker().name(), found, outputs.failed_call());
+                self.reports.on_success(name, found);
                 due |= self.finish(readers, found, outputs);
             }
         }
@@ -480,7 +489,8 @@ impl Engine {
             self.leader.outputs_of(found.partition, found.offset, self.attempts(found.partition).count());
         let mut outputs = outputs.with_time(self.leader.cluster().system.unix_ns());
         // Otherwise two consumers that read everything could give up each other's dead letters for ever.
-        if is_dead_letter_topic(event.topic) && !readers.front().filter().names(event.topic) {
+        let filter = readers.front().filter();
+        if is_dead_letter_topic(event.topic) && (filter.matches_all() || !filter.names(event.topic)) {
             let StoredEvent { offset, topic, .. } = event;
             warn(format_args!(
                 "consumer '{name}' skipped the dead letter at offset {offset}; it stays in '{topic}': {error}"
