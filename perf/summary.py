@@ -82,8 +82,8 @@ def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Itera
         yield row(line.case, line.cores, line.own, line.others, origin)
     if "--lock-cache" in Series("all-features").text:
         yield (
-            "\nFor the runs at 65,000 events/s, the nodes reused their log files, and we locked these files in memory. "
-            "Otherwise our virtual machine stalls, because it often drops its page cache."
+            "\nIn this table's runs at 65,000 events/s, the nodes recycled the files of expired log segments. "
+            "We locked these files in memory, because our virtual machine often drops its page cache, and then stalls."
         )
 
 
