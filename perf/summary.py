@@ -82,8 +82,9 @@ def format_headlines(headlines: Sequence[Headline], names_commit: bool) -> Itera
         yield row(line.case, line.cores, line.own, line.others, origin)
     if "--lock-cache" in Series("all-features").text:
         yield (
-            "\nIn this table's runs at 65,000 events/s, the nodes recycled the files of expired log segments. "
-            "We locked these files in memory, because our virtual machine often drops its page cache, and then stalls."
+            "\nIn this table's runs at 65,000 events/s, the nodes reused the files of expired log segments, "
+            "which is faster than creating files. We kept these files in the page cache, "
+            "because our virtual machine stalls when it drops that cache. Each write was still flushed."
         )
 
 
