@@ -30,6 +30,15 @@ pub(super) struct OtherWrite {
     pub committed: Offset,
 }
 
+impl OtherWrite {
+    /// Whether another program may have written the table after this event.
+    pub fn is_possible_after(&self, offset: Offset) -> bool {
+        // An old leader doesn't watch the table, so each event can be such a write.
+        let last_possible = if self.written == Offset::ZERO { self.committed } else { self.written };
+        last_possible > offset
+    }
+}
+
 /// The rows of one or more answers.
 pub(super) struct Pages {
     pub rows: Vec<Row>,
@@ -217,4 +226,24 @@ fn judge<T>(answer: &ServerMessage<'_>, wanted: Offset, decode: Decode<T>) -> Op
         }
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::OtherWrite;
+    use crate::base::ids::Offset;
+
+    #[test]
+    fn only_reported_writes_outdate_rows() {
+        let other_write = OtherWrite { written: Offset(5), committed: Offset(9) };
+        assert!(other_write.is_possible_after(Offset(4)));
+        assert!(!other_write.is_possible_after(Offset(5)));
+    }
+
+    #[test]
+    fn any_event_under_old_leader_outdates_rows() {
+        let other_write = OtherWrite { written: Offset::ZERO, committed: Offset(9) };
+        assert!(other_write.is_possible_after(Offset(8)));
+        assert!(!other_write.is_possible_after(Offset(9)));
+    }
 }

@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::read::{OtherWrite, RowReader};
+use super::read::RowReader;
 use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::ROW_OVERHEAD_BYTES;
@@ -76,7 +76,7 @@ struct Rows {
     offset: Option<Offset>,
     /// The cluster has not answered during this attempt.
     failure: Option<Error>,
-    /// How often other programs were found to have written the table.
+    /// How often a check has found that other programs may have written the table.
     other_writes: u64,
     /// The last event that this count includes.
     checked_until: Offset,
@@ -211,20 +211,19 @@ impl Rows {
     fn get(&mut self, state: &State, partition: usize, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let now_ns = state.system.now_ns();
         if now_ns >= self.next_check_ns {
-            let OtherWrite { written, committed } =
-                self.reader.fetch_other_write(&state.table, &state.consumer)?;
-            if written == Offset::ZERO && self.checked_until == Offset::ZERO {
+            let other_write = self.reader.fetch_other_write(&state.table, &state.consumer)?;
+            if other_write.written == Offset::ZERO && self.checked_until == Offset::ZERO {
                 warn(format_args!(
                     "warning: the leader is too old to tell the consumer '{}' of other programs that write its state; upgrade the nodes",
                     state.consumer
                 ));
             }
-            if written > self.checked_until {
+            if other_write.is_possible_after(self.checked_until) {
                 // All cached rows now count as outdated, and the next read asks the leader.
                 self.other_writes += 1;
                 self.offset = None;
             }
-            self.checked_until = committed;
+            self.checked_until = other_write.committed;
             self.next_check_ns = now_ns + CHECK_NS;
         }
         let Partition { rows, unacknowledged, .. } = &self.partitions[partition];
