@@ -10,12 +10,14 @@ use crate::base::ids::Offset;
 use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
 use crate::protocol::client::{ClientMessage, ListPage, Owner, QueryOutcome, ReadKind, TableRead};
-use crate::protocol::frame::FEATURE_STATE_WRITERS;
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_7, FEATURE_STATE_WRITERS};
 
 /// After this time, a program that still writes a table asks again.
 const INTERVAL_NS: u64 = 2 * NS_PER_S;
 /// The maximum number of tables that it asks about in that time.
 const TABLES_MAX: usize = 100;
+const OLD_LEADER_WARNING: &str = "the leader is too old to report whether a table is the state of a consumer, which can overwrite \
+     your changes; upgrade the nodes";
 
 /// Asks the leader on the connection that carries the rows, so no write waits for the answer.
 #[derive(Default)]
@@ -30,6 +32,8 @@ pub(in super::super) struct OwnerCheck {
     warnings: BTreeMap<String, String>,
     /// Each warning is logged once.
     given: BTreeSet<String>,
+    /// The last rows went to a leader of release 0.3.1, which has tables, but names no owners to a writer.
+    is_leader_too_old: bool,
 }
 
 impl OwnerCheck {
@@ -48,7 +52,12 @@ impl OwnerCheck {
             self.asked = BTreeSet::new();
             self.until_ns = links.now_ns() + INTERVAL_NS;
         }
-        let is_answered = links.credit_of(link).features & FEATURE_STATE_WRITERS != 0;
+        let features = links.credit_of(link).features;
+        let is_answered = features & FEATURE_STATE_WRITERS != 0;
+        self.is_leader_too_old = features & FEATURE_CLUSTER_VERSION_7 != 0 && !is_answered;
+        if self.is_leader_too_old {
+            self.warn_once(OLD_LEADER_WARNING);
+        }
         for table in std::mem::take(&mut self.written) {
             if is_answered && self.asked.len() < TABLES_MAX && !self.asked.contains(&table) {
                 // The answer names its table, so the request needs no id. A warning needs no current answer, so any offset will do.
@@ -73,10 +82,14 @@ impl OwnerCheck {
             "the table '{table}' is the state of the consumer '{consumer}', which can overwrite this change; write it only while \
              that consumer is stopped"
         );
-        if self.given.insert(text.clone()) {
+        self.warn_once(&text);
+        self.warnings.insert(table, text);
+    }
+
+    fn warn_once(&mut self, text: &str) {
+        if self.given.insert(text.to_owned()) {
             warn(format_args!("warning: {text}"));
         }
-        self.warnings.insert(table, text);
     }
 
     #[cfg(feature = "cli")]
@@ -85,6 +98,9 @@ impl OwnerCheck {
     }
 
     pub fn warning(&self, table: &str) -> Option<String> {
+        if self.is_leader_too_old {
+            return Some(OLD_LEADER_WARNING.to_owned());
+        }
         self.warnings.get(table).cloned()
     }
 }

@@ -24,18 +24,21 @@ pub(super) struct RowReader {
 
 /// When other programs have last written the state of a consumer.
 pub(super) struct OtherWrite {
-    /// After this event, only the consumer has written the table. A leader of release 0.3.1 always returns zero.
+    /// After this event, only the consumer has written the table.
     pub written: Offset,
     /// The last committed event.
     pub committed: Offset,
+    /// The leader runs release 0.3.1, which doesn't watch for such writes.
+    pub is_leader_too_old: bool,
 }
 
 impl OtherWrite {
-    /// Whether another program may have written the table after this event.
-    pub fn is_possible_after(&self, offset: Offset) -> bool {
-        // An old leader doesn't watch the table, so each event can be such a write.
-        let last_possible = if self.written == Offset::ZERO { self.committed } else { self.written };
-        last_possible > offset
+    /// `reported` is `None` if the consumer no longer has this state. A leader of release 0.3.1 always reports zero.
+    fn new(reported: Option<Offset>, committed: Offset) -> Self {
+        let is_leader_too_old = reported == Some(Offset::ZERO);
+        // If the leader doesn't watch the table, each event can be such a write.
+        let written = reported.filter(|_| !is_leader_too_old).unwrap_or(committed);
+        Self { written, committed, is_leader_too_old }
     }
 }
 
@@ -120,8 +123,8 @@ impl RowReader {
 
     pub fn fetch_other_write(&mut self, table: &str, consumer: &str) -> Result<OtherWrite, Error> {
         let (owners, applied) = self.list_owners(table, consumer)?;
-        let written = owners.items.first().map_or(Offset::ZERO, |owner| owner.other_write);
-        Ok(OtherWrite { written, committed: applied })
+        let reported = owners.items.first().map(|owner| owner.other_write);
+        Ok(OtherWrite::new(reported, applied))
     }
 
     /// Also returns the last event that the answer includes. An empty argument stands for any.
@@ -234,16 +237,23 @@ mod tests {
     use crate::base::ids::Offset;
 
     #[test]
-    fn only_reported_writes_outdate_rows() {
-        let other_write = OtherWrite { written: Offset(5), committed: Offset(9) };
-        assert!(other_write.is_possible_after(Offset(4)));
-        assert!(!other_write.is_possible_after(Offset(5)));
+    fn reported_write_is_trusted() {
+        let other_write = OtherWrite::new(Some(Offset(5)), Offset(9));
+        assert_eq!(other_write.written, Offset(5));
+        assert!(!other_write.is_leader_too_old);
     }
 
     #[test]
-    fn any_event_under_old_leader_outdates_rows() {
-        let other_write = OtherWrite { written: Offset::ZERO, committed: Offset(9) };
-        assert!(other_write.is_possible_after(Offset(8)));
-        assert!(!other_write.is_possible_after(Offset(9)));
+    fn old_leader_may_hide_any_write() {
+        let other_write = OtherWrite::new(Some(Offset::ZERO), Offset(9));
+        assert_eq!(other_write.written, Offset(9));
+        assert!(other_write.is_leader_too_old);
+    }
+
+    #[test]
+    fn missing_owner_means_no_old_leader() {
+        let other_write = OtherWrite::new(None, Offset(9));
+        assert_eq!(other_write.written, Offset(9));
+        assert!(!other_write.is_leader_too_old);
     }
 }

@@ -81,6 +81,7 @@ struct Rows {
     /// The last event that this count includes.
     checked_until: Offset,
     next_check_ns: u64,
+    has_warned_of_old_leader: bool,
     /// The last event of the current attempt that has used the state.
     place: PlaceInAttempt,
     /// The puts of that attempt that later events must see.
@@ -130,6 +131,7 @@ impl State {
             other_writes: 0,
             checked_until: Offset::ZERO,
             next_check_ns: 0,
+            has_warned_of_old_leader: false,
             place: PlaceInAttempt::default(),
             pending: HashMap::new(),
         });
@@ -212,13 +214,15 @@ impl Rows {
         let now_ns = state.system.now_ns();
         if now_ns >= self.next_check_ns {
             let other_write = self.reader.fetch_other_write(&state.table, &state.consumer)?;
-            if other_write.written == Offset::ZERO && self.checked_until == Offset::ZERO {
+            if other_write.is_leader_too_old && !self.has_warned_of_old_leader {
+                self.has_warned_of_old_leader = true;
                 warn(format_args!(
-                    "warning: the leader is too old to tell the consumer '{}' of other programs that write its state; upgrade the nodes",
+                    "warning: the leader is too old to tell the consumer '{}' of other programs that write its state. So the consumer \
+                     keeps no row for long, and can be much slower; upgrade the nodes",
                     state.consumer
                 ));
             }
-            if other_write.is_possible_after(self.checked_until) {
+            if other_write.written > self.checked_until {
                 // All cached rows now count as outdated, and the next read asks the leader.
                 self.other_writes += 1;
                 self.offset = None;

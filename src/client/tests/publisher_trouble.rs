@@ -305,3 +305,16 @@ fn rows_are_accepted_after_an_upgrade_of_the_leader() {
     flush(&mut publisher);
     assert_eq!(cluster.state().log.len(), 1);
 }
+
+#[test]
+fn writer_of_rows_warns_of_old_leader() {
+    let cluster = FakeCluster::start(1);
+    cluster.state().features = crate::protocol::frame::FEATURE_CLUSTER_VERSION_7;
+    let mut publisher = cluster.client().publisher("p").unwrap();
+    publisher.send(Event::new("t", "no row")).unwrap();
+    flush(&mut publisher);
+    assert_eq!(publisher.owner_warning("t"), None);
+    publisher.put("t", "k", "v").unwrap();
+    flush(&mut publisher);
+    assert!(publisher.owner_warning("t").unwrap().contains("the leader is too old"));
+}
