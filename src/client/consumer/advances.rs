@@ -17,7 +17,7 @@ use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::Answer;
-use crate::entry::PARTITIONS;
+use crate::entry::{PARTITIONS, checked_events};
 use crate::protocol::client::{Advance, ClientMessage, ConsumerOpened};
 
 struct Request {
@@ -154,6 +154,12 @@ impl Advances {
 
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
+    }
+
+    /// The table of each row in the unanswered requests.
+    pub fn tables(&self) -> impl Iterator<Item = &str> {
+        let events = self.list.iter().flat_map(|request| checked_events(&request.outputs));
+        events.filter_map(|event| event.row()).map(|row| row.table)
     }
 
     pub fn has_unsent(&self) -> bool {

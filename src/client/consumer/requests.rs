@@ -100,6 +100,7 @@ impl Requests for ConsumerRequests {
 
     fn rewind(&mut self) {
         partitions_in(self.storing).for_each(|partition| self.advances[partition].rewind());
+        self.owners.rewind(self.advances.iter().flat_map(Advances::tables));
         self.opening_sent = 0;
         self.is_checking = false;
         self.hold = None;

@@ -392,6 +392,7 @@ impl Requests for Core {
         self.open_request = None;
         self.missing_features = 0;
         self.outbox.rewind();
+        self.owners.rewind(self.outbox.tables());
     }
 
     fn refusal(&self) -> Option<Error> {

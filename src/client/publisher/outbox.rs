@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use super::event::AckRange;
 use crate::base::ids::{Offset, Sequence};
 use crate::client::links::Credit;
-use crate::entry::{EntryError, EventParts, encode_event};
+use crate::entry::{EntryError, EventParts, checked_events, encode_event};
 use crate::protocol::client::{self, AckKind};
 
 /// Most events in one publish frame, like in a batch of the leader.
@@ -151,6 +151,14 @@ impl Outbox {
     pub(super) fn start_at(&mut self, first: Sequence) {
         assert!(self.slots.is_empty(), "events are in flight");
         self.first = first;
+    }
+
+    /// The table of each waiting row.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &str> {
+        let first = self.chunks.front().map(|chunk| &chunk[self.head..]);
+        let later = self.chunks.iter().skip(1).map(Vec::as_slice);
+        let events = first.into_iter().chain(later).flat_map(checked_events);
+        events.filter_map(|event| event.row()).map(|row| row.table)
     }
 
     /// Adds an event with the next sequence; ignores `event.sequence`. After an error nothing has changed.

@@ -34,6 +34,8 @@ pub(in super::super) struct OwnerCheck {
     given: BTreeSet<String>,
     /// The last rows went to a leader of release 0.3.1, which has tables, but names no owners to a writer.
     is_leader_too_old: bool,
+    /// `send` has taken tables out of `written` since the last rewind.
+    has_checked: bool,
 }
 
 impl OwnerCheck {
@@ -43,11 +45,22 @@ impl OwnerCheck {
         }
     }
 
+    /// Call this when the connection is lost, with the tables of all unacknowledged rows. Their answers may be lost too, and the next
+    /// leader can be of another release.
+    pub fn rewind<'a>(&mut self, tables: impl Iterator<Item = &'a str>) {
+        // An outage causes many rewinds, and one search of the waiting events is enough.
+        if std::mem::take(&mut self.has_checked) {
+            self.asked.clear();
+            tables.for_each(|table| self.note_row(table));
+        }
+    }
+
     /// Call this before the rows are sent. Then the answer arrives before their acknowledgement.
     pub fn send(&mut self, links: &mut Links, link: LinkRef) {
         if self.written.is_empty() {
             return;
         }
+        self.has_checked = true;
         if links.now_ns() >= self.until_ns {
             self.asked = BTreeSet::new();
             self.until_ns = links.now_ns() + INTERVAL_NS;

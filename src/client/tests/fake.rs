@@ -22,7 +22,7 @@ use crate::protocol::client::{
     RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
     SubscriptionErrorCode, TransferOutcome,
 };
-use crate::protocol::frame::{ProtocolOffer, split_frame};
+use crate::protocol::frame::{FEATURE_STATE_WRITERS, ProtocolOffer, split_frame};
 
 const GROUP: GroupId = GroupId(0);
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
@@ -74,6 +74,8 @@ pub(super) struct State {
     /// The number and connection of each subscription.
     subscribers: Vec<(u32, TcpStream)>,
     pub credits: u64,
+    /// The number of table reads. None gets an answer.
+    pub table_reads: usize,
     /// These nodes cannot read their logs.
     pub unreadable: Vec<u16>,
     /// These nodes answer no subscription, because their disks hang.
@@ -162,6 +164,7 @@ impl FakeCluster {
             subscribes: Vec::new(),
             subscribers: Vec::new(),
             credits: 0,
+            table_reads: 0,
             unreadable: Vec::new(),
             hanging: Vec::new(),
             transfer: None,
@@ -425,6 +428,9 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
             send(stream, &ServerMessage::TransferReply { request_id: *request_id, outcome });
         }
         ClientMessage::Copy { request_id, from, .. } => send_copy(node, state, stream, *request_id, *from),
+        ClientMessage::ReadTable { .. } if state.features & FEATURE_STATE_WRITERS != 0 => {
+            state.table_reads += 1
+        }
         // An older node, as the features in its hello say.
         _ => close(stream),
     }

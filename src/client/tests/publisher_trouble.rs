@@ -6,6 +6,7 @@ use super::fake::{FakeCluster, dead_address};
 use super::publisher::{TIMEOUT, assert_covers, assert_log, flush, publish_range};
 use crate::client::{Ack, Cluster, Error, Event, Publisher};
 use crate::protocol::client::PublishErrorCode;
+use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_7, FEATURE_STATE_WRITERS};
 
 /// How many events were sent again.
 pub(super) fn count_resent(cluster: &FakeCluster) -> usize {
@@ -296,7 +297,7 @@ fn rows_are_accepted_after_an_upgrade_of_the_leader() {
     let cluster = FakeCluster::start(1);
     let mut publisher = cluster.client().publisher("p").unwrap();
     assert!(matches!(publisher.put("t", "k", "v"), Err(Error::NeedsUpgrade { .. })));
-    cluster.state().features = crate::protocol::frame::FEATURE_CLUSTER_VERSION_7;
+    cluster.state().features = FEATURE_CLUSTER_VERSION_7;
     cluster.cut(1);
     let started = Instant::now();
     while publisher.put("t", "k", "v").is_err() {
@@ -309,7 +310,7 @@ fn rows_are_accepted_after_an_upgrade_of_the_leader() {
 #[test]
 fn writer_of_rows_warns_of_old_leader() {
     let cluster = FakeCluster::start(1);
-    cluster.state().features = crate::protocol::frame::FEATURE_CLUSTER_VERSION_7;
+    cluster.state().features = FEATURE_CLUSTER_VERSION_7;
     let mut publisher = cluster.client().publisher("p").unwrap();
     publisher.send(Event::new("t", "no row")).unwrap();
     flush(&mut publisher);
@@ -317,4 +318,37 @@ fn writer_of_rows_warns_of_old_leader() {
     publisher.put("t", "k", "v").unwrap();
     flush(&mut publisher);
     assert!(publisher.owner_warning("t").unwrap().contains("the leader is too old"));
+}
+
+/// Loses the connection while a row waits for its acknowledgement. The next leader has these features.
+fn resend_row(cluster: &FakeCluster, next_features: u64) -> Publisher {
+    cluster.state().features = FEATURE_CLUSTER_VERSION_7 | FEATURE_STATE_WRITERS;
+    cluster.state().ack_limit = 0;
+    let mut publisher = cluster.client().publisher("p").unwrap();
+    publisher.put("t", "k", "v").unwrap();
+    let started = Instant::now();
+    while cluster.state().frames.is_empty() {
+        assert!(started.elapsed() < TIMEOUT);
+        publisher.poll(Duration::from_millis(1)).unwrap().count();
+    }
+    assert_eq!(publisher.owner_warning("t"), None);
+    cluster.state().features = next_features;
+    cluster.cut(1);
+    cluster.release();
+    flush(&mut publisher);
+    publisher
+}
+
+#[test]
+fn resent_row_warns_of_old_leader() {
+    let cluster = FakeCluster::start(1);
+    let publisher = resend_row(&cluster, FEATURE_CLUSTER_VERSION_7);
+    assert!(publisher.owner_warning("t").unwrap().contains("the leader is too old"));
+}
+
+#[test]
+fn resent_row_asks_for_its_owner_again() {
+    let cluster = FakeCluster::start(1);
+    resend_row(&cluster, FEATURE_CLUSTER_VERSION_7 | FEATURE_STATE_WRITERS);
+    assert!(cluster.state().table_reads >= 2);
 }
