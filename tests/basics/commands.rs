@@ -538,7 +538,10 @@ fn bench_report_has_documented_fields() {
         let ended = run(&[&arguments[..], &load].concat());
         // A busy machine may miss the rate. Then the command reports it and returns 1.
         assert!(matches!(ended.code, Some(0 | 1)), "{ended:?}");
-        assert_eq!(ended.code == Some(1), !ended.stderr.is_empty(), "{ended:?}");
+        // A node that stalls for a second also makes the publishers log their wait.
+        let is_wait = |line: &str| line.contains("waits, and retries") || line.contains("acknowledged again");
+        let has_problem = !ended.stderr.lines().all(is_wait);
+        assert_eq!(ended.code == Some(1), has_problem, "{ended:?}");
         let report = ended.json();
         for field in ["offered_per_s", "achieved_per_s", "missed", "errors", "generator_late_p99_us"] {
             assert!(report[field].is_number(), "{field}");
