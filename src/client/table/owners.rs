@@ -14,8 +14,10 @@ use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_7, FEATURE_STATE_WRITERS};
 
 /// After this time, a program that still writes a table asks again.
 const INTERVAL_NS: u64 = 2 * NS_PER_S;
-/// The maximum number of tables that it asks about in that time.
+/// The maximum number of tables that it asks about in that time. The leader searches all consumers for each question.
 const TABLES_MAX: usize = 100;
+const MANY_TABLES_WARNING: &str = "too many tables were written at once to check them all; make sure that none is the state of \
+     a running consumer, which can overwrite your changes";
 const OLD_LEADER_WARNING: &str = "the leader is too old to report whether a table is the state of a consumer, which can overwrite \
      your changes; upgrade the nodes";
 
@@ -40,8 +42,13 @@ pub(in super::super) struct OwnerCheck {
 
 impl OwnerCheck {
     pub fn note_row(&mut self, table: &str) {
-        if self.written.len() < TABLES_MAX && !self.written.contains(table) {
+        if self.written.contains(table) {
+            return;
+        }
+        if self.written.len() < TABLES_MAX {
             self.written.insert(table.to_owned());
+        } else {
+            self.warn_once(MANY_TABLES_WARNING);
         }
     }
 
@@ -72,7 +79,9 @@ impl OwnerCheck {
             self.warn_once(OLD_LEADER_WARNING);
         }
         for table in std::mem::take(&mut self.written) {
-            if is_answered && self.asked.len() < TABLES_MAX && !self.asked.contains(&table) {
+            if self.is_over_limit(&table) {
+                self.warn_once(MANY_TABLES_WARNING);
+            } else if is_answered && !self.asked.contains(&table) {
                 // The answer names its table, so the request needs no id. A warning needs no current answer, so any offset will do.
                 let request_id = 0;
                 let read = TableRead::new(ReadKind::Owners, &table, &[]);
@@ -100,9 +109,15 @@ impl OwnerCheck {
     }
 
     fn warn_once(&mut self, text: &str) {
-        if self.given.insert(text.to_owned()) {
+        if !self.given.contains(text) {
+            self.given.insert(text.to_owned());
             warn(format_args!("warning: {text}"));
         }
+    }
+
+    /// Whether the questions of this interval were used up for other tables.
+    fn is_over_limit(&self, table: &str) -> bool {
+        self.asked.len() >= TABLES_MAX && !self.asked.contains(table)
     }
 
     #[cfg(feature = "cli")]
@@ -114,6 +129,22 @@ impl OwnerCheck {
         if self.is_leader_too_old {
             return Some(OLD_LEADER_WARNING.to_owned());
         }
-        self.warnings.get(table).cloned()
+        let unchecked = || self.is_over_limit(table).then(|| MANY_TABLES_WARNING.to_owned());
+        self.warnings.get(table).cloned().or_else(unchecked)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MANY_TABLES_WARNING, OwnerCheck, TABLES_MAX};
+
+    #[test]
+    fn no_waiting_table_is_dropped_in_silence() {
+        let mut check = OwnerCheck::default();
+        (0..TABLES_MAX).for_each(|number| check.note_row(&number.to_string()));
+        check.note_row("0");
+        assert!(check.given.is_empty());
+        check.note_row("state");
+        assert!(check.given.contains(MANY_TABLES_WARNING));
     }
 }

@@ -352,3 +352,20 @@ fn resent_row_asks_for_its_owner_again() {
     resend_row(&cluster, FEATURE_CLUSTER_VERSION_7 | FEATURE_STATE_WRITERS);
     assert!(cluster.state().table_reads >= 2);
 }
+
+#[test]
+fn writer_warns_of_an_unchecked_table() {
+    let cluster = FakeCluster::start(1);
+    cluster.state().features = FEATURE_CLUSTER_VERSION_7 | FEATURE_STATE_WRITERS;
+    let mut publisher = cluster.client().publisher("p").unwrap();
+    let started = Instant::now();
+    // A pause of this thread can begin a new interval, with a new limit.
+    while publisher.owner_warning("unchecked").is_none() {
+        assert!(started.elapsed() < TIMEOUT);
+        for number in 0..150 {
+            publisher.put(&format!("t{number}"), "k", "v").unwrap();
+        }
+        flush(&mut publisher);
+    }
+    assert!(publisher.owner_warning("unchecked").unwrap().contains("too many tables"));
+}
