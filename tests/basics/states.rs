@@ -98,6 +98,21 @@ fn event_of_a_batch_sees_only_earlier_puts() {
 }
 
 #[test]
+fn new_leader_warns_before_the_consumer_asks() {
+    let cluster = TestCluster::start(3);
+    let client = client(&cluster);
+    publish(&client, "p", "jobs", &["a"]);
+    let mut consumer = open(&client);
+    let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("a job");
+    add(&mut outputs, b"a").expect("a leader");
+    consumer.commit(outputs).and_then(|()| consumer.flush()).expect("a leader");
+    let next = &cluster.nodes[(cluster.leader() + 1) % 3];
+    client.transfer_leadership(next.id).expect("a healthy cluster");
+    client.table("totals").and_then(|mut totals| totals.put("a", "xxx")).expect("a leader");
+    next.wait_log("which is the state of the consumer 'adder'");
+}
+
+#[test]
 fn row_that_another_program_deletes_is_forgotten() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);

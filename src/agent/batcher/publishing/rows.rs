@@ -136,6 +136,14 @@ impl<C: Clock> Publishing<C> {
     pub(super) fn note_rows(&mut self, producer: ProducerId, events: &[u8], cx: &Context) {
         self.conditions.note_taken(events);
         self.due.note_taken(events);
+        // This search waits for the term's first row, so that it delays no failover of a cluster without rows.
+        if !self.states.has_inherited() {
+            let producers = &self.producers;
+            let consumers = producers.consumers_after("");
+            let owners =
+                consumers.filter_map(|known| Some((producers.state_of(known.id)?, consumer_of(known.name))));
+            self.states.inherit(owners, self.elected_ns);
+        }
         if !self.states.is_empty() {
             let writer = self.producers.name_of(producer).unwrap_or(TIMERS_PRODUCER);
             let last = self.last_taken();

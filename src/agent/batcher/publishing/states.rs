@@ -4,6 +4,9 @@
 //!
 //! Only the leader keeps this record, in memory. It knows no writes from before a consumer's first question, so it then answers with its
 //! last event. That is safe: at worst, the consumer drops a valid cache.
+//!
+//! The leader also warns of each other writer. A writer can miss its own warning, for example without the permission to read the table.
+//! A consumer can still use its cache right after an election, so a new leader watches all states before their consumers ask.
 
 use std::collections::BTreeMap;
 
@@ -18,16 +21,18 @@ const WARNING_INTERVAL_NS: u64 = 60 * NS_PER_S;
 
 struct Watch {
     consumer: Box<str>,
-    /// No other producer has written a row after this event.
-    written: Offset,
+    /// No other producer has written a row after this event. `None`: this leader has seen no question and no such write.
+    written: Option<Offset>,
     asked_ns: u64,
     next_warning_ns: u64,
 }
 
-/// The consumers of each table that have asked this leader.
+/// The consumers of each table that may be running.
 #[derive(Default)]
 pub(super) struct States {
     by_table: BTreeMap<Box<str>, Vec<Watch>>,
+    /// [`inherit`](Self::inherit) was called in this term.
+    has_inherited: bool,
 }
 
 impl States {
@@ -36,15 +41,32 @@ impl States {
         let mut known = self.by_table.get_mut(table).into_iter().flatten();
         if let Some(watch) = known.find(|watch| &*watch.consumer == consumer) {
             watch.asked_ns = now_ns;
-            return watch.written;
+            return *watch.written.get_or_insert(last);
         }
         self.by_table.retain(|_, watches| {
             watches.retain(|watch| now_ns < watch.asked_ns + IDLE_NS);
             !watches.is_empty()
         });
-        let watch = Watch { consumer: consumer.into(), written: last, asked_ns: now_ns, next_warning_ns: 0 };
+        let watch =
+            Watch { consumer: consumer.into(), written: Some(last), asked_ns: now_ns, next_warning_ns: 0 };
         self.by_table.entry(table.into()).or_default().push(watch);
         last
+    }
+
+    pub const fn has_inherited(&self) -> bool {
+        self.has_inherited
+    }
+
+    /// Treats these tables and consumers as if each had asked the former leader just before the election.
+    pub fn inherit<'a>(&mut self, owners: impl Iterator<Item = (&'a str, &'a str)>, elected_ns: u64) {
+        self.has_inherited = true;
+        for (table, consumer) in owners {
+            let watches = self.by_table.entry(table.into()).or_default();
+            if watches.iter().all(|watch| &*watch.consumer != consumer) {
+                let consumer = consumer.into();
+                watches.push(Watch { consumer, written: None, asked_ns: elected_ns, next_warning_ns: 0 });
+            }
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -66,7 +88,7 @@ impl States {
             }
             done = event.topic;
             for watch in others {
-                watch.written = last;
+                watch.written = Some(last);
                 if now_ns >= watch.next_warning_ns && now_ns < watch.asked_ns + IDLE_NS {
                     watch.next_warning_ns = now_ns + WARNING_INTERVAL_NS;
                     tracing::warn!(
