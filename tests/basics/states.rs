@@ -113,6 +113,31 @@ fn new_leader_warns_before_the_consumer_asks() {
 }
 
 #[test]
+fn leader_warns_for_a_consumer_that_never_reads() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    client.table("other").and_then(|mut other| other.put("a", "x")).expect("a leader");
+    let _consumer = open(&client);
+    client.table("totals").and_then(|mut totals| totals.put("a", "x")).expect("a leader");
+    cluster.nodes[0].wait_log("which is the state of the consumer 'adder'");
+}
+
+#[test]
+fn publisher_with_a_shared_consumers_name_is_another_writer() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    publish(&client, "p", "jobs", &["a"]);
+    let totals = client.table("totals").expect("a name");
+    let mut worker = totals.shared_consumer("adder", StartAt::Earliest, &["jobs"]).expect("a leader");
+    let (_, outputs) = worker.begin(LIMIT).expect("a leader").expect("a job");
+    worker.commit(outputs).and_then(|()| worker.flush()).expect("a leader");
+    let mut publisher = client.publisher("adder").expect("a leader");
+    publisher.put("totals", "a", "x").expect("a row");
+    publisher.flush().expect("a leader");
+    cluster.nodes[0].wait_log("'adder' writes the table 'totals'");
+}
+
+#[test]
 fn row_that_another_program_deletes_is_forgotten() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);

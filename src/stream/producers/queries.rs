@@ -77,6 +77,11 @@ impl Producers {
         self.table.consumers_after(name).filter_map(|id| self.describe(id))
     }
 
+    /// The number of committed consumers. Each partition counts.
+    pub fn consumer_count(&self) -> usize {
+        self.table.consumer_count()
+    }
+
     /// The active anonymous producers without uncommitted changes, the longest idle first.
     pub fn anonymous_by_idle_time(&self) -> impl Iterator<Item = KnownProducer<'_>> {
         let unchanged = self.table.longest_idle().filter(|idle| self.overlay.get(idle.id).is_none());

@@ -41,8 +41,17 @@ impl<C> Publishing<C> {
             // The consumers may change, so `expiries.rs` must rebuild its cache of the tables that they use as state.
             self.due.states = None;
         }
+        let consumers_before = self.producers.consumer_count();
         match self.producers.apply(&entry.view()) {
-            Ok(Applied::Opened(producer)) => self.opened.push(producer),
+            Ok(Applied::Opened(producer)) => {
+                if producer.consumer.is_some() {
+                    self.states.note_changed_consumers();
+                }
+                self.opened.push(producer);
+            }
+            Ok(_) if self.producers.consumer_count() != consumers_before => {
+                self.states.note_changed_consumers()
+            }
             Ok(_) => {}
             Err(error) => {
                 let reason = format!("cannot apply the entry at {}: {error}", entry.id());

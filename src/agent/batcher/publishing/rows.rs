@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::Publishing;
+use super::states::Writer;
 use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{ConnectionId, PublishFrame};
 use crate::agent::service::Question;
@@ -136,25 +137,26 @@ impl<C: Clock> Publishing<C> {
     pub(super) fn note_rows(&mut self, producer: ProducerId, events: &[u8], cx: &Context) {
         self.conditions.note_taken(events);
         self.due.note_taken(events);
-        // This search waits for the term's first row, so that it delays no failover of a cluster without rows.
-        if !self.states.has_inherited() {
-            let producers = &self.producers;
+        let last = self.last_taken();
+        let Self { states, producers, .. } = self;
+        // This search waits for the next row, so that many openings need only one.
+        if !states.is_current() {
             let consumers = producers.consumers_after("");
-            let owners =
-                consumers.filter_map(|known| Some((producers.state_of(known.id)?, consumer_of(known.name))));
-            self.states.inherit(owners, self.elected_ns);
+            states.set_owners(
+                consumers.filter_map(|known| Some((producers.state_of(known.id)?, consumer_of(known.name)))),
+            );
         }
-        if !self.states.is_empty() {
-            let writer = self.producers.name_of(producer).unwrap_or(TIMERS_PRODUCER);
-            let last = self.last_taken();
-            self.states.note_taken(events, consumer_of(writer), last, cx.now_ns);
+        if !states.is_empty() {
+            let name = consumer_of(producers.name_of(producer).unwrap_or(TIMERS_PRODUCER));
+            let writer = Writer { name, state: producers.state_of(producer) };
+            states.note_taken(events, writer, last, cx.now_ns);
         }
     }
 
-    /// Starts or renews the watch in `states.rs`. Returns an offset after which only this consumer has written the table.
-    pub fn watch_other_writes(&mut self, table: &str, consumer: &str, cx: &Context) -> Offset {
+    /// Returns an offset after which only this consumer has written the table.
+    pub fn watch_other_writes(&mut self, table: &str, consumer: &str) -> Offset {
         let last = self.last_taken();
-        self.states.ask(table, consumer, last, cx.now_ns)
+        self.states.ask(table, consumer, last)
     }
 
     /// The offset of the last event in the log or in the open batch.

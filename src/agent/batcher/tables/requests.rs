@@ -218,8 +218,7 @@ impl<C: Clock> Batcher<C> {
         }));
         if has_writes {
             for owner in &mut owners {
-                owner.other_write =
-                    self.publishing.watch_other_writes(&owner.table, &owner.consumer, &self.cx);
+                owner.other_write = self.publishing.watch_other_writes(&owner.table, &owner.consumer);
             }
         }
         let answer = &encode_list(owners, QUERY_BYTES_MAX);
