@@ -123,6 +123,22 @@ fn leader_warns_for_a_consumer_that_never_reads() {
 }
 
 #[test]
+fn write_during_a_stop_hides_no_later_warning() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    let write_as = |name: &str| {
+        let mut publisher = client.publisher(name).expect("a leader");
+        publisher.put("totals", "a", "x").expect("a row");
+        publisher.flush().expect("a leader");
+        cluster.nodes[0].wait_log(&format!("'{name}' writes the table 'totals'"));
+    };
+    drop(open(&client));
+    write_as("during-stop");
+    let _consumer = open(&client);
+    write_as("after-start");
+}
+
+#[test]
 fn publisher_with_a_shared_consumers_name_is_another_writer() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);

@@ -17,7 +17,7 @@ use crate::entry::checked_events;
 /// The shortest time between two warnings about one consumer.
 const WARNING_INTERVAL_NS: u64 = 60 * NS_PER_S;
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Watch {
     /// No other producer has written a row after this event. `None`: this leader has seen no question and no such write.
     written: Option<Offset>,
@@ -56,13 +56,14 @@ impl States {
         self.is_current = false;
     }
 
-    /// Watches exactly these tables, each with its consumer. Known watches keep their record.
+    /// Watches exactly these tables, each with its consumer. Known watches keep their last write.
     pub fn set_owners<'a>(&mut self, owners: impl Iterator<Item = (&'a str, &'a str)>) {
         let known = std::mem::take(&mut self.by_table);
         for (table, consumer) in owners {
-            let watch = known.get(table).and_then(|watches| watches.get(consumer));
+            let written = known.get(table).and_then(|watches| watches.get(consumer)?.written);
             let watches = self.by_table.entry(table.into()).or_default();
-            watches.insert(consumer.into(), watch.copied().unwrap_or_default());
+            // A consumer may have started. The warning for a harmless write during its stop must not hide the next one.
+            watches.insert(consumer.into(), Watch { written, next_warning_ns: 0 });
         }
         self.is_current = true;
     }
@@ -92,7 +93,7 @@ impl States {
                     watch.next_warning_ns = now_ns + WARNING_INTERVAL_NS;
                     tracing::warn!(
                         "'{}' writes the table '{done}', which is the state of the consumer '{consumer}'; write it only while that \
-                         consumer is stopped",
+                         consumer is stopped. Further writes in the next minute may get no warning",
                         writer.name
                     );
                 }
