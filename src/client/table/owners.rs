@@ -34,7 +34,7 @@ pub(in super::super) struct OwnerCheck {
     warnings: BTreeMap<String, String>,
     /// Each warning is logged once.
     given: BTreeSet<String>,
-    /// The last rows went to a leader of release 0.3.1, which has tables, but names no owners to a writer.
+    /// The leader that got the last rows has tables, but lacks `FEATURE_STATE_WRITERS`.
     is_leader_too_old: bool,
     /// `send` has taken tables out of `written` since the last rewind.
     has_checked: bool,
@@ -115,7 +115,7 @@ impl OwnerCheck {
         }
     }
 
-    /// Whether the questions of this interval were used up for other tables.
+    /// Whether this interval's limit of tables is reached, and this table is not among them.
     fn is_over_limit(&self, table: &str) -> bool {
         self.asked.len() >= TABLES_MAX && !self.asked.contains(table)
     }

@@ -28,12 +28,12 @@ pub(super) struct OtherWrite {
     pub written: Offset,
     /// The last committed event.
     pub committed: Offset,
-    /// The leader runs release 0.3.1, which doesn't watch for such writes.
+    /// The leader doesn't watch for such writes.
     pub is_leader_too_old: bool,
 }
 
 impl OtherWrite {
-    /// `reported` is `None` if the consumer no longer has this state. A leader of release 0.3.1 always reports zero.
+    /// `reported` is `None` if the table is not this consumer's state, and zero if the leader lacks `FEATURE_STATE_WRITERS`.
     fn new(reported: Option<Offset>, committed: Offset) -> Self {
         let is_leader_too_old = reported == Some(Offset::ZERO);
         // If the leader doesn't watch the table, each event can be such a write.
