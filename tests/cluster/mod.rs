@@ -319,16 +319,18 @@ impl TestNode {
         self.spawn(command, arguments);
     }
 
-    /// Starts it with a wall clock that is wrong by this much, such as `+400d`. Needs the program `faketime`.
+    /// Starts it with a wall clock that is wrong by this much, such as `+400d`. Needs the library of `faketime`.
     pub fn start_with_wrong_clock(&mut self, error: &str) {
-        // That program would stay the parent of the node, so it only names its library.
-        let library =
-            spawn_program(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
+        // The program itself would stay the node's parent. It also fails if a killed process with its pid has left a semaphore.
         let mut command = tercet();
-        command.env("LD_PRELOAD", library.wait().expect_code(0).text().trim());
+        command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
         command.env("FAKETIME", error).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         self.spawn(command, &[]);
         self.wait_ready();
+        // The library deletes these files only at a normal exit. The node has opened them, and needs their names no further.
+        for prefix in ["faketime_shm", "sem.faketime_sem"] {
+            let _ = fs::remove_file(format!("/dev/shm/{prefix}_{}", self.pid()));
+        }
     }
 
     fn spawn(&mut self, command: Command, arguments: &[&str]) {
