@@ -85,7 +85,12 @@ pub fn has_no_tables(error: &Error) -> bool {
 
 /// Whether a table fails until an operator changes something.
 pub fn is_lasting(error: &Error) -> bool {
-    has_no_tables(error) || matches!(error, Error::Refused { .. } | Error::TablesFull { .. })
+    match error {
+        Error::Refused { .. } | Error::TablesFull { .. } => true,
+        // A put repeats while the tables are full, and its timeout can come before the answer to the last attempt.
+        Error::UnknownResult { reason } => matches!(**reason, Error::TablesFull { .. }),
+        _ => has_no_tables(error),
+    }
 }
 
 /// `None`: the table can't be used, and a retry would not help. That is logged.
@@ -204,5 +209,17 @@ pub fn has_no_conflict(written: Result<u64, Error>) -> Result<bool, Error> {
     match written {
         Err(Error::Conflict { .. }) => Ok(false),
         written => written.map(|_| true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Error, is_lasting};
+
+    #[test]
+    fn unknown_result_is_lasting_only_if_the_tables_are_full() {
+        let unknown = |reason| Error::UnknownResult { reason: Box::new(reason) };
+        assert!(is_lasting(&unknown(Error::TablesFull { text: String::new() })));
+        assert!(!is_lasting(&unknown(Error::NotReady { text: String::new() })));
     }
 }
