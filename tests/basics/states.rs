@@ -139,6 +139,19 @@ fn write_during_a_stop_hides_no_later_warning() {
 }
 
 #[test]
+fn rows_can_expire_only_while_their_table_is_no_state() {
+    let cluster = TestCluster::start(1);
+    let client = client(&cluster);
+    let servers = cluster.servers();
+    let put = || run(&["table", "put", "totals", "a", "x", "--expire", "1h", "--servers", &servers]);
+    client.table("totals").and_then(|mut totals| totals.put("a", "x")).expect("a leader");
+    drop(open(&client));
+    put().expect_code(2).expect_line("it is the state of the consumer 'adder'");
+    client.delete_consumer("adder").expect("a leader");
+    put().expect_code(0);
+}
+
+#[test]
 fn publisher_with_a_shared_consumers_name_is_another_writer() {
     let cluster = TestCluster::start(1);
     let client = client(&cluster);

@@ -218,7 +218,7 @@ impl Rows {
                 self.has_warned_of_old_leader = true;
                 warn(format_args!(
                     "warning: the leader is too old to tell the consumer '{}' of other programs that write its state. So the consumer \
-                     keeps no row for long, and can be much slower; upgrade the nodes",
+                     discards its cached rows twice a second, and can be much slower; upgrade the nodes",
                     state.consumer
                 ));
             }

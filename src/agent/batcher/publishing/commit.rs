@@ -12,7 +12,7 @@ use crate::agent::batcher::log_tail::{LogPosition, LogTail};
 use crate::agent::rings::commands::{BatcherReply, ConnectionId, ReplyTo};
 use crate::agent::rings::control::Fatal;
 use crate::base::ids::LogIndex;
-use crate::entry::{Entry, EntryKind};
+use crate::entry::Entry;
 use crate::protocol::client::{
     AdvanceOutcome, ChangeOutcome, ConsumerOpened, ProducerOpened, RequestErrorCode, ServerMessage,
 };
@@ -37,10 +37,6 @@ impl<C> Publishing<C> {
 
     /// Applies a committed entry. False if that is impossible, and the node stops.
     pub fn apply(&mut self, entry: &Entry, cx: &Context) -> bool {
-        if matches!(entry.header().kind, EntryKind::OpenProducer | EntryKind::DeleteProducer) {
-            // The consumers may change, so `expiries.rs` must rebuild its cache of the tables that they use as state.
-            self.due.states = None;
-        }
         let consumers_before = self.producers.consumer_count();
         match self.producers.apply(&entry.view()) {
             Ok(Applied::Opened(producer)) => {
@@ -49,15 +45,15 @@ impl<C> Publishing<C> {
                 }
                 self.opened.push(producer);
             }
-            Ok(_) if self.producers.consumer_count() != consumers_before => {
-                self.states.note_changed_consumers()
-            }
             Ok(_) => {}
             Err(error) => {
                 let reason = format!("cannot apply the entry at {}: {error}", entry.id());
                 cx.control.fail(Fatal::Unknown(reason));
                 return false;
             }
+        }
+        if self.producers.consumer_count() != consumers_before {
+            self.states.note_changed_consumers();
         }
         true
     }
@@ -90,7 +86,7 @@ impl<C> Publishing<C> {
     pub fn install(&mut self, producers: Producers, state: LogPosition, base: LogIndex) {
         self.ahead = (state.index != base).then_some(state);
         self.producers = producers;
-        self.due.states = None;
+        self.states.note_changed_consumers();
         self.waiters = Waiters::new(base);
     }
 

@@ -18,16 +18,9 @@ use crate::base::ids::{Epoch, Offset, Sequence};
 use crate::base::service::ServiceKind;
 use crate::entry::{
     ClockTimes, DueClock, EntryError, EventView, ProducerRef, RowChange, TIMERS_PRODUCER, checked_events,
-    consumer_of, delayed_attributes, set_sequences, target_topic,
+    delayed_attributes, set_sequences, target_topic,
 };
 use crate::tables::Expiry;
-
-/// A table that a consumer uses as its state. Its rows can't expire.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct StateTable {
-    table: Box<str>,
-    consumer: Box<str>,
-}
 
 /// The question of this leader to its tables. At most one is open.
 #[derive(Default)]
@@ -40,8 +33,6 @@ pub(super) struct ExpiryQuery {
     answer: Option<Vec<Expiry>>,
     /// The hashes of the rows that the leader has taken since the question. The answer may have older versions of them.
     changed: BTreeSet<u64>,
-    /// A cache of the tables that consumers use as their state. `None`: `check_timed_row` must rebuild it.
-    pub(super) states: Option<BTreeSet<StateTable>>,
 }
 
 impl ExpiryQuery {
@@ -149,18 +140,11 @@ impl<C: Clock> Publishing<C> {
         {
             return Err("a row can't be delayed; delay an event whose consumer writes the row".to_owned());
         }
-        let Self { due, producers, .. } = self;
-        let states = due.states.get_or_insert_with(|| {
-            let consumers = producers.consumers_after("");
-            let tables = consumers.filter_map(|known| {
-                let table = producers.state_of(known.id)?.into();
-                Some(StateTable { table, consumer: consumer_of(known.name).into() })
-            });
-            tables.collect()
-        });
-        match states.iter().find(|state| *state.table == *row.table) {
-            Some(StateTable { table, consumer }) => Err(format!(
-                "rows of '{table}' can't expire, because it is the state of the consumer '{consumer}'; use another table"
+        self.states.update(&self.producers);
+        match self.states.owner_of(row.table) {
+            Some(consumer) => Err(format!(
+                "rows of '{}' can't expire, because it is the state of the consumer '{consumer}'; use another table",
+                row.table
             )),
             None => Ok(()),
         }

@@ -139,13 +139,7 @@ impl<C: Clock> Publishing<C> {
         self.due.note_taken(events);
         let last = self.last_taken();
         let Self { states, producers, .. } = self;
-        // This search waits for the next row, so that many openings need only one.
-        if !states.is_current() {
-            let consumers = producers.consumers_after("");
-            states.set_owners(
-                consumers.filter_map(|known| Some((producers.state_of(known.id)?, consumer_of(known.name)))),
-            );
-        }
+        states.update(producers);
         if !states.is_empty() {
             let name = consumer_of(producers.name_of(producer).unwrap_or(TIMERS_PRODUCER));
             let writer = Writer { name, state: producers.state_of(producer) };

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
-use crate::entry::checked_events;
+use crate::entry::{checked_events, consumer_of};
+use crate::stream::Producers;
 
 /// The shortest time between two warnings about one consumer.
 const WARNING_INTERVAL_NS: u64 = 60 * NS_PER_S;
@@ -37,7 +38,7 @@ pub(super) struct Writer<'a> {
 #[derive(Default)]
 pub(super) struct States {
     by_table: BTreeMap<Box<str>, BTreeMap<Box<str>, Watch>>,
-    /// No consumer was opened or deleted since [`set_owners`](Self::set_owners).
+    /// No consumer was opened or deleted since [`update`](Self::update).
     is_current: bool,
 }
 
@@ -48,24 +49,32 @@ impl States {
         *watch.written.get_or_insert(last)
     }
 
-    pub const fn is_current(&self) -> bool {
-        self.is_current
-    }
-
     pub const fn note_changed_consumers(&mut self) {
         self.is_current = false;
     }
 
-    /// Watches exactly these tables, each with its consumer. Known watches keep their last write.
-    pub fn set_owners<'a>(&mut self, owners: impl Iterator<Item = (&'a str, &'a str)>) {
+    /// Watches exactly the states of the committed consumers. Known watches keep their last write.
+    ///
+    /// Call this before each row. Many openings in between then need only one search of the consumers.
+    pub fn update(&mut self, producers: &Producers) {
+        if self.is_current {
+            return;
+        }
         let known = std::mem::take(&mut self.by_table);
-        for (table, consumer) in owners {
+        for producer in producers.consumers_after("") {
+            let Some(table) = producers.state_of(producer.id) else { continue };
+            let consumer = consumer_of(producer.name);
             let written = known.get(table).and_then(|watches| watches.get(consumer)?.written);
             let watches = self.by_table.entry(table.into()).or_default();
             // A consumer may have started. The warning for a harmless write during its stop must not hide the next one.
             watches.insert(consumer.into(), Watch { written, next_warning_ns: 0 });
         }
         self.is_current = true;
+    }
+
+    /// The first consumer whose state is this table.
+    pub fn owner_of(&self, table: &str) -> Option<&str> {
+        self.by_table.get(table)?.keys().next().map(AsRef::as_ref)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -80,9 +89,9 @@ impl States {
             if event.topic == done {
                 continue;
             }
-            let is_writer = |consumer: &str| writer.state == Some(event.topic) && consumer == writer.name;
+            let is_owner = |consumer: &str| writer.state == Some(event.topic) && consumer == writer.name;
             let watches = self.by_table.get_mut(event.topic).into_iter().flatten();
-            let mut others = watches.filter(|(consumer, _)| !is_writer(consumer)).peekable();
+            let mut others = watches.filter(|(consumer, _)| !is_owner(consumer)).peekable();
             if others.peek().is_some() && event.row().is_none() {
                 continue;
             }
