@@ -146,7 +146,8 @@ fn rows_can_expire_only_while_their_table_is_no_state() {
     let put = || run(&["table", "put", "totals", "a", "x", "--expire", "1h", "--servers", &servers]);
     client.table("totals").and_then(|mut totals| totals.put("a", "x")).expect("a leader");
     drop(open(&client));
-    put().expect_code(2).expect_line("it is the state of the consumer 'adder'");
+    let refused = put().expect_code(2).stderr;
+    assert!(refused.contains("can't expire, because it is the state of the consumer 'adder'"), "{refused}");
     client.delete_consumer("adder").expect("a leader");
     put().expect_code(0);
 }
