@@ -9,6 +9,7 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::Offset;
 use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
+use crate::entry::target_topic;
 use crate::protocol::client::{ClientMessage, ListPage, Owner, QueryOutcome, ReadKind, TableRead};
 use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_7, FEATURE_STATE_WRITERS};
 
@@ -42,7 +43,8 @@ pub(in super::super) struct OwnerCheck {
 
 impl OwnerCheck {
     pub fn note_row(&mut self, table: &str) {
-        if self.written.contains(table) {
+        // Delayed events wait in tables too, and must not use up the limit.
+        if self.written.contains(table) || target_topic(table).is_some() {
             return;
         }
         if self.written.len() < TABLES_MAX {
@@ -143,6 +145,7 @@ mod tests {
         let mut check = OwnerCheck::default();
         (0..TABLES_MAX).for_each(|number| check.note_row(&number.to_string()));
         check.note_row("0");
+        check.note_row("tercet.later.orders");
         assert!(check.given.is_empty());
         check.note_row("state");
         assert!(check.given.contains(MANY_TABLES_WARNING));
