@@ -361,10 +361,6 @@ impl ProducerTable {
         self.consumers.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, id)| *id)
     }
 
-    pub(super) fn consumer_count(&self) -> usize {
-        self.consumers.len()
-    }
-
     /// Active producers that the leader can delete to make space, the longest idle first. Only those that were active at this
     /// time or later.
     pub(super) fn dispensable_since(&self, last_active_ns: u64) -> impl Iterator<Item = ProducerId> + '_ {

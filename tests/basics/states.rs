@@ -130,12 +130,19 @@ fn write_during_a_stop_hides_no_later_warning() {
         let mut publisher = client.publisher(name).expect("a leader");
         publisher.put("totals", "a", "x").expect("a row");
         publisher.flush().expect("a leader");
-        cluster.nodes[0].wait_log(&format!("'{name}' writes the table 'totals'"));
     };
     drop(open(&client));
     write_as("during-stop");
+    let _other = client.consumer("other", StartAt::Earliest, "jobs").expect("a leader");
+    write_as("repeated");
     let _consumer = open(&client);
     write_as("after-start");
+    let log = cluster.nodes[0].wait_log("'after-start' writes the table 'totals'");
+    assert!(log.contains("'during-stop' writes the table 'totals'"), "{log}");
+    assert!(
+        !log.contains("'repeated'"),
+        "only the start of the table's consumer ends the quiet minute: {log}"
+    );
 }
 
 #[test]
@@ -149,6 +156,12 @@ fn rows_can_expire_only_while_their_table_is_no_state() {
     let refused = put().expect_code(2).stderr;
     assert!(refused.contains("can't expire, because it is the state of the consumer 'adder'"), "{refused}");
     client.delete_consumer("adder").expect("a leader");
+    put().expect_code(0);
+
+    drop(open(&client));
+    put().expect_code(2);
+    // This opening replaces the stored state with none.
+    drop(client.consumer("adder", StartAt::Earliest, "jobs").expect("a leader"));
     put().expect_code(0);
 }
 

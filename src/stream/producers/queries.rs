@@ -67,6 +67,11 @@ impl Producers {
         self.describe(id)
     }
 
+    /// The id of the producer with this name, as of the last applied entry.
+    pub fn committed_id_of(&self, name: &str) -> Option<ProducerId> {
+        self.table.id_of(name)
+    }
+
     /// The committed producers with names after `name` in alphabetical order.
     pub fn names_after(&self, name: &str) -> impl Iterator<Item = KnownProducer<'_>> {
         self.table.names_after(name).filter_map(|id| self.describe(id))
@@ -75,11 +80,6 @@ impl Producers {
     /// The committed consumers with names after `name`, in alphabetical order.
     pub fn consumers_after(&self, name: &str) -> impl Iterator<Item = KnownProducer<'_>> {
         self.table.consumers_after(name).filter_map(|id| self.describe(id))
-    }
-
-    /// The number of committed consumers. Each partition counts.
-    pub fn consumer_count(&self) -> usize {
-        self.table.consumer_count()
     }
 
     /// The active anonymous producers without uncommitted changes, the longest idle first.

@@ -6,6 +6,7 @@
 //! Applying or installing can also clear the cache of state tables in `expiries.rs`. `reply_to_clients` also records how long the batches
 //! took to commit, which decides how early the next batches are sealed.
 
+use super::states::find_affected_state;
 use super::{Publishing, Waiter, Waiters, WaitingRequest};
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::log_tail::{LogPosition, LogTail};
@@ -37,12 +38,10 @@ impl<C> Publishing<C> {
 
     /// Applies a committed entry. False if that is impossible, and the node stops.
     pub fn apply(&mut self, entry: &Entry, cx: &Context) -> bool {
-        let consumers_before = self.producers.consumer_count();
+        let old_state = find_affected_state(&entry.view(), &self.producers);
         match self.producers.apply(&entry.view()) {
             Ok(Applied::Opened(producer)) => {
-                if producer.consumer.is_some() {
-                    self.states.note_changed_consumers();
-                }
+                self.states.note_opened(producer.producer_id, &self.producers);
                 self.opened.push(producer);
             }
             Ok(_) => {}
@@ -52,8 +51,8 @@ impl<C> Publishing<C> {
                 return false;
             }
         }
-        if self.producers.consumer_count() != consumers_before {
-            self.states.note_changed_consumers();
+        if old_state.is_some_and(|(id, table)| self.producers.state_of(id) != Some(&table)) {
+            self.states.invalidate();
         }
         true
     }
@@ -86,7 +85,7 @@ impl<C> Publishing<C> {
     pub fn install(&mut self, producers: Producers, state: LogPosition, base: LogIndex) {
         self.ahead = (state.index != base).then_some(state);
         self.producers = producers;
-        self.states.note_changed_consumers();
+        self.states.invalidate();
         self.waiters = Waiters::new(base);
     }
 

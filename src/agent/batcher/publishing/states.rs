@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 
 use crate::base::clock::NS_PER_S;
-use crate::base::ids::Offset;
-use crate::entry::{checked_events, consumer_of};
+use crate::base::ids::{Offset, ProducerId};
+use crate::entry::{EntryKind, EntryView, checked_events, consumer_of};
 use crate::stream::Producers;
 
 /// The shortest time between two warnings about one consumer.
@@ -34,28 +34,58 @@ pub(super) struct Writer<'a> {
     pub state: Option<&'a str>,
 }
 
+/// The consumer that this entry opens or deletes, with its state before the entry.
+pub(super) fn find_affected_state(
+    entry: &EntryView<'_>,
+    producers: &Producers,
+) -> Option<(ProducerId, String)> {
+    // `Producers::apply` reports an entry that can't be decoded.
+    let id = match entry.header().kind {
+        EntryKind::OpenProducer => producers.committed_id_of(entry.open_producer().ok()?.name)?,
+        EntryKind::DeleteProducer => entry.deleted_producer().ok()?,
+        _ => return None,
+    };
+    Some((id, producers.state_of(id)?.to_owned()))
+}
+
 /// The consumers of each table.
 #[derive(Default)]
 pub(super) struct States {
     by_table: BTreeMap<Box<str>, BTreeMap<Box<str>, Watch>>,
-    /// No consumer was opened or deleted since [`update`](Self::update).
+    /// There is exactly one watch for each state of a committed consumer. On a follower, this is false.
     is_current: bool,
 }
 
 impl States {
     /// Returns an event after which only this consumer has written the table. `last` is the last event that the leader has taken.
     pub fn ask(&mut self, table: &str, consumer: &str, last: Offset) -> Offset {
-        let watch = self.by_table.entry(table.into()).or_default().entry(consumer.into()).or_default();
-        *watch.written.get_or_insert(last)
+        *self.watch(table, consumer).written.get_or_insert(last)
     }
 
-    pub const fn note_changed_consumers(&mut self) {
+    /// Adds the watch if it is missing.
+    fn watch(&mut self, table: &str, consumer: &str) -> &mut Watch {
+        self.by_table.entry(table.into()).or_default().entry(consumer.into()).or_default()
+    }
+
+    /// Call this when the opening of a producer is committed.
+    pub fn note_opened(&mut self, id: ProducerId, producers: &Producers) {
+        if self.is_current
+            && let Some(table) = producers.state_of(id)
+            && let Some(name) = producers.name_of(id)
+        {
+            // The warning for a harmless write during the consumer's stop must not hide the next one.
+            self.watch(table, consumer_of(name)).next_warning_ns = 0;
+        }
+    }
+
+    /// Call this when a consumer may have lost its state. Other partitions can still have it, so only a search can tell.
+    pub const fn invalidate(&mut self) {
         self.is_current = false;
     }
 
-    /// Watches exactly the states of the committed consumers. Known watches keep their last write.
+    /// Watches exactly the states of the committed consumers. Known watches keep their last write, and can warn again at once.
     ///
-    /// Call this before each row. Many openings in between then need only one search of the consumers.
+    /// Call this before each row. It searches all consumers, but only after an election or [`invalidate`](Self::invalidate).
     pub fn update(&mut self, producers: &Producers) {
         if self.is_current {
             return;
@@ -65,9 +95,7 @@ impl States {
             let Some(table) = producers.state_of(producer.id) else { continue };
             let consumer = consumer_of(producer.name);
             let written = known.get(table).and_then(|watches| watches.get(consumer)?.written);
-            let watches = self.by_table.entry(table.into()).or_default();
-            // A consumer may have started. The warning for a harmless write during its stop must not hide the next one.
-            watches.insert(consumer.into(), Watch { written, next_warning_ns: 0 });
+            self.watch(table, consumer).written = written;
         }
         self.is_current = true;
     }
