@@ -20,14 +20,23 @@ consumer = cluster.consumer(sys.argv[1], "last")
 with cluster.publisher() as publisher:
     publisher.publish("last", "x")
 event, outputs = consumer.begin()
-consumer.commit(outputs)
 cluster.delete_consumer(sys.argv[1])
+try:
+    consumer.commit(outputs)
+except tercet.Error:
+    sys.exit(75)
 logger = logging.getLogger("tercet")
 """
 
 
 def run_program(name: str, ending: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([sys.executable, "-c", PROGRAM + ending, name], capture_output=True, text=True, check=False)
+    command = [sys.executable, "-c", PROGRAM + ending, name]
+    for _ in range(100):
+        program = subprocess.run(command, capture_output=True, text=True, check=False)
+        # 75: the consumer's thread has noticed the deletion, so the program got an error in place of a warning.
+        if program.returncode != 75:
+            return program
+    raise AssertionError(f"each commit has failed: {program.stderr}")
 
 
 def read_bodies(topic: str) -> list[bytes]:
