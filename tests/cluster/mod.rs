@@ -321,13 +321,13 @@ impl TestNode {
 
     /// Starts it with a wall clock that is wrong by this much, such as `+400d`. Needs the library of `faketime`.
     pub fn start_with_wrong_clock(&mut self, error: &str) {
-        // The program itself would stay the node's parent. It also fails if a killed process with its pid has left a semaphore.
+        // The program `faketime` would stay the node's parent. It also fails if a killed process with its pid has left a semaphore.
         let mut command = tercet();
         command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
         command.env("FAKETIME", error).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         self.spawn(command, &[]);
         self.wait_ready();
-        // The library deletes these files only at a normal exit. The node has opened them, and needs their names no further.
+        // The library deletes these files only at a normal exit. The node has opened them, so they can be deleted here.
         for prefix in ["faketime_shm", "sem.faketime_sem"] {
             let _ = fs::remove_file(format!("/dev/shm/{prefix}_{}", self.pid()));
         }

@@ -404,7 +404,8 @@ impl ConsumerRequests {
         let worker = &mut self.worker;
         let was_always_allowed =
             worker.lease().is_valid(now_ns) && worker.lease().renewals() == advances.renewals();
-        // The leader stores a common start as a reset. That can overtake a worker that got no common start, and stores its own.
+        // The leader stores the start of a shared consumer as a reset. Before cluster version 9, each worker stores its own start. If
+        // the version has just risen, that request can arrive after the reset, which then must not end the worker.
         let may_have_common_start = worker.is_shared() && advances.is_start_pending();
         let name = || worker.name().to_owned();
         let answer = match outcome {

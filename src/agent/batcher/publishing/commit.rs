@@ -3,7 +3,7 @@
 //! After an installation, the table is *ahead* of the log: it already contains entries that this node has yet to receive. Those are not
 //! applied again. When the log reaches the checkpoint, their chain values and offsets must agree, or the node stops.
 //!
-//! Applying or installing can also clear the cache of state tables in `expiries.rs`. `reply_to_clients` also records how long the batches
+//! Applying or installing also tells `states.rs` when a consumer's state changes. `reply_to_clients` also records how long the batches
 //! took to commit, which decides how early the next batches are sealed.
 
 use super::states::find_affected_state;
