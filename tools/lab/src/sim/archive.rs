@@ -16,6 +16,9 @@ use tercet::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule, Keeping, NEVER,
 use tercet::log::Disk;
 use tercet::node::{NodeFailure, fill_archive, gaps_before, open_archive, visit_archive, write_backup_rules};
 
+/// An archive that advances less in one liveness period has no backlog, or is too slow.
+const BACKLOG_EVENTS_MIN: u64 = 10_000;
+
 fn open(disk: &SimDisk, rules: &Arc<ArchiveRules>) -> Archive<SimDisk> {
     open_archive(disk.clone(), Path::new(DATA_DIR), Arc::clone(rules)).expect("a copy has no faults")
 }
@@ -191,10 +194,12 @@ impl Cluster {
         if let Some(lost) = find_overlap(&held.spans, &gaps) {
             return Err(format!("node {} had {lost:?}, which a power loss would delete now", node.id));
         }
-        held.spans = Span::new(rules.first_offset(), reader.first_stored()).without(gaps);
+        held.spans = Span::new(rules.first_offset(), reader.first_stored()).without(gaps.iter().copied());
         let Some(report) = archive.report(Offset::ZERO, Offset::ZERO) else { return Ok(()) };
         let claimed = Span::new(archive.rules().first_offset(), NEVER).without(report.gaps);
-        match find_overlap(&claimed, &find_durable_gaps(node, archive.rules())) {
+        // With thousands of files, the search for gaps takes most of a run's time.
+        let own_gaps = if archive.rules() == rules { gaps } else { find_durable_gaps(node, archive.rules()) };
+        match find_overlap(&claimed, &own_gaps) {
             Some(unsynced) => Err(format!("node {} reports {unsynced:?}, which is not durable", node.id)),
             None => Ok(()),
         }
@@ -207,6 +212,19 @@ impl Cluster {
         let reader = &node.serving()?.reader;
         let report = reader.archive().report(self.archives.log_start, reader.first_stored());
         Some(format!("node {} works on its archive: {report:?}", node.id))
+    }
+
+    /// The next offset that the slowest archive copies from its log. `None`: no node has an archive.
+    pub(super) fn find_archived_end(&self) -> Option<Offset> {
+        let ends = self.nodes.iter().filter_map(|node| node.serving()?.reader.archive().gaps().last());
+        ends.map(|open_gap| open_gap.first).min()
+    }
+
+    /// Whether the archives have copied many events before `end`, in the period since they were at `before`. Simulated files can
+    /// be tiny, and each one needs its flushes. So copying a long log, and then removing its erased events, can outlast a period.
+    pub(super) fn has_archived_backlog(&self, before: Option<Offset>, end: Offset) -> bool {
+        let Some((before, now)) = before.zip(self.find_archived_end()) else { return false };
+        before.0 + BACKLOG_EVENTS_MIN <= now.min(end).0
     }
 
     /// Adds the archive to a backup. The first node sends it.

@@ -184,9 +184,11 @@ pub(super) fn advance_until(
     let mut end = None;
     let mut is_catching_up = true;
     let mut last_index = None;
+    let mut next_offset = None;
     // A service that may keep only a few outputs needs a commit for each few events.
     while is_catching_up {
         let disks: Vec<DiskWork> = cluster.nodes.iter().map(DiskWork::of).collect();
+        let archived = cluster.find_archived_end();
         cluster.advance(cluster.now_ns() + limit_ns, &is_done)?;
         if is_done(cluster) {
             return Ok(());
@@ -197,6 +199,8 @@ pub(super) fn advance_until(
         reached = applied;
         let last_index = *last_index.get_or_insert_with(|| cluster.last_index());
         is_catching_up |= cluster.is_limited_by_disk(&disks, last_index, limit_ns);
+        let next_offset = *next_offset.get_or_insert_with(|| cluster.next_offset());
+        is_catching_up |= cluster.has_archived_backlog(archived, next_offset);
     }
     let limit_s = limit_ns / NS_PER_S;
     let faulty = &cluster.faulty;

@@ -149,9 +149,10 @@ fn is_repaired(node: &SimNode, damage: &Damage, shape: &Shape) -> bool {
     if damage.must_go && node.disk.peek(&damage.path, damage.position, damage.bytes.len()) == damage.bytes {
         return false;
     }
-    let copy = node.disk.snapshot(0);
-    log::verify(&copy, Path::new(DATA_DIR), &shape.log_options(), &mut |_, _| {}).is_ok()
-        && has_intact_archive(node)
+    // Reading the whole log costs most, so it comes last.
+    has_intact_archive(node)
+        && log::verify(&node.disk.snapshot(0), Path::new(DATA_DIR), &shape.log_options(), &mut |_, _| {})
+            .is_ok()
 }
 
 /// Whether the node has an intact copy of each kept event before its log.

@@ -5,7 +5,7 @@ use crate::sim::cluster::Cluster;
 use crate::sim::node::SimNode;
 use crate::sim::plan::{Feature, Plan};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-use tercet::base::ids::LogIndex;
+use tercet::base::ids::{LogIndex, Offset};
 
 /// The slowest disks and links with which a cluster must work.
 pub const FLUSH_MAX_NS: u64 = 400 * NS_PER_MS;
@@ -35,6 +35,14 @@ impl Cluster {
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
         let ends = self.nodes.iter().filter_map(|node| Some(node.serving()?.batcher.raft().last_id().index));
+        ends.max().unwrap_or_default()
+    }
+
+    /// The offset after the last event of the longest log.
+    #[must_use]
+    pub fn next_offset(&self) -> Offset {
+        let ends =
+            self.nodes.iter().filter_map(|node| Some(node.serving()?.batcher.producers().tail_next_offset()));
         ends.max().unwrap_or_default()
     }
 
