@@ -81,8 +81,6 @@ pub(super) struct Advances {
     renewals: u32,
     /// The stored count of attempts at the opening.
     inherited_attempts: u32,
-    /// The partition had no position at the opening, and no request was confirmed since.
-    is_start_pending: bool,
     /// The position and attempts of the last request since the opening, answered or not.
     last: Progress,
     list: VecDeque<Request>,
@@ -114,7 +112,6 @@ impl Advances {
         self.renewals = renewals;
         self.next_sequence = opened.next_sequence.max(Sequence(1));
         self.inherited_attempts = opened.attempts;
-        self.is_start_pending = opened.position == Offset::ZERO;
         self.last = Progress { position: opened.position, attempts: opened.attempts };
     }
 
@@ -143,10 +140,6 @@ impl Advances {
 
     pub const fn renewals(&self) -> u32 {
         self.renewals
-    }
-
-    pub const fn is_start_pending(&self) -> bool {
-        self.is_start_pending
     }
 
     pub const fn has_sent(&self) -> bool {
@@ -255,7 +248,6 @@ impl Advances {
             return Answer::Unexpected;
         }
         self.remove((number - self.first_number) as usize + 1, load);
-        self.is_start_pending = false;
         Answer::Progress
     }
 

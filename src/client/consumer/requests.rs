@@ -404,9 +404,6 @@ impl ConsumerRequests {
         let worker = &mut self.worker;
         let was_always_allowed =
             worker.lease().is_valid(now_ns) && worker.lease().renewals() == advances.renewals();
-        // The leader stores the start of a shared consumer as a reset. Before cluster version 9, each worker stores its own start. If
-        // the version has just risen, that request can arrive after the reset, which then must not end the worker.
-        let may_have_common_start = worker.is_shared() && advances.is_start_pending();
         let name = || worker.name().to_owned();
         let answer = match outcome {
             _ if advances.is_settled(number) => Answer::Nothing,
@@ -414,7 +411,7 @@ impl ConsumerRequests {
             // The refused request before this one has caused the gap. Both are sent again.
             AdvanceOutcome::SequenceGap { .. } if advances.is_refused() => Answer::Nothing,
             AdvanceOutcome::SequenceGap { expected } => advances.on_gap(expected),
-            AdvanceOutcome::Fenced { is_reset: true, .. } if !may_have_common_start => {
+            AdvanceOutcome::Fenced { is_reset: true, .. } => {
                 return Err(Error::ConsumerReset { name: name() });
             }
             // The other program has opened the name without an assignment. This program ends, or the two would fence each other for ever.
@@ -476,37 +473,8 @@ impl ConsumerRequests {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        AdvanceOutcome, ConsumerOpened, ConsumerRequests, Error, Offset, ProducerId, Progress, Requests,
-        Worker,
-    };
-    use crate::base::ids::{Epoch, Sequence};
+    use super::{ConsumerRequests, Requests, Worker};
     use crate::client::cluster::Cluster;
-
-    /// A worker opens its first partition at this stored position. The leader refuses its first request, because of a reset.
-    fn reset_after_opening(position: Offset) -> Result<u64, Error> {
-        let cluster = Cluster::new("127.0.0.1:1").unwrap();
-        let mut requests = ConsumerRequests::new(Worker::new("c", "", true, true, &*cluster.system));
-        let opened = ConsumerOpened {
-            request_id: 0,
-            producer_id: ProducerId(1),
-            epoch: Epoch(1),
-            next_sequence: Sequence(1),
-            position,
-            attempts: 0,
-        };
-        requests.advances[0].open(&opened, 0);
-        requests.add(0, Progress { position: Offset(5), attempts: 0 }, 0, None);
-        let outcome = AdvanceOutcome::Fenced { epoch: Epoch(3), is_reset: true };
-        requests.on_advanced(0, outcome, 0, |_| unreachable!("the outputs are not refused"))?;
-        Ok(requests.lost)
-    }
-
-    #[test]
-    fn common_start_does_not_end_a_worker() {
-        assert_eq!(reset_after_opening(Offset::ZERO), Ok(1), "only the partition is lost");
-        assert_eq!(reset_after_opening(Offset(5)), Err(Error::ConsumerReset { name: "c".to_owned() }));
-    }
 
     #[test]
     fn open_of_a_lost_partition_holds_up_nobody() {

@@ -308,7 +308,8 @@ pub enum Error {
         /// How often the name was opened.
         epoch: u32,
     },
-    /// This consumer continues at another position.
+    /// This consumer continues at another position. If two programs create a consumer at the same time, one of them can get this
+    /// error too: the other's start counts as a reset.
     #[error("consumer '{name}' was reset; open it again")]
     #[non_exhaustive]
     ConsumerReset {

@@ -179,6 +179,10 @@ pub struct Record {
     pub is_overtaken: bool,
     /// Each name that it has opened: its number in facts, and the most attempts that it has had or requested.
     opened: BTreeMap<(ProducerId, Epoch), (u16, u32)>,
+    /// The names that it has opened without a position, until the cluster confirms one.
+    unplaced: BTreeSet<(ProducerId, Epoch)>,
+    /// Since the program's last start, another program has given one of those names its first position.
+    has_lost_start: bool,
     /// The position and the attempts of the last request that the cluster has confirmed.
     stored: (Offset, u32),
     /// The last event that it has published.
@@ -213,6 +217,8 @@ impl Record {
                 self.facts.push(Fact::LogTrimmed { asked: Offset(asked), first: Offset(first_offset) });
             }
             Error::ConsumerFenced { .. } if self.kind == Kind::OldConsumer => {}
+            // The leader stores the start of a new consumer as a reset.
+            Error::ConsumerReset { .. } if self.has_lost_start => {}
             // A late request of an earlier start can have opened the name again.
             Error::Fenced { .. } if self.kind == Kind::Publisher && self.starts > 1 => {}
             // The cluster forgets a name until it has an event.
@@ -350,6 +356,7 @@ fn supervise(machine: &Rc<Machine>, kind: Kind, nodes: u16) {
         if let (Err(error), Ok(())) = (ended, machine.check()) {
             record.note_error(&error, machine.causes());
         }
+        record.has_lost_start = false;
         let pause_ms = if record.is_stopping { 0 } else { machine.between(1, pause_ms_max) };
         drop(record);
         machine.restart();

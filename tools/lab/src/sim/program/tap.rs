@@ -211,6 +211,9 @@ impl Tap {
         let consumer = record.number + partition as u16;
         record.unstored.retain(|(other, _)| *other != partition);
         record.opened.insert((producer_id, epoch), (consumer, attempts));
+        if position == Offset::ZERO {
+            record.unplaced.insert((producer_id, epoch));
+        }
         record.facts.push(Fact::ConsumerOpened { consumer, epoch, position, attempts, leader: self.node });
     }
 
@@ -229,8 +232,12 @@ impl Tap {
         match outcome {
             AdvanceOutcome::Done { .. } => {
                 self.stored.insert(stored);
+                record.unplaced.remove(&owner);
                 record.stored = (position, attempts);
                 record.facts.push(Fact::PositionStored { consumer, epoch, position });
+            }
+            AdvanceOutcome::Fenced { is_reset: true, .. } if record.unplaced.contains(&owner) => {
+                record.has_lost_start = true;
             }
             AdvanceOutcome::Fenced { .. }
                 if record.kind == Kind::OldConsumer && self.stored.contains(&stored) =>
