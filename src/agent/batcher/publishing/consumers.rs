@@ -166,6 +166,7 @@ impl<C: Clock> Publishing<C> {
         match admit {
             _ if events.is_empty() => {
                 let AdvanceFrame { position, attempts, .. } = *frame;
+                self.warn_of_own_start(id, position, cx.now_ns);
                 self.add_position(reply_to, ConsumerPosition { id, epoch, position, attempts }, cx);
                 return None;
             }

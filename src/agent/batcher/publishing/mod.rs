@@ -126,7 +126,7 @@ pub struct Publishing<C> {
     waiters: Waiters,
     /// The last program of each consumer, to decide whether its end counts as a failed attempt.
     programs: Programs,
-    /// By the hash of the consumer, and of its filters or its state.
+    /// By the hash of the consumer, and of its filters, its state or its start.
     opening_warnings: BTreeMap<u64, OpeningWarning>,
     /// The queries that wait until a quorum has confirmed this leader.
     queries: Queries,

@@ -14,7 +14,7 @@ use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::base::checksum::hash64;
 use crate::base::clock::{Clock, NS_PER_S};
-use crate::base::ids::{LogIndex, Offset};
+use crate::base::ids::{LogIndex, Offset, ProducerId};
 use crate::entry::{
     OpenProducer, PARTITIONS, Passing, consumer_of, encode_delete_producer, encode_open_producer,
     partition_name,
@@ -25,7 +25,7 @@ use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
 /// The shortest time between two warnings about one consumer and filter, or state.
 const WARNING_INTERVAL_NS: u64 = 10 * NS_PER_S;
 
-/// A recent warning that a consumer may have dropped a topic, or has changed its state.
+/// A recent warning that a consumer may have dropped a topic, has changed its state, or may have several starts.
 pub(super) struct OpeningWarning {
     /// The offset for the reset that it has advised.
     position: Offset,
@@ -150,6 +150,23 @@ impl<C: Clock> Publishing<C> {
         match last_index {
             Some(index) => self.waiters.add(index, reply_to.connection, request),
             None => cx.reply(BatcherReply::NotLeader { connection: reply_to.connection }),
+        }
+    }
+
+    /// Warns if a worker stores the first position of a partition. Workers of release 0.4 do that without a warning of their own.
+    pub(super) fn warn_of_own_start(&mut self, id: ProducerId, start: Offset, now_ns: u64) {
+        let Some(name) = self.producers.name_of(id) else { return };
+        let consumer = consumer_of(name);
+        if consumer == name || self.producers.find(name).as_ref().and_then(placed_state).is_some() {
+            return;
+        }
+        let warning = format!(
+            "a worker starts its partitions of the new consumer '{consumer}' at offset {start}; with an old worker or cluster version, \
+             the others can start elsewhere. If a second warning names another offset, some partitions skip the events in between; \
+             then run `tercet consumer reset '{consumer}'` with `--to` and the lower offset"
+        );
+        if self.note_warning(hash_texts(&[&warning]), Offset::ZERO, now_ns) {
+            tracing::warn!("{warning}");
         }
     }
 
