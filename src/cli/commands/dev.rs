@@ -22,7 +22,7 @@ use crate::cli::local::certs::{DAY, Holder, create};
 use crate::cli::local::cluster::{NodePorts, NodeProcesses, Plan, wait_leader};
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED, Outcome};
 use crate::cli::terminal::interrupt::{stop_signals, wait_for_second};
-use crate::cli::terminal::output::{flush_stderr, print_stderr, print_stdout};
+use crate::cli::terminal::output::{exit_after_stderr, print_stderr, print_stdout};
 use crate::config::Sources;
 
 #[derive(Args)]
@@ -122,8 +122,7 @@ fn exit_at_second_signal(signals: Signals, line: String) {
     std::thread::spawn(move || {
         if wait_for_second(signals) {
             print_stderr(line);
-            flush_stderr();
-            std::process::exit(i32::from(INTERRUPTED));
+            exit_after_stderr(INTERRUPTED);
         }
     });
 }

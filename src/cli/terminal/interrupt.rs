@@ -18,7 +18,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
 use super::exit::{Failure, INTERRUPTED};
-use super::output::print_stderr;
+use super::output::{exit_after_stderr, print_stderr};
 use crate::Waker;
 
 /// How long a command may run after the first signal.
@@ -78,7 +78,7 @@ pub fn exit_at_second(signals: Signals) {
     std::thread::spawn(move || {
         if wait_for_second(signals) {
             print_stderr("tercet: second signal; stopped without waiting for events in flight");
-            std::process::exit(i32::from(INTERRUPTED));
+            exit_after_stderr(INTERRUPTED);
         }
     });
 }
@@ -102,7 +102,6 @@ impl Interrupt {
         let mut signals = stop_signals()?;
         let own = interrupt.clone();
         std::thread::spawn(move || {
-            let exit = || std::process::exit(i32::from(INTERRUPTED));
             if signals.forever().next().is_none() {
                 return;
             }
@@ -110,11 +109,10 @@ impl Interrupt {
             std::thread::spawn(move || {
                 std::thread::sleep(grace);
                 print_stderr(format_args!("tercet: {line}"));
-                crate::cli::terminal::output::flush_stderr();
-                exit();
+                exit_after_stderr(INTERRUPTED);
             });
             if wait_for_second(signals) {
-                exit();
+                exit_after_stderr(INTERRUPTED);
             }
         });
         Ok(interrupt)

@@ -247,6 +247,12 @@ pub fn flush_stderr() {
     }
 }
 
+/// Ends the process. Another thread writes stderr, so [`std::process::exit`] alone could lose the last warnings.
+pub fn exit_after_stderr(code: u8) -> ! {
+    flush_stderr();
+    std::process::exit(i32::from(code))
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::sync_channel;

@@ -190,7 +190,7 @@ struct Stdout;
 
 fn exit_if_closed(error: &io::Error) {
     if is_broken_pipe(error) {
-        std::process::exit(0);
+        output::exit_after_stderr(0);
     }
 }
 
