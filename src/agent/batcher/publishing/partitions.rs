@@ -160,10 +160,22 @@ impl<C: Clock> Publishing<C> {
         if consumer == name || self.producers.find(name).as_ref().and_then(placed_state).is_some() {
             return;
         }
+        // The other start can be from the time of another leader, and then this log has no warning of it.
+        let states = partition_names(consumer).filter_map(|name| placed_state(&self.producers.find(&name)?));
+        let other = states.map(|state| state.position).filter(|position| *position != start).min();
+        let advice = match other {
+            Some(other) => format!(
+                "but other partitions are at offset {other}. So some may skip the events in between. To handle those, run `tercet \
+                 consumer reset '{consumer}' --to {}`; that also repeats later events",
+                other.min(start)
+            ),
+            // A start that is not committed yet has its own warning.
+            None => "because the worker or the cluster version is old. If a warning from the same moment names another offset, some \
+                     partitions skip the events in between; then reset the consumer to the lower offset"
+                .to_owned(),
+        };
         let warning = format!(
-            "a worker starts its partitions of the new consumer '{consumer}' at offset {start}; with an old worker or cluster version, \
-             the others can start elsewhere. If a second warning names another offset, some partitions skip the events in between; \
-             then run `tercet consumer reset '{consumer}'` with `--to` and the lower offset"
+            "a worker starts its partitions of the consumer '{consumer}' at offset {start}, {advice}"
         );
         if self.note_warning(hash_texts(&[&warning]), Offset::ZERO, now_ns) {
             tracing::warn!("{warning}");
