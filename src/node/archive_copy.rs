@@ -160,12 +160,31 @@ pub fn find_damage<D: Disk>(archive: &mut Archive<D>) -> Result<Vec<String>, Nod
 /// The system refuses to open a file.
 pub fn visit_archive<D: Disk>(
     archive: &mut Archive<D>,
+    span: Span,
+    take: impl FnMut(Archived<'_>),
+) -> Result<(), NodeFailure> {
+    visit_archive_and_gaps(archive, span, take, |_| {})
+}
+
+/// Like [`visit_archive`], but passes each gap to `on_gap`, before the events that follow the gap.
+///
+/// # Errors
+/// The system refuses to open a file.
+pub fn visit_archive_and_gaps<D: Disk>(
+    archive: &mut Archive<D>,
     mut span: Span,
     mut take: impl FnMut(Archived<'_>),
+    mut on_gap: impl FnMut(Span),
 ) -> Result<(), NodeFailure> {
     while !span.is_empty() {
         match archive.visit(span, &mut take) {
-            Err(ArchiveError::Missing(_)) => span.first = archive.find_next(span.first),
+            Err(ArchiveError::Missing(_)) => {
+                let missing = Span::new(span.first, archive.find_next(span.first).min(span.next));
+                // An offset that no rule keeps is missing too, but it is no gap.
+                let gaps = gaps_before(archive, missing.next).into_iter().map(|gap| gap.clip(missing));
+                gaps.filter(|gap| !gap.is_empty()).for_each(&mut on_gap);
+                span.first = missing.next;
+            }
             // The archive has recorded the damage. The next round reads another file, or finds a gap.
             Err(ArchiveError::Damaged(_)) => {}
             visited => span.first = visited?,

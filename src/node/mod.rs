@@ -35,7 +35,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 pub use self::archive_copy::{
-    ArchiveNeeds, fill_archive, find_damage, gaps_before, open_archive, visit_archive, write_backup_rules,
+    ArchiveNeeds, fill_archive, find_damage, gaps_before, open_archive, visit_archive,
+    visit_archive_and_gaps, write_backup_rules,
 };
 pub use archive_import::import_archive;
 pub use copy::{

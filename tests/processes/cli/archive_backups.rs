@@ -401,6 +401,25 @@ fn shortening_is_noticed_when_the_rule_has_its_age_again() {
     assert_says(&exported, &[&format!("lacks the kept events from offset {order}")]);
 }
 
+#[test]
+fn export_warns_of_a_gap_before_head_ends_it() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    let order = publish(&client(&cluster), "orders", &["ada"]);
+    wait_archived(&client(&cluster));
+    restart_with(&mut cluster, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    // The output doesn't fit into the pipe, so `head` ends the export early.
+    cluster.publish(format!("first\n{}\n", "x".repeat(900_000)));
+    let backup = back_up(&cluster);
+    fs::remove_dir_all(backup.join("group-0/archive")).unwrap();
+
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#""$@" | head -n 1"#, "sh"]).args(TERCET);
+    shell.args(["log", "export", "--data-dir"]).arg(&backup);
+    let warning = format!("warning: the output lacks the kept events from offset {order} to {order}");
+    spawn_program(&mut shell).wait().expect_line(&warning);
+}
+
 /// Makes a backup after `write`, and then starts the only node from a copy of the time before `write`.
 fn back_up_and_roll_back(cluster: &mut TestCluster, write: impl Fn(&Cluster)) -> PathBuf {
     let data_dir = cluster.nodes[0].data_dir.clone();

@@ -22,7 +22,7 @@ use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
 use crate::log::layout::group_dir;
 use crate::log::{RealDisk, read_checkpoints, read_configuration};
-use crate::node::{ArchiveNeeds, NodeFailure, find_damage, gaps_before, visit_archive};
+use crate::node::{ArchiveNeeds, NodeFailure, find_damage, gaps_before, visit_archive_and_gaps};
 
 pub(super) struct Checked {
     files: u64,
@@ -40,6 +40,17 @@ fn warn_of_losses(lost: &[Span], wanted: Span) {
             next.prev()
         ));
     }
+}
+
+fn warn_of_gap(Span { first, next }: Span) {
+    print_stderr(format_args!(
+        "warning: the output lacks the kept events from offset {first} to {}",
+        next.prev()
+    ));
+}
+
+fn warn_of_failure(failure: &NodeFailure) {
+    print_stderr(format_args!("warning: the output lacks archived events: {failure}"));
 }
 
 fn check_gaps(gaps: &[Span]) -> Result<(), Failure> {
@@ -102,6 +113,8 @@ impl Checked {
 }
 
 /// Prints the archived events that precede the files of the log, and gives `export` the erasures for the events of the log.
+///
+/// The caller reports an error last, but `| head` can end the process before that. So each error also gets a warning at once.
 pub(super) fn export(
     data_dir: &Path,
     offsets: &RangeInclusive<u64>,
@@ -120,7 +133,7 @@ pub(super) fn export(
     // Opening can find newer rules. If it fails, those of the log still apply.
     let opened = needs.open(RealDisk, data_dir);
     export.apply_erasures_of(Arc::clone(needs.rules()));
-    let Some(mut archive) = opened? else { return Ok(()) };
+    let Some(mut archive) = opened.inspect_err(warn_of_failure)? else { return Ok(()) };
     if needs.first_stored == Offset::ZERO {
         // No entry shows where the log begins, so all archived events are wanted.
         needs.first_stored = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);
@@ -129,7 +142,8 @@ pub(super) fn export(
     let span =
         Span::new(Offset(*offsets.start()), Offset(offsets.end().saturating_add(1)).min(needs.first_stored));
     warn_of_losses(&archive.rules().lost, span);
-    visit_archive(&mut archive, span, |archived| export.print(archived))?;
+    visit_archive_and_gaps(&mut archive, span, |archived| export.print(archived), warn_of_gap)
+        .inspect_err(warn_of_failure)?;
     check_gaps(&Vec::from_iter(
         gaps_before(&archive, span.next).into_iter().filter(|gap| gap.next > span.first),
     ))
