@@ -22,6 +22,7 @@ pub mod prefetch;
 pub mod prng;
 pub mod service;
 pub mod settings;
+pub mod shell;
 pub mod sync;
 pub mod threads;
 pub mod tls;

@@ -29,6 +29,7 @@ use super::CredentialFiles;
 use crate::base::files::read_regular_file;
 use crate::base::foreign_formats::BYTE_ORDER_MARK;
 use crate::base::pem::{detect_non_pem_format, separate_sections};
+use crate::base::shell::shell_word;
 use crate::base::tls::{Certificate, Validity};
 
 const DAMAGED: &str = "it is incomplete or damaged; copy it again";
@@ -332,7 +333,7 @@ fn read_key(
 ) -> Result<Arc<dyn SigningKey>, CredentialsError> {
     let key = match PrivateKeyDer::from_pem_slice(pem) {
         Err(_) if pem.windows(9).any(|part| part == b"ENCRYPTED") => {
-            let name = file.display();
+            let name = shell_word(file.display());
             let text = format!(
                 "its private key has a password; use the key that `openssl pkey -in {name} -out key.pem` writes without it"
             );

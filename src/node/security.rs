@@ -18,6 +18,7 @@ use crate::base::document::Document;
 use crate::base::files::read_regular_file;
 use crate::base::ids::NodeId;
 use crate::base::settings::{SecuritySettings, Settings};
+use crate::base::shell::shell_word;
 use crate::base::tls::{ANY_NODE, ClientRefusal, node_name};
 use crate::config::parse_clients;
 use crate::metrics::{Counter, Counters, names, split_text};
@@ -143,7 +144,7 @@ impl Security {
         let mode = std::fs::metadata(key).map_or(0, |metadata| metadata.permissions().mode());
         // This bit allows all other users to read the file.
         if mode & 0o004 != 0 {
-            let key = key.display();
+            let key = shell_word(key.display());
             risks.push(format!("everybody on this machine can read the key in {key}; run chmod 600 {key}"));
         }
         let ca_key = key.with_file_name("ca-key.pem");

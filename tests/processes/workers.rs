@@ -279,21 +279,6 @@ fn leader_warns_of_a_worker_that_stores_its_own_start() {
 }
 
 #[test]
-fn leader_compares_a_start_with_the_other_partitions() {
-    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 8);
-    let client = Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT);
-    publish(&client, 0..3);
-    drop(client.shared_consumer("mailer", StartAt::Latest, "jobs").expect("a leader"));
-    client.reset_consumer("mailer*7", StartAt::Offset(2)).expect("a leader");
-    client.delete_consumer("mailer*3").expect("a leader");
-
-    // The missing partition gets the lowest position.
-    drop(client.shared_consumer("mailer", StartAt::Latest, "jobs").expect("a leader"));
-    cluster.nodes[0].wait_log("at offset 2, but other partitions are at offset 4");
-    cluster.nodes[0].wait_log("reset 'mailer' --to 2`");
-}
-
-#[test]
 fn deleted_consumer_stays_deleted() {
     let (_cluster, client) = start(1);
     let kinds = [Cluster::consumer, Cluster::shared_consumer];

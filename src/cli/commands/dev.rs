@@ -16,6 +16,7 @@ use tempfile::TempDir;
 use crate::Cluster;
 use crate::base::ids::NodeId;
 use crate::base::limits::NODES_MAX;
+use crate::base::shell::shell_word;
 use crate::base::units::counted;
 use crate::cli::args::node::check_new_dir;
 use crate::cli::local::certs::{DAY, Holder, create};
@@ -92,7 +93,8 @@ pub fn run(options: &DevOptions) -> Outcome {
         // A node's file also works for clients.
         let file = certs.join("node-1.pem");
         client = client.with_tls_cert(&file)?;
-        print_stderr(format_args!("in other terminals, run `export TERCET_TLS_CERT={}`", file.display()));
+        let file = shell_word(file.display());
+        print_stderr(format_args!("in other terminals, run `export TERCET_TLS_CERT={file}`"));
     }
     wait_leader(&client, Duration::from_secs(10))?;
     print_stdout(format_args!("cluster is ready: {} (data in {})\n", cluster.servers(), dir.display()))?;

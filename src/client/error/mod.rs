@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::base::document::Document;
 use crate::base::ids::Incarnation;
+use crate::base::shell::reset_command;
 use crate::base::units::{counted, utc_text};
 use crate::client::subscriber::position::Position;
 use crate::entry::EntryError;
@@ -327,9 +328,9 @@ pub enum Error {
     },
     /// Retention has deleted events that the consumer had not read. One of them matched its filter, or no node can rule that out.
     #[error(
-        "consumer '{name}' is at offset {position}, but events before {first_offset} are missing: {} continue with 'tercet consumer \
-         reset {name} --to earliest'",
-        describe_deleted(first_offset.saturating_sub(*position), filter, *matching)
+        "consumer '{name}' is at offset {position}, but events before {first_offset} are missing: {} continue with `{}`",
+        describe_deleted(first_offset.saturating_sub(*position), filter, *matching),
+        reset_command(name, "earliest")
     )]
     #[non_exhaustive]
     DeletedUnread {

@@ -371,7 +371,7 @@ fn deleted_events_are_reported_with_the_gap() {
     consumer.flush().unwrap();
     cluster.state().first_offset = 50;
     let explanation = "consumer 'mailer' is at offset 2, but events before 50 are missing: 48 events were deleted unread; \
-                       continue with 'tercet consumer reset mailer --to earliest'";
+                       continue with `tercet consumer reset mailer --to earliest`";
     assert_eq!(open(&cluster).unwrap_err().to_string(), explanation);
 }
 

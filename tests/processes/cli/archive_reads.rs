@@ -272,6 +272,25 @@ fn one_request_deletes_all_partitions() {
 }
 
 #[test]
+fn leader_compares_a_start_with_the_other_partitions() {
+    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 8);
+    publish_orders(&cluster, &["ada", "bob", "cyd"]);
+    let nodes = client(&cluster);
+    // The advised command must quote this name for a shell.
+    let name = "ada's";
+    drop(nodes.shared_consumer(name, StartAt::Offset(3), "").unwrap());
+    nodes.reset_consumer("ada's*7", StartAt::Offset(2)).unwrap();
+    let request = ClientMessage::DeleteConsumer { request_id: 1, name: "ada's*3" };
+    let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
+    wait_for("a deleted partition", || nodes.consumer_status("ada's*3").err());
+
+    // The missing partition gets the lowest position.
+    drop(nodes.shared_consumer(name, StartAt::Offset(3), "").unwrap());
+    cluster.nodes[0].wait_log("at offset 2, but other partitions are at offset 3");
+    cluster.nodes[0].wait_log(r"`tercet consumer reset 'ada'\''s' --to 2`");
+}
+
+#[test]
 fn reset_moves_only_the_stopped_partitions() {
     let cluster = start_keeping();
     archive_orders(&cluster, &["ada"]);

@@ -15,6 +15,7 @@ use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::base::checksum::hash64;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, ProducerId};
+use crate::base::shell::reset_command;
 use crate::entry::{
     OpenProducer, PARTITIONS, Passing, consumer_of, encode_delete_producer, encode_open_producer,
     partition_name,
@@ -165,9 +166,9 @@ impl<C: Clock> Publishing<C> {
         let other = states.map(|state| state.position).filter(|position| *position != start).min();
         let advice = match other {
             Some(other) => format!(
-                "but other partitions are at offset {other}. So some may skip the events in between. To handle those, run `tercet \
-                 consumer reset '{consumer}' --to {}`; that also repeats later events",
-                other.min(start)
+                "but other partitions are at offset {other}. So some may skip the events in between. To handle those, run `{}`; \
+                 that also repeats later events. If a partition has handled events already, use the offset at which it started",
+                reset_command(consumer, other.min(start))
             ),
             // A start that is not committed yet has its own warning.
             None => "because the worker or the cluster version is old. If a warning from the same moment names another offset, some \
@@ -255,9 +256,9 @@ impl<C: Clock> Publishing<C> {
         }
         tracing::warn!(
             "a program continues consumer '{consumer}' with the topics '{}' {earlier}. If it lacks a topic by mistake, first run it \
-             once with the right topics, and then `tercet consumer reset '{consumer}' --to {lowest}`. If this is that run, use the offset of \
-             the earlier warning",
-            filter.escape_debug()
+             once with the right topics, and then `{}`. If this is that run, use the offset of the earlier warning",
+            filter.escape_debug(),
+            reset_command(consumer, lowest)
         );
     }
 

@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use crate::base::shell::shell_word;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::output;
 use crate::log::layout::{HARD_STATE_NAME, IDENTITY_NAME, LOCK_NAME, group_dir};
@@ -40,7 +41,8 @@ pub fn copy_owner(
     let is_for_service = std::path::absolute(config).is_ok_and(|config| config.starts_with(SERVICE_SETTINGS));
     if is_for_service && find_service_uid().is_some_and(|service_uid| service_uid != uid) {
         output::print_stderr(format_args!(
-            "warning: {dir} belongs to the user with id {uid}. If the node runs as {SERVICE_USER}, run `chown -R {SERVICE_USER}: {dir}`"
+            "warning: {dir} belongs to the user with id {uid}. If the node runs as {SERVICE_USER}, run `chown -R {SERVICE_USER}: {}`",
+            shell_word(&dir)
         ));
     }
     Ok(())

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use super::SubscribeOptions;
+use crate::base::shell::reset_command;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output::print_stderr;
@@ -51,8 +52,8 @@ impl Source {
                 None => "its stored position".to_owned(),
             };
             tracing::info!(
-                "consumer '{name}' continues at {place}: --from is only for new consumers. To start there, first use \
-                 `tercet consumer reset {name} --to {from}`"
+                "consumer '{name}' continues at {place}: --from is only for new consumers. To start there, first use `{}`",
+                reset_command(name, from)
             );
         }
         Ok((Self::Consumer(Box::new(consumer)), end))

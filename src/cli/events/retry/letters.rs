@@ -10,6 +10,7 @@ use super::erasures::ErasureCheck;
 use super::{attribute, read};
 use crate::base::checksum::hash64;
 use crate::base::ids::Offset;
+use crate::base::shell::shell_word;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::entry::{
@@ -243,10 +244,8 @@ impl Letters {
     }
 
     pub(super) fn explain_missing(&self, name: &str, offset: u64) -> Failure {
-        let advice = format!(
-            "`tercet subscribe --until-end --json --topic '{}'` shows all",
-            self.topic.escape_debug()
-        );
+        let advice =
+            format!("`tercet subscribe --until-end --json --topic {}` shows all", shell_word(&self.topic));
         let line =
             format!("no dead letter of consumer '{}' is at offset {offset}; {advice}", name.escape_debug());
         Failure { kind: Some(ErrorKind::NotFound), ..Failure::new(FAILED, line) }

@@ -9,6 +9,7 @@ use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
+use crate::base::shell::reset_command;
 use crate::entry::{HISTORY_SINCE, NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};
 use crate::protocol::client::{ClientMessage, RequestErrorCode};
 use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_8, FEATURE_STORED};
@@ -96,9 +97,10 @@ impl<C: Clock> Batcher<C> {
             self.archiving.rules.find_stored(filter, state.position, self.retention.log_start().offset);
         if !stored.passing.is_none() && reset_to == stored.passing.before {
             tracing::warn!(
-                "an older client resets consumer '{consumer}' to offset {reset_to}, which can skip kept events from offset {0} on; to \
-                 get them, upgrade its program, and run `tercet consumer reset {consumer} --to {0}` of this release",
-                stored.first
+                "an older client resets consumer '{consumer}' to offset {reset_to}, which can skip kept events from offset {} on; to \
+                 get them, upgrade its program, and run `{}` of this release",
+                stored.first,
+                reset_command(consumer, stored.first)
             );
         }
     }

@@ -1,0 +1,48 @@
+//! Commands that messages advise. Users paste them into a shell, so a name in one must stay the same name.
+
+use std::fmt::Display;
+
+/// Quotes a name or a path for a POSIX shell, if it needs that.
+pub fn shell_word(word: impl Display) -> String {
+    let word = word.to_string();
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-./:".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word;
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// The command that moves a consumer to `position`.
+pub fn reset_command(consumer: &str, position: impl Display) -> String {
+    let (name, position) = (shell_word(consumer), shell_word(position));
+    if consumer.starts_with('-') {
+        format!("tercet consumer reset --to {position} -- {name}")
+    } else {
+        format!("tercet consumer reset {name} --to {position}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::{reset_command, shell_word};
+
+    #[test]
+    fn shell_reads_each_word_back() {
+        for word in
+            ["mailer", "", "x'y'5", "it's", "a b", "*", "$HOME", "`true`", "a\\b", "~", "#", "a;b", "é"]
+        {
+            let script = format!("printf '[%s]' {}", shell_word(word));
+            let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("[{word}]"), "{script}");
+        }
+    }
+
+    #[test]
+    fn reset_names_its_consumer() {
+        assert_eq!(reset_command("kafka/g/t", 7), "tercet consumer reset kafka/g/t --to 7");
+        assert_eq!(reset_command("mailer*2", "earliest"), "tercet consumer reset 'mailer*2' --to earliest");
+        assert_eq!(reset_command("-m", 7), "tercet consumer reset --to 7 -- -m");
+    }
+}
