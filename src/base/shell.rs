@@ -14,7 +14,8 @@ pub fn shell_word(word: impl Display) -> String {
 
 /// The command that moves a consumer to `position`.
 pub fn reset_command(consumer: &str, position: impl Display) -> String {
-    let (name, position) = (shell_word(consumer), shell_word(position));
+    let name = shell_word(consumer);
+    let position = shell_word(position);
     if consumer.starts_with('-') {
         format!("tercet consumer reset --to {position} -- {name}")
     } else {
