@@ -402,7 +402,7 @@ fn shortening_is_noticed_when_the_rule_has_its_age_again() {
 }
 
 #[test]
-fn export_warns_of_a_gap_before_head_ends_it() {
+fn export_warns_before_head_ends_it() {
     let mut cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     let order = publish(&client(&cluster), "orders", &["ada"]);
@@ -411,13 +411,17 @@ fn export_warns_of_a_gap_before_head_ends_it() {
     // The output doesn't fit into the pipe, so `head` ends the export early.
     cluster.publish(format!("first\n{}\n", "x".repeat(900_000)));
     let backup = back_up(&cluster);
-    fs::remove_dir_all(backup.join("group-0/archive")).unwrap();
+    let first_line = |flags: &[&str]| {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#""$@" 2>&1 | head -n 1"#, "sh"]).args(TERCET);
+        shell.args(["log", "export", "--data-dir"]).arg(&backup).args(flags);
+        spawn_program(&mut shell).wait().text()
+    };
+    assert!(first_line(&["--from", "1"]).starts_with("tercet: retention has deleted the events before"));
 
-    let mut shell = Command::new("sh");
-    shell.args(["-c", r#""$@" | head -n 1"#, "sh"]).args(TERCET);
-    shell.args(["log", "export", "--data-dir"]).arg(&backup);
-    let warning = format!("warning: the output lacks the kept events from offset {order} to {order}");
-    spawn_program(&mut shell).wait().expect_line(&warning);
+    fs::remove_dir_all(backup.join("group-0/archive")).unwrap();
+    let warning = format!("warning: the output lacks the kept events from offset {order} to {order}\n");
+    assert_eq!(first_line(&[]), warning);
 }
 
 /// Makes a backup after `write`, and then starts the only node from a copy of the time before `write`.

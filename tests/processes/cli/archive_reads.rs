@@ -556,7 +556,9 @@ fn backup_without_segments_still_exports_its_archive() {
     }
     let run = |command| crate::cluster::run(&["log", command, "--data-dir", backup.to_str().unwrap()]);
     run("verify").expect_code(4);
-    assert!(run("export").expect_code(4).text().contains("order of ada"));
+    let exported = run("export").expect_code(4);
+    assert!(exported.text().contains("order of ada"));
+    assert!(exported.stderr.starts_with("warning: the output can lack events"), "{exported:?}");
 }
 
 #[test]

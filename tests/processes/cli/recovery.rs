@@ -193,6 +193,25 @@ fn export_brings_no_erased_event_back() {
 }
 
 #[test]
+fn export_warns_that_damage_can_hide_an_erasure() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
+    publish_orders(&cluster, &["eve", "damaged"]);
+    tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
+    cluster.nodes[0].stop();
+    let data_dir = &cluster.nodes[0].data_dir;
+    for file in std::fs::read_dir(data_dir.join("group-0")).unwrap().flatten() {
+        let mut bytes = std::fs::read(file.path()).unwrap_or_default();
+        if let Some(at) = bytes.windows(7).position(|part| part == b"damaged") {
+            bytes[at] ^= 1;
+            std::fs::write(file.path(), bytes).unwrap();
+        }
+    }
+    let exported = run(&["log", "export", "--skip-erased", "--data-dir", data_dir.to_str().unwrap()]);
+    let stderr = exported.expect_code(4).stderr;
+    assert!(stderr.starts_with("warning: the output can lack events, or have erased ones"), "{stderr}");
+}
+
+#[test]
 fn copy_of_a_transaction_gets_warnings() {
     let mut cluster = TestCluster::start(1);
     let mut write = Transaction::new();

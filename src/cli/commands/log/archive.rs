@@ -5,6 +5,7 @@
 //! No call here writes a file. Opening and reading change only the `ArchiveNeeds` and the archive in memory, where damaged parts then
 //! count as gaps. `ArchiveNeeds` has the rules for kept topics and the log's start, as the log records them.
 
+use std::fmt::Display;
 use std::io::Write;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::check_backup_has_entries;
 use super::export::Export;
 use crate::archive::ARCHIVE_NAME;
 use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
@@ -21,7 +23,9 @@ use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
 use crate::log::layout::group_dir;
-use crate::log::{RealDisk, read_checkpoints, read_configuration};
+use crate::log::{
+    LogError, RealDisk, read_checkpoints, read_configuration, read_first_offset, read_last_entry,
+};
 use crate::node::{ArchiveNeeds, NodeFailure, find_damage, gaps_before, visit_archive_and_gaps};
 
 pub(super) struct Checked {
@@ -49,8 +53,8 @@ fn warn_of_gap(Span { first, next }: Span) {
     ));
 }
 
-fn warn_of_failure(failure: &NodeFailure) {
-    print_stderr(format_args!("warning: the output lacks archived events: {failure}"));
+fn warn_of_failure(failure: &impl Display) {
+    print_stderr(format_args!("warning: the output can lack events, or have erased ones: {failure}"));
 }
 
 fn check_gaps(gaps: &[Span]) -> Result<(), Failure> {
@@ -112,31 +116,49 @@ impl Checked {
     }
 }
 
-/// Prints the archived events that precede the files of the log, and gives `export` the erasures for the events of the log.
+/// Whether the log may have rules for kept topics, or erasures. This reads only the end of the log.
+fn may_have_rules(data_dir: &Path) -> bool {
+    let has_rules = read_configuration(&RealDisk, data_dir, &read_options())
+        .is_some_and(|configuration| configuration.archive.index > LogIndex::ZERO);
+    // The first rules can be behind the damage.
+    let is_damaged =
+        || matches!(read_last_entry(&RealDisk, data_dir, &read_options()), Err(LogError::Corrupt(_)));
+    has_rules || group_dir(data_dir, GroupId(0)).join(ARCHIVE_NAME).exists() || is_damaged()
+}
+
+/// Prints the archived events that precede the files of the log, and gives `export` the erasures for the events of the log. Before the
+/// first event, `on_log_start` gets the first offset of an intact log.
 ///
-/// The caller reports an error last, but `| head` can end the process before that. So each error also gets a warning at once.
+/// The caller reports errors of the archive and the log last, but `| head` can end the process before that. So each error also gets a
+/// warning at once.
 pub(super) fn export(
     data_dir: &Path,
     offsets: &RangeInclusive<u64>,
     export: &mut Export<impl Write>,
+    on_log_start: impl FnOnce(Offset),
 ) -> Result<(), Failure> {
-    // Errors of the log are ignored here, because the export of the log reports them.
-    let has_rules = read_configuration(&RealDisk, data_dir, &read_options())
-        .is_some_and(|configuration| configuration.archive.index > LogIndex::ZERO);
-    if !has_rules && !group_dir(data_dir, GroupId(0)).join(ARCHIVE_NAME).exists() {
+    if !may_have_rules(data_dir) {
         return Ok(());
     }
 
     let mut needs =
         ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
-    let _ = check(data_dir, &mut |entry, _| needs.note(entry));
+    let checked = check(data_dir, &mut |entry, _| needs.note(entry))
+        .and_then(|report| check_backup_has_entries(data_dir, report))
+        .map_err(|error| error.into_failure(data_dir).line)
+        .inspect_err(warn_of_failure);
     // Opening can find newer rules. If it fails, those of the log still apply.
     let opened = needs.open(RealDisk, data_dir);
     export.apply_erasures_of(Arc::clone(needs.rules()));
     let Some(mut archive) = opened.inspect_err(warn_of_failure)? else { return Ok(()) };
     if needs.first_stored == Offset::ZERO {
-        // No entry shows where the log begins, so all archived events are wanted.
-        needs.first_stored = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);
+        // No entry shows where the log begins, so all archived events are wanted. A checkpoint can show that more belong there.
+        let archive_end = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);
+        let log_start = read_first_offset(&RealDisk, data_dir, &read_options()).unwrap_or_default();
+        needs.first_stored = archive_end.max(log_start);
+    }
+    if checked.is_ok() {
+        on_log_start(needs.first_stored);
     }
 
     let span =

@@ -18,6 +18,7 @@ use self::dump::Dump;
 use self::export::Export;
 pub use self::import::import_archive;
 pub use self::report::to_json;
+use crate::base::ids::Offset;
 use crate::cli::local::origins::warn_of_copied_files;
 use crate::cli::local::verify::{CheckError, check, read_options};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
@@ -159,17 +160,19 @@ pub fn export(options: &ExportOptions) -> Outcome {
     warn_of_copied_files(data_dir);
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone(), options.skip_erased);
-    // An error of the archive is returned last, so that the events of the log are still printed.
-    let archived = archive::export(data_dir, &offsets, &mut export);
-
     let mut unchecked_from = options.from;
-    let checked = check(data_dir, &mut |entry, hint| {
-        let first_offset = entry.header().base_offset;
+    let mut on_log_start = |first_offset: Offset| {
         if unchecked_from.take().is_some_and(|from| from.max(1) < first_offset.0) {
             output::print_stderr(format_args!(
                 "tercet: retention has deleted the events before offset {first_offset}, except those of kept topics"
             ));
         }
+    };
+    // An error of the archive is returned last, so that the events of the log are still printed.
+    let archived = archive::export(data_dir, &offsets, &mut export, &mut on_log_start);
+
+    let checked = check(data_dir, &mut |entry, hint| {
+        on_log_start(entry.header().base_offset);
         export.entry(entry, options.uncommitted || entry.header().index <= hint)
     });
     let exported = export.finish();
@@ -196,6 +199,8 @@ fn exit_if_closed(error: &io::Error) {
 
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // Another thread writes stderr. With `2>&1`, the events would overtake their warnings.
+        output::flush_stderr();
         output::Stdout.write(bytes).inspect_err(exit_if_closed)
     }
 
