@@ -12,12 +12,18 @@ pub fn shell_word(word: impl Display) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Quotes a name at the end of a command. Without `--`, a name such as `-t` would be an option.
+pub fn last_argument(name: &str) -> String {
+    let separator = if name.starts_with('-') { "-- " } else { "" };
+    format!("{separator}{}", shell_word(name))
+}
+
 /// The command that moves a consumer to `position`.
 pub fn reset_command(consumer: &str, position: impl Display) -> String {
-    let name = shell_word(consumer);
+    let name = last_argument(consumer);
     let position = shell_word(position);
     if consumer.starts_with('-') {
-        format!("tercet consumer reset --to {position} -- {name}")
+        format!("tercet consumer reset --to {position} {name}")
     } else {
         format!("tercet consumer reset {name} --to {position}")
     }

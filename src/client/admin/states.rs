@@ -3,7 +3,7 @@
 //! A reset or a deletion changes the consumer's position, but not that table. So the rows can disagree with the position, and both calls
 //! warn of this. The library makes the warnings, so that programs get them as well as the commands.
 
-use crate::base::shell::shell_word;
+use crate::base::shell::last_argument;
 use crate::client::admin::Admin;
 #[cfg(feature = "cli")]
 use crate::client::cluster::Cluster;
@@ -23,7 +23,7 @@ impl StateTable {
         match self {
             Self::Named(table) => Some(format!(
                 "the consumer's state in the table '{table}' stays as it is, so {effect}; see `tercet table list {}`",
-                shell_word(table)
+                last_argument(table)
             )),
             Self::Unknown => Some(
                 "this client can't see whether the consumer has a state in a table. If so, that state stays as it is; an \

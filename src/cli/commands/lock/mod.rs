@@ -35,7 +35,7 @@ use self::messages::{CommandEnded, Order, receive, send};
 use self::processes::{adopt_orphans, has_child, kill_descendants, send_to_all};
 use self::signals::Received;
 use crate::Lock;
-use crate::base::shell::shell_word;
+use crate::base::shell::last_argument;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::{parse_delay, parse_timeout};
 use crate::cli::events::rows::escape;
@@ -141,7 +141,7 @@ fn acquire(options: &LockOptions, interrupt: &Interrupt) -> Result<Lock, Failure
     let lock = locks.lock(name.as_bytes(), *expire, wait.unwrap_or(Duration::MAX));
     lock.map_err(|error| reserve_code_1(error.into()))?.ok_or_else(|| {
         let name = escape(name.as_bytes());
-        let table = shell_word(table);
+        let table = last_argument(table);
         Failure::new(
             FAILED,
             format!("another program has the lock '{name}'; `tercet table list {table}` shows the holder"),

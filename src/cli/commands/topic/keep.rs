@@ -16,6 +16,7 @@ use serde_json::json;
 use super::copies::{is_cluster_old, warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
+use crate::base::shell::last_argument;
 use crate::base::units::{counted, days_text, show_bytes};
 use crate::cli::args::connect::ClusterOptions;
 use crate::cli::args::parse_delay;
@@ -178,7 +179,8 @@ fn take_from_gateways(cluster: &Cluster, pattern: &str) {
         && let Err(error) = disown_rule(cluster, pattern)
     {
         output::print_stderr(format_args!(
-            "warning: if a Kafka client has created this topic, deleting it can still stop its rule; run `tercet table delete kafka/rules {pattern}` later: {error}"
+            "warning: if a Kafka client has created this topic, deleting it can still stop its rule; run `tercet table delete kafka/rules {}` later: {error}",
+            last_argument(pattern)
         ));
     }
 }

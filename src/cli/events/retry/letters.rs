@@ -245,7 +245,7 @@ impl Letters {
 
     pub(super) fn explain_missing(&self, name: &str, offset: u64) -> Failure {
         let advice =
-            format!("`tercet subscribe --until-end --json --topic {}` shows all", shell_word(&self.topic));
+            format!("`tercet subscribe --until-end --json --topic={}` shows all", shell_word(&self.topic));
         let line =
             format!("no dead letter of consumer '{}' is at offset {offset}; {advice}", name.escape_debug());
         Failure { kind: Some(ErrorKind::NotFound), ..Failure::new(FAILED, line) }
