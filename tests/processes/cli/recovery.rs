@@ -2,6 +2,7 @@
 
 use rustix::process::Signal;
 use serde_json::json;
+use tercet::log::layout::HARD_STATE_NAME;
 use tercet::{Due, Durability, Event, StartAt, Transaction};
 
 use super::archive::{client, keep_briefly, publish_orders, tercet};
@@ -195,7 +196,7 @@ fn export_brings_no_erased_event_back() {
 #[test]
 fn export_warns_that_damage_can_hide_an_erasure() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
-    publish_orders(&cluster, &["eve", "damaged"]);
+    publish_orders(&cluster, &["ada", "eve", "damaged"]);
     tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
     cluster.nodes[0].stop();
     let data_dir = &cluster.nodes[0].data_dir;
@@ -209,6 +210,26 @@ fn export_warns_that_damage_can_hide_an_erasure() {
     let exported = run(&["log", "export", "--skip-erased", "--data-dir", data_dir.to_str().unwrap()]);
     let stderr = exported.expect_code(4).stderr;
     assert!(stderr.starts_with("warning: the output can lack events, or have erased ones"), "{stderr}");
+}
+
+/// An interrupted backup has such a hard state.
+#[test]
+fn export_fails_if_the_hard_state_is_older_than_the_log() {
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("one\n");
+    cluster.nodes[0].stop();
+    let data_dir = cluster.nodes[0].data_dir.display().to_string();
+    let file = cluster.nodes[0].data_dir.join(HARD_STATE_NAME);
+    let old = std::fs::read(&file).unwrap();
+    cluster.nodes[0].start();
+    cluster.publish("two\n");
+    cluster.nodes[0].stop();
+    std::fs::write(&file, old).unwrap();
+
+    let exported = run(&["log", "export", "--uncommitted", "--data-dir", &data_dir]).expect_code(4);
+    assert!(exported.text().contains("two"), "{exported:?}");
+    assert!(exported.stderr.starts_with("warning: the output can lack events"), "{exported:?}");
+    run(&["log", "dump", "--data-dir", &data_dir]).expect_code(4).expect_line("was interrupted");
 }
 
 #[test]

@@ -5,7 +5,6 @@
 //! No call here writes a file. Opening and reading change only the `ArchiveNeeds` and the archive in memory, where damaged parts then
 //! count as gaps. `ArchiveNeeds` has the rules for kept topics and the log's start, as the log records them.
 
-use std::fmt::Display;
 use std::io::Write;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -13,19 +12,15 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::check_backup_has_entries;
+use super::check_hard_state;
 use super::export::Export;
-use crate::archive::ARCHIVE_NAME;
-use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
+use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::units::{counted, show_bytes};
 use crate::cli::local::verify::{check, read_options};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
-use crate::log::layout::group_dir;
-use crate::log::{
-    LogError, RealDisk, read_checkpoints, read_configuration, read_first_offset, read_last_entry,
-};
+use crate::log::{RealDisk, VerifyReport, read_checkpoints, read_first_offset};
 use crate::node::{ArchiveNeeds, NodeFailure, find_damage, gaps_before, visit_archive_and_gaps};
 
 pub(super) struct Checked {
@@ -51,10 +46,6 @@ fn warn_of_gap(Span { first, next }: Span) {
         "warning: the output lacks the kept events from offset {first} to {}",
         next.prev()
     ));
-}
-
-fn warn_of_failure(failure: &impl Display) {
-    print_stderr(format_args!("warning: the output can lack events, or have erased ones: {failure}"));
 }
 
 fn check_gaps(gaps: &[Span]) -> Result<(), Failure> {
@@ -116,41 +107,33 @@ impl Checked {
     }
 }
 
-/// Whether the log may have rules for kept topics, or erasures. This reads only the end of the log.
-fn may_have_rules(data_dir: &Path) -> bool {
-    let has_rules = read_configuration(&RealDisk, data_dir, &read_options())
-        .is_some_and(|configuration| configuration.archive.index > LogIndex::ZERO);
-    // The first rules can be behind the damage.
-    let is_damaged =
-        || matches!(read_last_entry(&RealDisk, data_dir, &read_options()), Err(LogError::Corrupt(_)));
-    has_rules || group_dir(data_dir, GroupId(0)).join(ARCHIVE_NAME).exists() || is_damaged()
-}
-
 /// Prints the archived events that precede the files of the log, and gives `export` the erasures for the events of the log. Before the
 /// first event, `on_log_start` gets the first offset of an intact log.
 ///
-/// The caller reports errors of the archive and the log last, but `| head` can end the process before that. So each error also gets a
-/// warning at once.
+/// It reads the whole log first. An erasure follows its events, and damage can hide that erasure.
 pub(super) fn export(
     data_dir: &Path,
     offsets: &RangeInclusive<u64>,
     export: &mut Export<impl Write>,
     on_log_start: impl FnOnce(Offset),
 ) -> Result<(), Failure> {
-    if !may_have_rules(data_dir) {
-        return Ok(());
-    }
-
     let mut needs =
         ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default());
     let checked = check(data_dir, &mut |entry, _| needs.note(entry))
-        .and_then(|report| check_backup_has_entries(data_dir, report))
-        .map_err(|error| error.into_failure(data_dir).line)
-        .inspect_err(warn_of_failure);
+        .and_then(|report| check_hard_state(data_dir, report))
+        .map_err(|error| error.into_failure(data_dir));
+    match &checked {
+        Ok(VerifyReport { recovery, .. }) => {
+            if let Some(cut) = &recovery.cut {
+                export.note_flaw(format_args!("torn tail above the watermark: {cut}"));
+            }
+        }
+        Err(failure) => export.note_flaw(&failure.line),
+    }
     // Opening can find newer rules. If it fails, those of the log still apply.
     let opened = needs.open(RealDisk, data_dir);
     export.apply_erasures_of(Arc::clone(needs.rules()));
-    let Some(mut archive) = opened.inspect_err(warn_of_failure)? else { return Ok(()) };
+    let Some(mut archive) = opened.inspect_err(|failure| export.note_flaw(failure))? else { return Ok(()) };
     if needs.first_stored == Offset::ZERO {
         // No entry shows where the log begins, so all archived events are wanted. A checkpoint can show that more belong there.
         let archive_end = archive.gaps().last().map_or(Offset::ZERO, |gap| gap.first);
@@ -165,7 +148,7 @@ pub(super) fn export(
         Span::new(Offset(*offsets.start()), Offset(offsets.end().saturating_add(1)).min(needs.first_stored));
     warn_of_losses(&archive.rules().lost, span);
     visit_archive_and_gaps(&mut archive, span, |archived| export.print(archived), warn_of_gap)
-        .inspect_err(warn_of_failure)?;
+        .inspect_err(|failure| export.note_flaw(failure))?;
     check_gaps(&Vec::from_iter(
         gaps_before(&archive, span.next).into_iter().filter(|gap| gap.next > span.first),
     ))

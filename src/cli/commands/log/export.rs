@@ -4,6 +4,7 @@
 //! this file only writes to the output and to stderr. Each warning precedes its first event, because `| head` can end the process.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -31,6 +32,8 @@ pub struct Export<W: Write> {
     skips_erased: bool,
     skipped: u64,
     printed_warnings: BTreeSet<&'static str>,
+    /// What is wrong with the files, until a warning has said it.
+    flaws: Vec<String>,
     failure: Option<io::Error>,
 }
 
@@ -44,6 +47,7 @@ impl<W: Write> Export<W> {
             skips_erased,
             skipped: 0,
             printed_warnings: BTreeSet::new(),
+            flaws: Vec::new(),
             failure: None,
         }
     }
@@ -59,6 +63,11 @@ impl<W: Write> Export<W> {
             ));
         }
         self.keep_filter = KeepFilter::new(rules);
+    }
+
+    /// The command reports this flaw of the files at its end. If an event is printed before that, a warning precedes the event.
+    pub fn note_flaw(&mut self, flaw: impl Display) {
+        self.flaws.push(flaw.to_string());
     }
 
     fn warn_once(&mut self, warning: &'static str) {
@@ -93,6 +102,9 @@ impl<W: Write> Export<W> {
     }
 
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
+        for flaw in self.flaws.drain(..) {
+            print_stderr(format_args!("warning: the output can lack events, or have erased ones: {flaw}"));
+        }
         if *self.offsets.start() > 1 {
             self.warn_once(RECOVERY);
         }

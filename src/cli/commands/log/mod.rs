@@ -216,7 +216,7 @@ fn stdout() -> BufWriter<Stdout> {
 /// The outcome of a command that has printed what it found in the log.
 fn finish(data_dir: &Path, printed: io::Result<()>, checked: Result<VerifyReport, CheckError>) -> Outcome {
     printed.map_err(|error| Failure::new(FAILED, format!("cannot write to stdout: {error}")))?;
-    let checked = checked.and_then(|report| check_backup_has_entries(data_dir, report));
+    let checked = checked.and_then(|report| check_hard_state(data_dir, report));
     let report = checked.map_err(|error| error.into_failure(data_dir))?;
     if let Some(cut) = &report.recovery.cut {
         // Stdout contains only entries or events.
