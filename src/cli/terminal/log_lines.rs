@@ -5,6 +5,7 @@
 
 use std::fmt::{self, Debug, Display};
 use std::io::{self, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -20,13 +21,14 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use super::output::Stderr;
 use crate::base::ids::NodeId;
 use crate::config::LogFormat;
 use crate::node::RaftStatus;
 
 /// Lines that wait for a blocked stderr. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 1024;
-/// The longest wait for stderr at the end of the process.
+/// The longest wait for stderr after [`limit_wait_for_stderr`].
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// A line that comes again within this time is only counted.
 const REPEAT_TIME: Duration = Duration::from_secs(10);
@@ -38,6 +40,7 @@ enum Message {
 }
 
 static STDERR: OnceLock<SyncSender<Message>> = OnceLock::new();
+static IS_WAIT_LIMITED: AtomicBool = AtomicBool::new(false);
 
 type Leadership = Box<dyn Fn() -> Option<RaftStatus> + Send>;
 
@@ -67,7 +70,7 @@ fn stderr_thread() -> SyncSender<Message> {
     // Without a name, it would have that of the thread that logs first.
     let thread = std::thread::Builder::new().name("stderr".to_owned());
     // If the system refuses it, the lines are dropped.
-    let _ = thread.spawn(move || write_lines(&receiver, &mut io::stderr(), REPEAT_TIME));
+    let _ = thread.spawn(move || write_lines(&receiver, &mut Stderr, REPEAT_TIME));
     sender
 }
 
@@ -237,13 +240,21 @@ pub fn print_stderr(line: impl Display) {
     send(to_line(&line.to_string()));
 }
 
-/// Waits a moment until all lines are written to stderr. Call it before the process exits.
+/// From now on, a blocked stderr can't delay the end of the process. Servers need that, and so does a command after a signal.
+pub fn limit_wait_for_stderr() {
+    IS_WAIT_LIMITED.store(true, Ordering::Relaxed);
+}
+
+/// Waits until all lines are written to stderr. Call it before the process exits.
 pub fn flush_stderr() {
+    let Some(stderr) = STDERR.get() else { return };
     let (done, left) = sync_channel(1);
-    if let Some(stderr) = STDERR.get()
-        && stderr.try_send(Message::Flush(done)).is_ok()
-    {
-        let _ = left.recv_timeout(FLUSH_TIMEOUT);
+    if IS_WAIT_LIMITED.load(Ordering::Relaxed) {
+        if stderr.try_send(Message::Flush(done)).is_ok() {
+            let _ = left.recv_timeout(FLUSH_TIMEOUT);
+        }
+    } else if stderr.send(Message::Flush(done)).is_ok() {
+        let _ = left.recv();
     }
 }
 

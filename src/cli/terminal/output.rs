@@ -19,7 +19,9 @@ use socket2::{Domain, SockRef};
 
 pub use super::inherited::was_stdout_closed;
 use super::json::to_json_line;
-pub use super::log_lines::{exit_after_stderr, flush_stderr, init_logging, print_stderr};
+pub use super::log_lines::{
+    exit_after_stderr, flush_stderr, init_logging, limit_wait_for_stderr, print_stderr,
+};
 
 /// The longest pause between two looks at a pipe whose reader is slow.
 const TAKEN_PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -44,6 +46,20 @@ impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let stdout = io::stdout();
         wait_and_retry(&stdout, PollFlags::OUT, || rustix::io::write(&stdout, bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Stderr without a buffer. It waits like [`Stdin`].
+pub(super) struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let stderr = io::stderr();
+        wait_and_retry(&stderr, PollFlags::OUT, || rustix::io::write(&stderr, bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {

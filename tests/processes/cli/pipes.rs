@@ -1,7 +1,7 @@
-//! Stdin and stdout can be pipes in non-blocking mode, sockets, or /dev/null.
+//! Stdin, stdout and stderr can be pipes in non-blocking mode, sockets, or /dev/null.
 
 use std::fs::OpenOptions;
-use std::io::{Read, Write, pipe};
+use std::io::{PipeReader, PipeWriter, Read, Write, pipe};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -15,14 +15,20 @@ use crate::cluster::{TestCluster, run, tercet};
 /// Most commands reach their input and output in this time. Otherwise a test proves less, but never fails.
 const START_TIME: Duration = Duration::from_millis(300);
 
-/// Runs a command whose stdout is full at first, and doesn't block. Returns what it prints.
-fn run_with_full_stdout(arguments: &[&str]) -> Vec<u8> {
-    let (mut reader, mut writer) = pipe().expect("a pipe");
+/// A pipe that is full, and doesn't block. Also returns how many bytes it has.
+fn fill_pipe() -> (PipeReader, PipeWriter, usize) {
+    let (reader, mut writer) = pipe().expect("a pipe");
     ioctl_fionbio(&writer, true).expect("a mode");
     let mut filled = 0;
     while let Ok(written) = writer.write(&[b'-'; 4096]) {
         filled += written;
     }
+    (reader, writer, filled)
+}
+
+/// Runs a command whose stdout is full at first. Returns what it prints.
+fn run_with_full_stdout(arguments: &[&str]) -> Vec<u8> {
+    let (mut reader, writer, filled) = fill_pipe();
     let mut child = tercet().args(arguments).stdout(writer).spawn().expect("the binary starts");
     std::thread::sleep(START_TIME);
     let mut printed = Vec::new();
@@ -57,6 +63,25 @@ fn non_blocking_pipes_are_awaited() {
     for command in ["export", "dump"] {
         let arguments = ["log", command, "--data-dir", &data_dir];
         assert!(run_with_full_stdout(&arguments) == run(&arguments).stdout, "{command}");
+    }
+}
+
+#[test]
+fn warning_waits_for_a_full_stderr() {
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("one\n");
+    cluster.nodes[0].stop();
+    for is_non_blocking in [false, true] {
+        let (mut reader, writer, filled) = fill_pipe();
+        ioctl_fionbio(&writer, is_non_blocking).expect("a mode");
+        let export = ["log", "export", "--from", "9", "--data-dir"];
+        let child = tercet().args(export).arg(&cluster.nodes[0].data_dir).stderr(writer).spawn();
+        // A server would give up its last lines in this time.
+        std::thread::sleep(4 * START_TIME);
+        let mut printed = String::new();
+        reader.read_to_string(&mut printed).expect("an output");
+        assert_eq!(child.expect("the binary starts").wait().expect("a child").code(), Some(0));
+        assert!(printed[filled..].contains("there are no events from offset 9 on"), "{}", &printed[filled..]);
     }
 }
 
