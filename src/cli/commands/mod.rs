@@ -63,6 +63,7 @@ use self::transfer::TransferOptions;
 use super::ExtendNode;
 use super::bench::args::BenchOptions;
 use super::terminal::exit::Outcome;
+use super::terminal::output::set_awaits_stderr;
 use super::web::WebOptions;
 use crate::log::Disk;
 
@@ -173,6 +174,12 @@ pub enum Command {
 }
 
 pub fn run_command<D: Disk + Clone + 'static>(disk: &D, extend: ExtendNode, command: Command) -> Outcome {
+    // A blocked stderr must not keep a failed server alive, or a lock.
+    let is_server =
+        matches!(command, Command::Dev(_) | Command::Node(_) | Command::Web(_) | Command::Kafka(_));
+    let is_lock = matches!(command, Command::Lock(_) | Command::LockGuard(_));
+    set_awaits_stderr(!is_server && !is_lock);
+
     match command {
         Command::Demo(options) => demo::run(&options),
         Command::Dev(options) => dev::run(&options),

@@ -18,19 +18,16 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
 use super::exit::{Failure, INTERRUPTED};
-use super::output::{exit_after_stderr, limit_wait_for_stderr, print_stderr};
+use super::output::{exit_after_stderr, print_stderr, set_awaits_stderr};
 use crate::Waker;
 
 /// How long a command may run after the first signal.
 pub const GRACE: Duration = Duration::from_secs(2);
 
-const STOP_SIGNALS: [c_int; 3] = [SIGINT, SIGTERM, SIGHUP];
-
-/// Handles SIGINT, SIGTERM and SIGHUP for a server. Those that are ignored at the start stay ignored: SIGHUP under `nohup`, SIGINT in
+/// Handles SIGINT, SIGTERM and SIGHUP. Those that are ignored at the start stay ignored: SIGHUP under `nohup`, SIGINT in
 /// background jobs of a script.
 pub fn stop_signals() -> io::Result<Signals> {
-    limit_wait_for_stderr();
-    handle_unless_ignored(&STOP_SIGNALS)
+    handle_unless_ignored(&[SIGINT, SIGTERM, SIGHUP])
 }
 
 fn handle_unless_ignored(signals: &[c_int]) -> io::Result<Signals> {
@@ -66,7 +63,6 @@ pub fn node_signals() -> io::Result<Signals> {
     if std::fs::File::open("/dev/tty").is_ok() {
         return stop_signals();
     }
-    limit_wait_for_stderr();
     signal_hook::flag::register(SIGHUP, Arc::default())?;
     handle_unless_ignored(&[SIGINT, SIGTERM])
 }
@@ -103,13 +99,13 @@ impl Interrupt {
     /// Like [`install`](Self::install). It prints `line` if the time is over.
     pub fn install_with(grace: Duration, line: &'static str) -> io::Result<Self> {
         let interrupt = Self::default();
-        let mut signals = handle_unless_ignored(&STOP_SIGNALS)?;
+        let mut signals = stop_signals()?;
         let own = interrupt.clone();
         std::thread::spawn(move || {
             if signals.forever().next().is_none() {
                 return;
             }
-            limit_wait_for_stderr();
+            set_awaits_stderr(false);
             own.set();
             std::thread::spawn(move || {
                 std::thread::sleep(grace);

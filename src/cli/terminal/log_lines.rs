@@ -1,11 +1,11 @@
 //! Log messages and other lines on stderr, as text or as JSON.
 //!
-//! A stopped terminal or an unread pipe must not block a node. So lines go into a queue, and one thread writes them. A full queue drops
-//! further lines, and repeated lines are only counted. The queue, the format and the `tracing` subscriber are global to the process.
+//! A stopped terminal or an unread pipe must not block a node. So lines go into a queue, and one thread writes them. Lines that
+//! don't fit, and repeated lines, are only counted. The queue, the format and the `tracing` subscriber are global to the process.
 
 use std::fmt::{self, Debug, Display};
 use std::io::{self, IsTerminal, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -23,12 +23,13 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use super::output::Stderr;
 use crate::base::ids::NodeId;
+use crate::base::units::counted;
 use crate::config::LogFormat;
 use crate::node::RaftStatus;
 
 /// Lines that wait for a blocked stderr. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 1024;
-/// The longest wait for stderr after [`limit_wait_for_stderr`].
+/// The longest wait for stderr in a process that doesn't [await](set_awaits_stderr) it.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// A line that comes again within this time is only counted.
 const REPEAT_TIME: Duration = Duration::from_secs(10);
@@ -40,7 +41,9 @@ enum Message {
 }
 
 static STDERR: OnceLock<SyncSender<Message>> = OnceLock::new();
-static IS_WAIT_LIMITED: AtomicBool = AtomicBool::new(false);
+static AWAITS_STDERR: AtomicBool = AtomicBool::new(false);
+/// Lines that the full queue has dropped since the last warning of that.
+static DROPPED: AtomicU64 = AtomicU64::new(0);
 
 type Leadership = Box<dyn Fn() -> Option<RaftStatus> + Send>;
 
@@ -70,12 +73,12 @@ fn stderr_thread() -> SyncSender<Message> {
     // Without a name, it would have that of the thread that logs first.
     let thread = std::thread::Builder::new().name("stderr".to_owned());
     // If the system refuses it, the lines are dropped.
-    let _ = thread.spawn(move || write_lines(&receiver, &mut Stderr, REPEAT_TIME));
+    let _ = thread.spawn(move || write_lines(&receiver, &DROPPED, &mut Stderr, REPEAT_TIME));
     sender
 }
 
 /// Writes the queued lines. Repetitions of the last line within `repeat_time` are replaced by one line with their count.
-fn write_lines(lines: &Receiver<Message>, out: &mut impl Write, repeat_time: Duration) {
+fn write_lines(lines: &Receiver<Message>, dropped: &AtomicU64, out: &mut impl Write, repeat_time: Duration) {
     // This is the last written line without its timestamp, and the time of that write.
     let mut last = None::<(String, Instant)>;
     let mut repeated = 0;
@@ -83,6 +86,13 @@ fn write_lines(lines: &Receiver<Message>, out: &mut impl Write, repeat_time: Dur
         let left = |(_, at): &(String, Instant)| repeat_time.saturating_sub(at.elapsed());
         let wait = last.as_ref().filter(|_| repeated > 0).map_or(Duration::MAX, left);
         let message = lines.recv_timeout(wait);
+        let count = dropped.swap(0, Ordering::Relaxed);
+        if count > 0 {
+            let lines = counted(count, "message", "messages");
+            let _ = out.write_all(
+                to_line(&format!("warning: dropped {lines}, because stderr is read too slowly")).as_bytes(),
+            );
+        }
         if let Ok(Message::Line(line)) = &message
             && last.as_ref().is_some_and(|last| last.0 == content(line) && !left(last).is_zero())
         {
@@ -139,7 +149,9 @@ impl Drop for LogLine {
 }
 
 fn send(line: String) {
-    let _ = STDERR.get_or_init(stderr_thread).try_send(Message::Line(line));
+    if STDERR.get_or_init(stderr_thread).try_send(Message::Line(line)).is_err() {
+        DROPPED.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 /// Starts logging to stderr, filtered by `TERCET_LOG` (default: info).
@@ -240,21 +252,21 @@ pub fn print_stderr(line: impl Display) {
     send(to_line(&line.to_string()));
 }
 
-/// From now on, a blocked stderr can't delay the end of the process. Servers need that, and so does a command after a signal.
-pub fn limit_wait_for_stderr() {
-    IS_WAIT_LIMITED.store(true, Ordering::Relaxed);
+/// Sets whether [`flush_stderr`] waits for a blocked stderr without a limit. By default, it waits only a moment.
+pub fn set_awaits_stderr(awaits: bool) {
+    AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
 
 /// Waits until all lines are written to stderr. Call it before the process exits.
 pub fn flush_stderr() {
     let Some(stderr) = STDERR.get() else { return };
     let (done, left) = sync_channel(1);
-    if IS_WAIT_LIMITED.load(Ordering::Relaxed) {
-        if stderr.try_send(Message::Flush(done)).is_ok() {
-            let _ = left.recv_timeout(FLUSH_TIMEOUT);
-        }
-    } else if stderr.send(Message::Flush(done)).is_ok() {
+    if AWAITS_STDERR.load(Ordering::Relaxed) {
+        // An error means that the system has refused the thread.
+        let _ = stderr.send(Message::Flush(done));
         let _ = left.recv();
+    } else if stderr.try_send(Message::Flush(done)).is_ok() {
+        let _ = left.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
@@ -266,25 +278,28 @@ pub fn exit_after_stderr(code: u8) -> ! {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicU64;
     use std::sync::mpsc::sync_channel;
     use std::time::Duration;
 
     use super::{Message, content, parse_filter, write_lines};
 
     #[test]
-    fn repeated_lines_are_counted() {
+    fn repeated_and_dropped_lines_are_counted() {
         let lines = ["10:00Z  WARN a\n", "10:01Z  WARN a\n", "10:02Z  WARN a\n", "10:02Z  WARN b\n", "c\n"];
-        let written = |repeat_time| {
+        let written = |repeat_time, dropped| {
             let (sender, receiver) = sync_channel(9);
             lines.iter().for_each(|line| sender.send(Message::Line((*line).to_owned())).unwrap());
             drop(sender);
             let mut out = Vec::new();
-            write_lines(&receiver, &mut out, repeat_time);
+            write_lines(&receiver, &AtomicU64::new(dropped), &mut out, repeat_time);
             String::from_utf8(out).unwrap()
         };
         let counted = "10:00Z  WARN a\nthe last message was repeated 2 times\n10:02Z  WARN b\nc\n";
-        assert_eq!(written(Duration::from_secs(60)), counted);
-        assert_eq!(written(Duration::ZERO), lines.concat());
+        assert_eq!(written(Duration::from_secs(60), 0), counted);
+        assert_eq!(written(Duration::ZERO, 0), lines.concat());
+        let warning = "warning: dropped 3 messages, because stderr is read too slowly\n";
+        assert_eq!(written(Duration::ZERO, 3), warning.to_owned() + &lines.concat());
     }
 
     #[test]

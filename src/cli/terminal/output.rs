@@ -19,9 +19,7 @@ use socket2::{Domain, SockRef};
 
 pub use super::inherited::was_stdout_closed;
 use super::json::to_json_line;
-pub use super::log_lines::{
-    exit_after_stderr, flush_stderr, init_logging, limit_wait_for_stderr, print_stderr,
-};
+pub use super::log_lines::{exit_after_stderr, flush_stderr, init_logging, print_stderr, set_awaits_stderr};
 
 /// The longest pause between two looks at a pipe whose reader is slow.
 const TAKEN_PAUSE_MAX: Duration = Duration::from_millis(50);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::io::ioctl_fionbio;
 
-use crate::cluster::{TestCluster, run, tercet};
+use crate::cluster::{TestCluster, run, tercet, wait_for};
 
 /// Most commands reach their input and output in this time. Otherwise a test proves less, but never fails.
 const START_TIME: Duration = Duration::from_millis(300);
@@ -83,6 +83,14 @@ fn warning_waits_for_a_full_stderr() {
         assert_eq!(child.expect("the binary starts").wait().expect("a child").code(), Some(0));
         assert!(printed[filled..].contains("there are no events from offset 9 on"), "{}", &printed[filled..]);
     }
+}
+
+#[test]
+fn failed_server_does_not_wait_for_stderr() {
+    let (_reader, writer, _) = fill_pipe();
+    let mut node =
+        tercet().args(["node", "--config", "missing.toml"]).stderr(writer).spawn().expect("a child");
+    assert_eq!(wait_for("its end", || node.try_wait().expect("a child")).code(), Some(2));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use signal_hook::low_level::siginfo::Cause;
 
 use super::messages::{Order, send};
 use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
-use crate::cli::terminal::output::{flush_stderr, limit_wait_for_stderr, print_stderr};
+use crate::cli::terminal::output::{flush_stderr, print_stderr};
 use crate::client::system::boot_ns;
 
 /// These signals ask the command to end.
@@ -34,7 +34,6 @@ pub fn list_forwarded() -> Vec<c_int> {
 
 /// Handles these signals, and returns each arrival. The iterators of `signal_hook` drop a part of a burst.
 pub fn receive_each(numbers: Vec<c_int>) -> io::Result<impl Iterator<Item = c_int>> {
-    limit_wait_for_stderr();
     let (reader, writer) = io::pipe()?;
     let writer = Arc::new(writer);
     for number in numbers {

@@ -25,6 +25,8 @@ const TRANSACTIONS: &str = "the output has writes of transactions, with the attr
 /// the error.
 pub struct Export<W: Write> {
     out: W,
+    /// `out` gets whole lines, so that no warning splits an event under `2>&1`.
+    line: Vec<u8>,
     offsets: RangeInclusive<u64>,
     /// Events in the range that may not be committed.
     uncommitted: u64,
@@ -41,6 +43,7 @@ impl<W: Write> Export<W> {
     pub fn new(out: W, offsets: RangeInclusive<u64>, skips_erased: bool) -> Self {
         Self {
             out,
+            line: Vec::new(),
             offsets,
             uncommitted: 0,
             keep_filter: KeepFilter::default(),
@@ -125,7 +128,9 @@ impl<W: Write> Export<W> {
             body: event.body,
         };
         if self.failure.is_none() {
-            self.failure = Printer::Json.print(&mut self.out, &event).err();
+            self.line.clear();
+            let printed = Printer::Json.print(&mut self.line, &event);
+            self.failure = printed.and_then(|()| self.out.write_all(&self.line)).err();
         }
     }
 
