@@ -107,8 +107,8 @@ fn check_expiry<'a>(
     if delete.attributes.get(EXPIRED_ATTRIBUTE) != Some(offset.to_string().as_bytes()) {
         return Err(format!("doesn't name the current version of its row, {offset}"));
     }
-    // The time of an entry is that of its leader, whose clock can be the wrong one.
-    let has_true_time = entry.timestamp_unix_ns.abs_diff(EPOCH_NS) < FAR_NS / 1000;
+    // The time of an entry is that of its leader, whose clock can be the wrong one. No right clock is before the run's start.
+    let has_true_time = (EPOCH_NS..EPOCH_NS + FAR_NS / 1000).contains(&entry.timestamp_unix_ns);
     let is_early = match time.clock {
         DueClock::Log => entry.log_time_ns < time.ns,
         DueClock::Unix => is_far(time) || (has_true_time && entry.timestamp_unix_ns + DRIFT_NS_MAX < time.ns),
