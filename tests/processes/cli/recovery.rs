@@ -193,23 +193,39 @@ fn export_brings_no_erased_event_back() {
     spawn_program(&mut shell).wait().expect_line("has erased events");
 }
 
-#[test]
-fn export_warns_that_damage_can_hide_an_erasure() {
+/// Erases an order, changes the first bytes of a later entry, and expects that the export warns before its first event.
+fn export_with_changed_entry(change: fn(&mut [u8]), code: i32) {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
-    publish_orders(&cluster, &["ada", "eve", "damaged"]);
+    publish_orders(&cluster, &["ada", "eve", "changed"]);
     tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
     cluster.nodes[0].stop();
     let data_dir = &cluster.nodes[0].data_dir;
     for file in std::fs::read_dir(data_dir.join("group-0")).unwrap().flatten() {
         let mut bytes = std::fs::read(file.path()).unwrap_or_default();
-        if let Some(at) = bytes.windows(7).position(|part| part == b"damaged") {
-            bytes[at] ^= 1;
+        if let Some(event) = bytes.windows(7).position(|part| part == b"changed") {
+            let entry = bytes[..event].windows(4).rposition(|part| part == b"TCE1").expect("a header");
+            change(&mut bytes[entry..event + 1]);
             std::fs::write(file.path(), bytes).unwrap();
         }
     }
     let exported = run(&["log", "export", "--skip-erased", "--data-dir", data_dir.to_str().unwrap()]);
-    let stderr = exported.expect_code(4).stderr;
+    let stderr = exported.expect_code(code).stderr;
     assert!(stderr.starts_with("warning: the output can lack events, or have erased ones"), "{stderr}");
+}
+
+#[test]
+fn export_warns_that_damage_can_hide_an_erasure() {
+    export_with_changed_entry(|entry| entry[entry.len() - 1] ^= 1, 4);
+}
+
+#[test]
+fn export_warns_that_an_entry_of_a_newer_release_can_hide_an_erasure() {
+    let raise_version = |entry: &mut [u8]| {
+        entry[4] = 99;
+        let checksum = tercet::base::checksum::crc32(&entry[..76]);
+        entry[76..80].copy_from_slice(&checksum.to_le_bytes());
+    };
+    export_with_changed_entry(raise_version, 2);
 }
 
 /// An interrupted backup has such a hard state.

@@ -17,7 +17,7 @@ use super::export::Export;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::units::{counted, show_bytes};
 use crate::cli::local::verify::{check, read_options};
-use crate::cli::terminal::exit::{Failure, USAGE};
+use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
 use crate::log::{RealDisk, VerifyReport, read_checkpoints, read_first_offset};
@@ -128,8 +128,6 @@ pub(super) fn export(
                 export.note_flaw(format_args!("torn tail above the watermark: {cut}"));
             }
         }
-        // A running node has the directory, for example.
-        Err(failure) if failure.code == USAGE => return checked.map(drop),
         Err(failure) => export.note_flaw(&failure.line),
     }
     // Opening can find newer rules. If it fails, those of the log still apply.
