@@ -21,7 +21,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::output::Stderr;
+use super::streams::Stderr;
 use crate::base::ids::NodeId;
 use crate::base::units::counted;
 use crate::config::LogFormat;

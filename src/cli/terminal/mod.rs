@@ -8,3 +8,4 @@ pub mod json;
 pub mod log_lines;
 pub mod output;
 pub mod show;
+mod streams;

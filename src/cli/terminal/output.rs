@@ -6,77 +6,26 @@
 
 use std::ffi::c_int;
 use std::fmt::Display;
-use std::io::{self, Read, Write};
-use std::os::fd::AsFd;
+use std::io::{self, Write};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
-use rustix::io::{Errno, ioctl_fionread, retry_on_intr};
+use rustix::io::{ioctl_fionread, retry_on_intr};
 use rustix::ioctl::{Getter, Opcode, ioctl};
 use socket2::{Domain, SockRef};
 
 pub use super::inherited::was_stdout_closed;
 use super::json::to_json_line;
 pub use super::log_lines::{exit_after_stderr, flush_stderr, init_logging, print_stderr, set_awaits_stderr};
+pub use super::streams::{Stdin, Stdout};
 
 /// The longest pause between two looks at a pipe whose reader is slow.
 const TAKEN_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// The `ioctl` request for the bytes in a socket that its reader has not taken. The number is valid on x86, ARM and RISC-V.
 const TIOCOUTQ: Opcode = 0x5411;
-
-/// Stdin without a buffer. Unlike [`io::Stdin`], it waits if another program has made the pipe non-blocking, as Node.js and ssh do.
-pub struct Stdin;
-
-impl Read for Stdin {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let stdin = io::stdin();
-        wait_and_retry(&stdin, PollFlags::IN, || rustix::io::read(&stdin, &mut *into))
-    }
-}
-
-/// Stdout without a buffer. It waits like [`Stdin`].
-pub struct Stdout;
-
-impl Write for Stdout {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let stdout = io::stdout();
-        wait_and_retry(&stdout, PollFlags::OUT, || rustix::io::write(&stdout, bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Stderr without a buffer. It waits like [`Stdin`].
-pub(super) struct Stderr;
-
-impl Write for Stderr {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let stderr = io::stderr();
-        wait_and_retry(&stderr, PollFlags::OUT, || rustix::io::write(&stderr, bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-fn wait_and_retry(
-    file: &impl AsFd,
-    ready: PollFlags,
-    mut transfer: impl FnMut() -> rustix::io::Result<usize>,
-) -> io::Result<usize> {
-    loop {
-        match retry_on_intr(&mut transfer) {
-            Err(Errno::AGAIN) => retry_on_intr(|| poll(&mut [PollFd::new(file, ready)], None))?,
-            result => return Ok(result?),
-        };
-    }
-}
 
 /// Prints text to stdout. A closed pipe is not an error, because the command has done its work.
 pub fn print_stdout(text: impl Display) -> io::Result<()> {

@@ -193,22 +193,22 @@ fn export_brings_no_erased_event_back() {
     spawn_program(&mut shell).wait().expect_line("has erased events");
 }
 
-/// Erases an order, changes the first bytes of a later entry, and expects that the export warns before its first event.
+/// Erases an order, changes the entry before the erasure, and expects that the export warns before its first event.
 fn export_with_changed_entry(change: fn(&mut [u8]), code: i32) {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     publish_orders(&cluster, &["ada", "eve", "changed"]);
     tercet(&cluster, "topic erase orders.new --key eve --yes").expect_code(0);
     cluster.nodes[0].stop();
     let data_dir = &cluster.nodes[0].data_dir;
-    for file in std::fs::read_dir(data_dir.join("group-0")).unwrap().flatten() {
+    for file in std::fs::read_dir(data_dir.join("group-0")).expect("a log").flatten() {
         let mut bytes = std::fs::read(file.path()).unwrap_or_default();
         if let Some(event) = bytes.windows(7).position(|part| part == b"changed") {
             let entry = bytes[..event].windows(4).rposition(|part| part == b"TCE1").expect("a header");
             change(&mut bytes[entry..event + 1]);
-            std::fs::write(file.path(), bytes).unwrap();
+            std::fs::write(file.path(), bytes).expect("a writable file");
         }
     }
-    let exported = run(&["log", "export", "--skip-erased", "--data-dir", data_dir.to_str().unwrap()]);
+    let exported = run(&["log", "export", "--skip-erased", "--data-dir", &data_dir.display().to_string()]);
     let stderr = exported.expect_code(code).stderr;
     assert!(stderr.starts_with("warning: the output can lack events, or have erased ones"), "{stderr}");
 }
