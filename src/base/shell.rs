@@ -1,4 +1,4 @@
-//! Commands that messages advise. Users paste them into a shell, so a name in one must stay the same name.
+//! Quoting for the commands that messages suggest. Users paste these commands into a shell.
 
 use std::fmt::Display;
 

@@ -257,7 +257,7 @@ pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
 
-/// Waits until all lines are written to stderr. Call it before the process exits.
+/// Waits until all lines are written to stderr, or only a moment: see [`set_awaits_stderr`]. Call it before the process exits.
 pub fn flush_stderr() {
     let Some(stderr) = STDERR.get() else { return };
     let (done, left) = sync_channel(1);
