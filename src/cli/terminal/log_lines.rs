@@ -6,7 +6,7 @@
 use std::fmt::{self, Debug, Display};
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::streams::Stderr;
+use super::streams::{Stderr, is_stderr_also_stdout};
 use crate::base::ids::NodeId;
 use crate::base::units::counted;
 use crate::config::LogFormat;
@@ -31,6 +31,10 @@ use crate::node::RaftStatus;
 const QUEUED_LINES_MAX: usize = 1024;
 /// The longest wait for stderr in a process that doesn't [await](set_awaits_stderr) it.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
+/// If one write blocks this long, the parent process probably doesn't read stderr, and waits for this process to end.
+const UNREAD_TIME: Duration = Duration::from_secs(5);
+/// How often a wait for stderr checks its limit.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A line that comes again within this time is only counted.
 const REPEAT_TIME: Duration = Duration::from_secs(10);
 
@@ -252,22 +256,37 @@ pub fn print_stderr(line: impl Display) {
     send(to_line(&line.to_string()));
 }
 
-/// Sets whether [`flush_stderr`] waits for a blocked stderr without a limit. By default, it waits only a moment.
+/// Sets whether [`flush_stderr`] waits for a slow reader of stderr. By default, it waits only a moment.
 pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
 
-/// Waits until all lines are written to stderr, or only a moment: see [`set_awaits_stderr`]. Call it before the process exits.
+/// Waits until all lines are written to stderr, within the limits of [`may_wait`]. Call it before the process exits.
 pub fn flush_stderr() {
     let Some(stderr) = STDERR.get() else { return };
-    let (done, left) = sync_channel(1);
-    if AWAITS_STDERR.load(Ordering::Relaxed) {
-        // An error means that the system has refused the thread.
-        let _ = stderr.send(Message::Flush(done));
-        let _ = left.recv();
-    } else if stderr.try_send(Message::Flush(done)).is_ok() {
-        let _ = left.recv_timeout(FLUSH_TIMEOUT);
+    let started = Instant::now();
+    let (done, written) = sync_channel(1);
+    let mut unsent = Some(Message::Flush(done));
+    while may_wait(started) {
+        if let Some(flush) = unsent.take()
+            && let Err(TrySendError::Full(flush)) = stderr.try_send(flush)
+        {
+            unsent = Some(flush);
+        }
+        // The channel is disconnected if the system has refused the thread.
+        if written.recv_timeout(FLUSH_POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+            return;
+        }
     }
+}
+
+/// Whether a wait for stderr that began at `started` may go on.
+fn may_wait(started: Instant) -> bool {
+    if !AWAITS_STDERR.load(Ordering::Relaxed) {
+        return started.elapsed() < FLUSH_TIMEOUT;
+    }
+    // The reader of stdout may pause for any time, as in `2>&1 | less`.
+    Stderr::blocked_time() < UNREAD_TIME || is_stderr_also_stdout()
 }
 
 /// Ends the process. Another thread writes stderr, so [`std::process::exit`] alone could lose the last warnings.

@@ -2,8 +2,11 @@
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::fstat;
 use rustix::io::{Errno, retry_on_intr};
 
 /// Stdin without a buffer. Unlike [`io::Stdin`], it waits if another program has made the pipe non-blocking, as Node.js and ssh do.
@@ -30,18 +33,37 @@ impl Write for Stdout {
     }
 }
 
-/// Stderr without a buffer. It waits like [`Stdin`].
+/// Stderr without a buffer, for one thread. It waits like [`Stdin`].
 pub(super) struct Stderr;
+
+/// When the current write to stderr began.
+static STDERR_WRITE_START: Mutex<Option<Instant>> = Mutex::new(None);
+
+impl Stderr {
+    /// How long the current write has taken. Zero between writes.
+    pub(super) fn blocked_time() -> Duration {
+        STDERR_WRITE_START.lock().map_or(Duration::ZERO, |start| start.elapsed())
+    }
+}
 
 impl Write for Stderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let stderr = io::stderr();
-        wait_and_retry(&stderr, PollFlags::OUT, || rustix::io::write(&stderr, bytes))
+        *STDERR_WRITE_START.lock() = Some(Instant::now());
+        let written = wait_and_retry(&stderr, PollFlags::OUT, || rustix::io::write(&stderr, bytes));
+        *STDERR_WRITE_START.lock() = None;
+        written
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Whether both streams go to the same pipe, terminal or file.
+pub(super) fn is_stderr_also_stdout() -> bool {
+    let (Ok(stdout), Ok(stderr)) = (fstat(io::stdout()), fstat(io::stderr())) else { return false };
+    stdout.st_dev == stderr.st_dev && stdout.st_ino == stderr.st_ino
 }
 
 fn wait_and_retry(

@@ -86,6 +86,28 @@ fn warning_waits_for_a_full_stderr() {
 }
 
 #[test]
+fn unread_stderr_is_given_up_unless_it_is_also_stdout() {
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("one\n");
+    cluster.nodes[0].stop();
+    let data_dir = cluster.nodes[0].data_dir.display().to_string();
+    let export = ["log", "export", "--from", "9", "--data-dir", &data_dir];
+    let (mut pager, both, filled) = fill_pipe();
+    let stdout = both.try_clone().expect("a descriptor");
+    let mut paged = tercet().args(export).stdout(stdout).stderr(both).spawn().expect("the binary starts");
+    std::thread::sleep(START_TIME);
+
+    let (_reader, writer, _) = fill_pipe();
+    let mut unread = tercet().args(export).stderr(writer).spawn().expect("the binary starts");
+    assert_eq!(wait_for("its end", || unread.try_wait().expect("a child")).code(), Some(0));
+
+    let mut printed = String::new();
+    pager.read_to_string(&mut printed).expect("an output");
+    assert_eq!(paged.wait().expect("a child").code(), Some(0));
+    assert!(printed[filled..].contains("there are no events from offset 9 on"), "{}", &printed[filled..]);
+}
+
+#[test]
 fn failed_server_does_not_wait_for_stderr() {
     let (_reader, writer, _) = fill_pipe();
     let mut node =
