@@ -7,13 +7,14 @@ use super::cluster::Cluster;
 use super::coverage::rare;
 use super::disk::SimDisk;
 use super::invariants::{Archives, End, FilesState, is_erased};
-use super::node::{DATA_DIR, SimNode};
+use super::node::{DATA_DIR, GROUP, SimNode};
 use super::report::Violation;
 use super::workload::event_hash;
 use tercet::archive::{ARCHIVE_NAME, Archive, FileName};
 use tercet::base::ids::{LogIndex, Offset};
 use tercet::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule, Keeping, NEVER, Span};
 use tercet::log::Disk;
+use tercet::log::layout::group_dir;
 use tercet::node::{NodeFailure, fill_archive, gaps_before, open_archive, visit_archive, write_backup_rules};
 
 /// An archive that advances less in one liveness period has no backlog, or is too slow.
@@ -25,14 +26,13 @@ fn open(disk: &SimDisk, rules: &Arc<ArchiveRules>) -> Archive<SimDisk> {
 
 /// The kept events that the node would lack after the worst power loss.
 fn find_durable_gaps(node: &SimNode, rules: &Arc<ArchiveRules>) -> Vec<Span> {
-    let names = SimDisk::new(0);
-    let is_archived =
-        |path: &&std::path::PathBuf| path.parent().is_some_and(|dir| dir.ends_with(ARCHIVE_NAME));
-    let durable = [node.disk.durable_files(), node.disk.durable_old_names()].concat();
-    for path in durable.iter().filter(is_archived) {
-        names.create_dir_all(path.parent().expect("it has one")).expect("a new disk has no faults");
-        names.put(path, &[]);
-    }
+    let dir = group_dir(Path::new(DATA_DIR), GROUP).join(ARCHIVE_NAME);
+    let durable = node.disk.durable_files().into_iter().chain(node.disk.durable_old_names());
+    // This runs after each change of a file. Comparing bytes is much cheaper than comparing the components of paths.
+    let prefix = dir.join("").into_os_string().into_encoded_bytes();
+    let archived = durable.filter(|path| path.as_os_str().as_encoded_bytes().starts_with(&prefix));
+    let names = SimDisk::with_empty_files(archived);
+    names.create_dir_all(&dir).expect("a new disk has no faults");
     gaps_before(&open(&names, rules), NEVER)
 }
 

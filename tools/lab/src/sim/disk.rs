@@ -504,6 +504,17 @@ impl SimDisk {
         self.poke(path, 0, bytes);
     }
 
+    /// A disk that is only good for listing these files. It is built much faster than with [`put`](Self::put).
+    #[must_use]
+    pub fn with_empty_files(paths: impl Iterator<Item = PathBuf>) -> Self {
+        let disk = Self::new(0);
+        let mut state = disk.state.lock();
+        state.names = paths.map(|path| (path, Node::File(state.inodes.len()))).collect();
+        state.inodes.push(Inode::default());
+        drop(state);
+        disk
+    }
+
     /// Removes a file durably without counting an operation.
     pub fn remove_durably(&self, path: &Path) {
         let mut state = self.state.lock();

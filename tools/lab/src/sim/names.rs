@@ -37,6 +37,12 @@ impl Names {
     }
 }
 
+impl FromIterator<(PathBuf, Node)> for Names {
+    fn from_iter<I: IntoIterator<Item = (PathBuf, Node)>>(names: I) -> Self {
+        Self(names.into_iter().map(|(path, node)| (path.into_os_string(), node)).collect())
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) enum NameChange {
     Created(PathBuf, usize),
