@@ -19,6 +19,8 @@ use tercet::node::{NodeFailure, fill_archive, gaps_before, open_archive, visit_a
 
 /// An archive that advances less in one liveness period has no backlog, or is too slow.
 const BACKLOG_EVENTS_MIN: u64 = 10_000;
+/// The same for the files that merges remove.
+const BACKLOG_FILES_MIN: u64 = 500;
 
 fn open(disk: &SimDisk, rules: &Arc<ArchiveRules>) -> Archive<SimDisk> {
     open_archive(disk.clone(), Path::new(DATA_DIR), Arc::clone(rules)).expect("a copy has no faults")
@@ -225,6 +227,18 @@ impl Cluster {
     pub(super) fn has_archived_backlog(&self, before: Option<Offset>, end: Offset) -> bool {
         let Some((before, now)) = before.zip(self.find_archived_end()) else { return false };
         before.0 + BACKLOG_EVENTS_MIN <= now.min(end).0
+    }
+
+    /// The files of the archive that has the most.
+    pub(super) fn count_archive_files(&self) -> u64 {
+        let counts = self.nodes.iter().filter_map(|node| Some(node.serving()?.reader.archive().file_count()));
+        counts.max().unwrap_or(0)
+    }
+
+    /// Whether the archives have merged many files, in the period since the count was `before`. Each merge of tiny files needs its
+    /// flushes too, and the search for erased events comes after the merges.
+    pub(super) fn has_merged_backlog(&self, before: u64) -> bool {
+        self.count_archive_files() + BACKLOG_FILES_MIN <= before
     }
 
     /// Adds the archive to a backup. The first node sends it.

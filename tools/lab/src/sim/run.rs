@@ -189,6 +189,7 @@ pub(super) fn advance_until(
     while is_catching_up {
         let disks: Vec<DiskWork> = cluster.nodes.iter().map(DiskWork::of).collect();
         let archived = cluster.find_archived_end();
+        let file_count = cluster.count_archive_files();
         cluster.advance(cluster.now_ns() + limit_ns, &is_done)?;
         if is_done(cluster) {
             return Ok(());
@@ -201,6 +202,7 @@ pub(super) fn advance_until(
         is_catching_up |= cluster.is_limited_by_disk(&disks, last_index, limit_ns);
         let next_offset = *next_offset.get_or_insert_with(|| cluster.next_offset());
         is_catching_up |= cluster.has_archived_backlog(archived, next_offset);
+        is_catching_up |= cluster.has_merged_backlog(file_count);
     }
     let limit_s = limit_ns / NS_PER_S;
     let faulty = &cluster.faulty;
