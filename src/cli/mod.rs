@@ -37,7 +37,7 @@ pub fn run_on<D: Disk + Clone + 'static>(
     arguments: impl Iterator<Item = OsString>,
 ) -> ExitCode {
     let code = parse_and_run(disk, extend, arguments);
-    output::flush_stderr();
+    output::finish_stderr();
     code
 }
 

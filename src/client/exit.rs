@@ -49,6 +49,16 @@ fn describe_all() -> Vec<String> {
     own.filter_map(|client| client.work.upgrade()?.describe()).collect()
 }
 
+/// For a program that reports the unacknowledged work by itself, just before its end. The exit handler then prints nothing.
+#[cfg(feature = "cli")]
+pub(crate) fn take_unacknowledged() -> Vec<String> {
+    let texts = describe_all();
+    if let Some(mut clients) = lock_unless_forked(&CLIENTS) {
+        clients.clear();
+    }
+    texts
+}
+
 /// For a process that is about to end without exit handlers, such as a worker of Python's `multiprocessing`.
 ///
 /// Gives the threads of its clients up to a second, and reports what is left.

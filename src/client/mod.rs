@@ -68,6 +68,8 @@ pub use self::error::Error;
 pub use self::error::kind::ErrorKind;
 #[cfg(feature = "cli")]
 pub(crate) use self::error::warn::take_filter_warning;
+#[cfg(feature = "cli")]
+pub(crate) use self::exit::take_unacknowledged;
 pub use self::exit::wait_for_clients;
 #[cfg(feature = "cli")]
 pub(crate) use self::gateway::counter::{CountedPart, TopicCounter};

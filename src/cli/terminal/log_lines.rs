@@ -24,17 +24,18 @@ use tracing_subscriber::util::SubscriberInitExt;
 use super::streams::{Stderr, is_stderr_also_stdout};
 use crate::base::ids::NodeId;
 use crate::base::units::counted;
+use crate::client::take_unacknowledged;
 use crate::config::LogFormat;
 use crate::node::RaftStatus;
 
 /// Lines that wait for a blocked stderr. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 1024;
-/// The longest wait for stderr in a process that doesn't [await](set_awaits_stderr) it.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// If one write blocks this long, the parent process probably doesn't read stderr, and waits for this process to end.
 const UNREAD_TIME: Duration = Duration::from_secs(5);
 /// How often a wait for stderr checks its limit.
-const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Before it exits, each process waits this many intervals for a blocked stderr.
+const LAST_POLLS: u32 = 30;
 /// A line that comes again within this time is only counted.
 const REPEAT_TIME: Duration = Duration::from_secs(10);
 
@@ -256,42 +257,57 @@ pub fn print_stderr(line: impl Display) {
     send(to_line(&line.to_string()));
 }
 
-/// Sets whether [`flush_stderr`] waits for a slow reader of stderr. By default, it waits only a moment.
+/// Sets whether the process waits for a slow reader of stderr. By default, it waits only a moment before it exits.
 pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
 
-/// Waits until all lines are written to stderr, within the limits of [`may_wait`]. Call it before the process exits.
+/// Waits until all lines are written to stderr, for as long as [`is_stderr_awaited`] holds.
 pub fn flush_stderr() {
+    wait_for_stderr(0);
+}
+
+/// Like [`flush_stderr`], but it always waits a moment longer. Call it before the process exits.
+pub fn finish_stderr() {
+    // The library's exit handler would write these lines without a time limit.
+    for text in take_unacknowledged() {
+        print_stderr(format_args!("tercet: {text}"));
+    }
+    wait_for_stderr(LAST_POLLS);
+}
+
+/// `spare_polls` are used when stderr is no longer awaited. Unlike a deadline, they don't pass while the process is stopped.
+fn wait_for_stderr(mut spare_polls: u32) {
     let Some(stderr) = STDERR.get() else { return };
-    let started = Instant::now();
     let (done, written) = sync_channel(1);
     let mut unsent = Some(Message::Flush(done));
-    while may_wait(started) {
+    loop {
+        if !is_stderr_awaited() {
+            if spare_polls == 0 {
+                return;
+            }
+            spare_polls -= 1;
+        }
         if let Some(flush) = unsent.take()
             && let Err(TrySendError::Full(flush)) = stderr.try_send(flush)
         {
             unsent = Some(flush);
         }
         // The channel is disconnected if the system has refused the thread.
-        if written.recv_timeout(FLUSH_POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+        if written.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
             return;
         }
     }
 }
 
-/// Whether a wait for stderr that began at `started` may go on.
-fn may_wait(started: Instant) -> bool {
-    if !AWAITS_STDERR.load(Ordering::Relaxed) {
-        return started.elapsed() < FLUSH_TIMEOUT;
-    }
+fn is_stderr_awaited() -> bool {
     // The reader of stdout may pause for any time, as in `2>&1 | less`.
-    Stderr::blocked_time() < UNREAD_TIME || is_stderr_also_stdout()
+    AWAITS_STDERR.load(Ordering::Relaxed) && (Stderr::blocked_time() < UNREAD_TIME || is_stderr_also_stdout())
 }
 
 /// Ends the process. Another thread writes stderr, so [`std::process::exit`] alone could lose the last warnings.
 pub fn exit_after_stderr(code: u8) -> ! {
-    flush_stderr();
+    finish_stderr();
     std::process::exit(i32::from(code))
 }
 

@@ -1,6 +1,6 @@
 //! The three standard streams, for pipes that can be in non-blocking mode.
 
-use std::io::{self, Read, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -62,7 +62,12 @@ impl Write for Stderr {
 
 /// Whether both streams go to the same pipe, terminal or file.
 pub(super) fn is_stderr_also_stdout() -> bool {
-    let (Ok(stdout), Ok(stderr)) = (fstat(io::stdout()), fstat(io::stderr())) else { return false };
+    // `/dev/tty` is another file for the same terminal.
+    if io::stdout().is_terminal() && io::stderr().is_terminal() {
+        return true;
+    }
+    let Ok(stdout) = fstat(io::stdout()) else { return false };
+    let Ok(stderr) = fstat(io::stderr()) else { return false };
     stdout.st_dev == stderr.st_dev && stdout.st_ino == stderr.st_ino
 }
 

@@ -9,8 +9,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::io::ioctl_fionbio;
+use rustix::process::Signal;
 
-use crate::cluster::{TestCluster, run, tercet, wait_for};
+use crate::cluster::{TestCluster, run, signal_pid, tercet, wait_for};
 
 /// Most commands reach their input and output in this time. Otherwise a test proves less, but never fails.
 const START_TIME: Duration = Duration::from_millis(300);
@@ -105,6 +106,22 @@ fn unread_stderr_is_given_up_unless_it_is_also_stdout() {
     pager.read_to_string(&mut printed).expect("an output");
     assert_eq!(paged.wait().expect("a child").code(), Some(0));
     assert!(printed[filled..].contains("there are no events from offset 9 on"), "{}", &printed[filled..]);
+}
+
+#[test]
+fn interrupted_consumer_does_not_wait_for_stderr() {
+    let cluster = TestCluster::start(1);
+    cluster.publish(format!("{:150}\n", "x").repeat(3000));
+    let (_unread, stderr, _) = fill_pipe();
+    ioctl_fionbio(&stderr, false).expect("a mode");
+    let (mut events, stdout) = pipe().expect("a pipe");
+    let subscribe = ["subscribe", "--consumer", "c", "--servers", &cluster.servers()];
+    let mut child =
+        tercet().args(subscribe).stdout(stdout).stderr(stderr).spawn().expect("the binary starts");
+    events.read_exact(&mut [0]).expect("an event");
+    std::thread::sleep(START_TIME);
+    signal_pid(child.id(), Signal::TERM);
+    assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(5));
 }
 
 #[test]

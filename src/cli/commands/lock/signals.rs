@@ -17,7 +17,7 @@ use signal_hook::low_level::siginfo::Cause;
 
 use super::messages::{Order, send};
 use crate::cli::terminal::interrupt::{Interrupt, without_ignored};
-use crate::cli::terminal::output::{flush_stderr, print_stderr};
+use crate::cli::terminal::output::{finish_stderr, print_stderr};
 use crate::client::system::boot_ns;
 
 /// These signals ask the command to end.
@@ -137,7 +137,7 @@ impl Received {
 /// Lets this signal kill the process. An exit code is not enough: after Ctrl-C, a shell continues its script unless the program has died of
 /// SIGINT. This returns only in process 1 of a container.
 pub fn end_by(number: c_int) {
-    flush_stderr();
+    finish_stderr();
     restore_default(number);
     let _ = signal_hook::low_level::raise(number);
 }
