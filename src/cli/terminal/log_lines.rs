@@ -21,7 +21,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::streams::{Stderr, is_stderr_also_stdout};
+use super::streams::{Stderr, is_stderr_mixed_with_output};
 use crate::base::ids::NodeId;
 use crate::base::units::counted;
 use crate::client::take_unacknowledged;
@@ -301,8 +301,9 @@ fn wait_for_stderr(mut spare_polls: u32) {
 }
 
 fn is_stderr_awaited() -> bool {
-    // The reader of stdout may pause for any time, as in `2>&1 | less`.
-    AWAITS_STDERR.load(Ordering::Relaxed) && (Stderr::blocked_time() < UNREAD_TIME || is_stderr_also_stdout())
+    // Somebody must read the output, but may pause for any time, as in `2>&1 | less`.
+    AWAITS_STDERR.load(Ordering::Relaxed)
+        && (Stderr::blocked_time() < UNREAD_TIME || is_stderr_mixed_with_output())
 }
 
 /// Ends the process. Another thread writes stderr, so [`std::process::exit`] alone could lose the last warnings.

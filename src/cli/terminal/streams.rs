@@ -1,7 +1,8 @@
 //! The three standard streams, for pipes that can be in non-blocking mode.
 
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -22,8 +23,11 @@ impl Read for Stdin {
 /// Stdout without a buffer. It waits like [`Stdin`].
 pub struct Stdout;
 
+static HAS_USED_STDOUT: AtomicBool = AtomicBool::new(false);
+
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        HAS_USED_STDOUT.store(true, Ordering::Relaxed);
         let stdout = io::stdout();
         wait_and_retry(&stdout, PollFlags::OUT, || rustix::io::write(&stdout, bytes))
     }
@@ -60,11 +64,10 @@ impl Write for Stderr {
     }
 }
 
-/// Whether both streams go to the same pipe, terminal or file.
-pub(super) fn is_stderr_also_stdout() -> bool {
-    // `/dev/tty` is another file for the same terminal.
-    if io::stdout().is_terminal() && io::stderr().is_terminal() {
-        return true;
+/// Whether this process has printed to stdout, and stderr is the same pipe, terminal or file.
+pub(super) fn is_stderr_mixed_with_output() -> bool {
+    if !HAS_USED_STDOUT.load(Ordering::Relaxed) {
+        return false;
     }
     let Ok(stdout) = fstat(io::stdout()) else { return false };
     let Ok(stderr) = fstat(io::stderr()) else { return false };

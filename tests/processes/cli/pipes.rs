@@ -87,25 +87,31 @@ fn warning_waits_for_a_full_stderr() {
 }
 
 #[test]
-fn unread_stderr_is_given_up_unless_it_is_also_stdout() {
-    let mut cluster = TestCluster::start(1);
-    cluster.publish("one\n");
-    cluster.nodes[0].stop();
-    let data_dir = cluster.nodes[0].data_dir.display().to_string();
-    let export = ["log", "export", "--from", "9", "--data-dir", &data_dir];
-    let (mut pager, both, filled) = fill_pipe();
-    let stdout = both.try_clone().expect("a descriptor");
-    let mut paged = tercet().args(export).stdout(stdout).stderr(both).spawn().expect("the binary starts");
-    std::thread::sleep(START_TIME);
+fn unread_stderr_is_given_up_unless_it_has_the_output_too() {
+    let verify = ["log", "verify", "--json", "--data-dir", "missing"];
+    let export = ["log", "export", "--data-dir", "missing"];
+    let start = |arguments: &[&str], both: PipeWriter| {
+        let stdout = both.try_clone().expect("a descriptor");
+        tercet().args(arguments).stdout(stdout).stderr(both).spawn().expect("the binary starts")
+    };
+    let (_unread, full, capacity) = fill_pipe();
+    // This pipe has room for the output, but not for the error that follows it.
+    let (mut pager, mut almost_full) = pipe().expect("a pipe");
+    almost_full.write_all(&vec![b'-'; capacity - run(&verify).stdout.len()]).expect("a reader");
+    let mut paged = start(&verify, almost_full);
+    std::thread::sleep(4 * START_TIME);
 
-    let (_reader, writer, _) = fill_pipe();
-    let mut unread = tercet().args(export).stderr(writer).spawn().expect("the binary starts");
-    assert_eq!(wait_for("its end", || unread.try_wait().expect("a child")).code(), Some(0));
+    let stderr = full.try_clone().expect("a descriptor");
+    let apart = tercet().args(verify).stdout(Stdio::null()).stderr(stderr).spawn();
+    let without_output = start(&export, full);
+    for mut child in [apart.expect("the binary starts"), without_output] {
+        assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
+    }
 
     let mut printed = String::new();
     pager.read_to_string(&mut printed).expect("an output");
-    assert_eq!(paged.wait().expect("a child").code(), Some(0));
-    assert!(printed[filled..].contains("there are no events from offset 9 on"), "{}", &printed[filled..]);
+    assert_eq!(paged.wait().expect("a child").code(), Some(2));
+    assert!(printed[capacity..].starts_with("tercet: missing does not exist"), "{}", &printed[capacity..]);
 }
 
 #[test]
