@@ -21,7 +21,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::streams::{Stderr, is_stderr_mixed_with_output};
+use super::streams::{Stderr, is_stderr_mixed_with_output, note_output};
 use crate::base::ids::NodeId;
 use crate::base::units::counted;
 use crate::client::take_unacknowledged;
@@ -262,12 +262,14 @@ pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
 
-/// Waits until all lines are written to stderr, for as long as [`is_stderr_awaited`] holds.
-pub fn flush_stderr() {
+/// Waits until all lines are written to stderr, for as long as [`is_stderr_awaited`] holds. Another thread writes stderr, so
+/// with `2>&1` the output could otherwise overtake them.
+pub fn flush_stderr_before_output() {
+    note_output();
     wait_for_stderr(0);
 }
 
-/// Like [`flush_stderr`], but it always waits a moment longer. Call it before the process exits.
+/// Waits for stderr as long as [`is_stderr_awaited`] holds, and a moment longer. Call it before the process exits.
 pub fn finish_stderr() {
     // The library's exit handler would write these lines without a time limit.
     for text in take_unacknowledged() {

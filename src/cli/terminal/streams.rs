@@ -27,7 +27,7 @@ static HAS_USED_STDOUT: AtomicBool = AtomicBool::new(false);
 
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        HAS_USED_STDOUT.store(true, Ordering::Relaxed);
+        note_output();
         let stdout = io::stdout();
         wait_and_retry(&stdout, PollFlags::OUT, || rustix::io::write(&stdout, bytes))
     }
@@ -64,7 +64,12 @@ impl Write for Stderr {
     }
 }
 
-/// Whether this process has printed to stdout, and stderr is the same pipe, terminal or file.
+/// Notes that this process is about to write to stdout.
+pub(super) fn note_output() {
+    HAS_USED_STDOUT.store(true, Ordering::Relaxed);
+}
+
+/// Whether this process uses stdout, and stderr is the same pipe, terminal or file.
 pub(super) fn is_stderr_mixed_with_output() -> bool {
     if !HAS_USED_STDOUT.load(Ordering::Relaxed) {
         return false;

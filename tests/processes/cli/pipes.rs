@@ -115,6 +115,31 @@ fn unread_stderr_is_given_up_unless_it_has_the_output_too() {
 }
 
 #[test]
+fn exported_events_wait_for_their_warning() {
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("an event\n".repeat(3000));
+    cluster.nodes[0].stop();
+    let data_dir = cluster.nodes[0].data_dir.display().to_string();
+    let export = ["log", "export", "--from", "2", "--data-dir", &data_dir];
+    let (mut pager, both, filled) = fill_pipe();
+    let stdout = both.try_clone().expect("a descriptor");
+    let mut paged = tercet().args(export).stdout(stdout).stderr(both).spawn().expect("the binary starts");
+    std::thread::sleep(START_TIME);
+
+    // When this export ends, the pager has paused for longer than the limit for an unread stderr.
+    let (_unread, stderr, _) = fill_pipe();
+    let mut apart = tercet().args(export).stdout(Stdio::null()).stderr(stderr).spawn().expect("a child");
+    assert_eq!(wait_for("its end", || apart.try_wait().expect("a child")).code(), Some(0));
+
+    let mut printed = String::new();
+    pager.read_to_string(&mut printed).expect("an output");
+    assert_eq!(paged.wait().expect("a child").code(), Some(0));
+    let mut lines = printed[filled..].lines();
+    assert!(lines.next().is_some_and(|line| line.starts_with("warning: if you publish this output")));
+    assert_eq!(lines.count(), 2999);
+}
+
+#[test]
 fn interrupted_consumer_does_not_wait_for_stderr() {
     let cluster = TestCluster::start(1);
     cluster.publish(format!("{:150}\n", "x").repeat(3000));
