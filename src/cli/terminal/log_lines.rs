@@ -21,7 +21,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::streams::{Stderr, is_stderr_mixed_with_output, note_output};
+use super::streams::{Stderr, is_stderr_also_stdout};
 use crate::base::ids::NodeId;
 use crate::base::units::counted;
 use crate::client::take_unacknowledged;
@@ -262,14 +262,12 @@ pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
 
-/// Waits until all lines are written to stderr, for as long as [`is_stderr_awaited`] holds. Another thread writes stderr, so
-/// with `2>&1` the output could otherwise overtake them.
-pub fn flush_stderr_before_output() {
-    note_output();
+/// Waits until all lines are written to stderr, for as long as [`is_stderr_awaited`] holds.
+pub fn flush_stderr() {
     wait_for_stderr(0);
 }
 
-/// Waits for stderr as long as [`is_stderr_awaited`] holds, and a moment longer. Call it before the process exits.
+/// Like [`flush_stderr`], but it always waits a moment longer. Call it before the process exits.
 pub fn finish_stderr() {
     // The library's exit handler would write these lines without a time limit.
     for text in take_unacknowledged() {
@@ -303,9 +301,8 @@ fn wait_for_stderr(mut spare_polls: u32) {
 }
 
 fn is_stderr_awaited() -> bool {
-    // Somebody must read the output, but may pause for any time, as in `2>&1 | less`.
-    AWAITS_STDERR.load(Ordering::Relaxed)
-        && (Stderr::blocked_time() < UNREAD_TIME || is_stderr_mixed_with_output())
+    // The reader of stdout may pause for any time, as in `2>&1 | less`.
+    AWAITS_STDERR.load(Ordering::Relaxed) && (Stderr::blocked_time() < UNREAD_TIME || is_stderr_also_stdout())
 }
 
 /// Ends the process. Another thread writes stderr, so [`std::process::exit`] alone could lose the last warnings.

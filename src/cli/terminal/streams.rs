@@ -2,7 +2,6 @@
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -23,11 +22,8 @@ impl Read for Stdin {
 /// Stdout without a buffer. It waits like [`Stdin`].
 pub struct Stdout;
 
-static HAS_USED_STDOUT: AtomicBool = AtomicBool::new(false);
-
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        note_output();
         let stdout = io::stdout();
         wait_and_retry(&stdout, PollFlags::OUT, || rustix::io::write(&stdout, bytes))
     }
@@ -64,16 +60,8 @@ impl Write for Stderr {
     }
 }
 
-/// Notes that this process is about to write to stdout.
-pub(super) fn note_output() {
-    HAS_USED_STDOUT.store(true, Ordering::Relaxed);
-}
-
-/// Whether this process uses stdout, and stderr is the same pipe, terminal or file.
-pub(super) fn is_stderr_mixed_with_output() -> bool {
-    if !HAS_USED_STDOUT.load(Ordering::Relaxed) {
-        return false;
-    }
+/// Whether both streams go to the same pipe, terminal or file.
+pub(super) fn is_stderr_also_stdout() -> bool {
     let Ok(stdout) = fstat(io::stdout()) else { return false };
     let Ok(stderr) = fstat(io::stderr()) else { return false };
     stdout.st_dev == stderr.st_dev && stdout.st_ino == stderr.st_ino

@@ -87,56 +87,35 @@ fn warning_waits_for_a_full_stderr() {
 }
 
 #[test]
-fn unread_stderr_is_given_up_unless_it_has_the_output_too() {
-    let verify = ["log", "verify", "--json", "--data-dir", "missing"];
-    let export = ["log", "export", "--data-dir", "missing"];
-    let start = |arguments: &[&str], both: PipeWriter| {
-        let stdout = both.try_clone().expect("a descriptor");
-        tercet().args(arguments).stdout(stdout).stderr(both).spawn().expect("the binary starts")
-    };
-    let (_unread, full, capacity) = fill_pipe();
-    // This pipe has room for the output, but not for the error that follows it.
-    let (mut pager, mut almost_full) = pipe().expect("a pipe");
-    almost_full.write_all(&vec![b'-'; capacity - run(&verify).stdout.len()]).expect("a reader");
-    let mut paged = start(&verify, almost_full);
-    std::thread::sleep(4 * START_TIME);
-
-    let stderr = full.try_clone().expect("a descriptor");
-    let apart = tercet().args(verify).stdout(Stdio::null()).stderr(stderr).spawn();
-    let without_output = start(&export, full);
-    for mut child in [apart.expect("the binary starts"), without_output] {
-        assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
-    }
-
-    let mut printed = String::new();
-    pager.read_to_string(&mut printed).expect("an output");
-    assert_eq!(paged.wait().expect("a child").code(), Some(2));
-    assert!(printed[capacity..].starts_with("tercet: missing does not exist"), "{}", &printed[capacity..]);
-}
-
-#[test]
-fn exported_events_wait_for_their_warning() {
+fn unread_stderr_is_given_up_unless_it_is_also_stdout() {
     let mut cluster = TestCluster::start(1);
     cluster.publish("an event\n".repeat(3000));
     cluster.nodes[0].stop();
     let data_dir = cluster.nodes[0].data_dir.display().to_string();
-    let export = ["log", "export", "--from", "2", "--data-dir", &data_dir];
-    let (mut pager, both, filled) = fill_pipe();
-    let stdout = both.try_clone().expect("a descriptor");
-    let mut paged = tercet().args(export).stdout(stdout).stderr(both).spawn().expect("the binary starts");
-    std::thread::sleep(START_TIME);
+    let export = |from| ["log", "export", "--from", from, "--data-dir", &data_dir];
+    let cases =
+        [("2", "warning: if you publish this output", 2999), ("9999", "tercet: there are no events", 0)];
+    let paged = cases.map(|(from, warning, event_count)| {
+        let (pager, both, filled) = fill_pipe();
+        let stdout = both.try_clone().expect("a descriptor");
+        let child = tercet().args(export(from)).stdout(stdout).stderr(both).spawn();
+        (child.expect("the binary starts"), pager, filled, warning, event_count)
+    });
+    std::thread::sleep(4 * START_TIME);
 
-    // When this export ends, the pager has paused for longer than the limit for an unread stderr.
+    // When this export ends, the pagers have paused for longer than the limit for an unread stderr.
     let (_unread, stderr, _) = fill_pipe();
-    let mut apart = tercet().args(export).stdout(Stdio::null()).stderr(stderr).spawn().expect("a child");
+    let mut apart = tercet().args(export("2")).stdout(Stdio::null()).stderr(stderr).spawn().expect("a child");
     assert_eq!(wait_for("its end", || apart.try_wait().expect("a child")).code(), Some(0));
 
-    let mut printed = String::new();
-    pager.read_to_string(&mut printed).expect("an output");
-    assert_eq!(paged.wait().expect("a child").code(), Some(0));
-    let mut lines = printed[filled..].lines();
-    assert!(lines.next().is_some_and(|line| line.starts_with("warning: if you publish this output")));
-    assert_eq!(lines.count(), 2999);
+    for (mut child, mut pager, filled, warning, event_count) in paged {
+        let mut printed = String::new();
+        pager.read_to_string(&mut printed).expect("an output");
+        assert_eq!(child.wait().expect("a child").code(), Some(0));
+        let mut lines = printed[filled..].lines();
+        assert!(lines.next().is_some_and(|line| line.starts_with(warning)), "{warning}");
+        assert_eq!(lines.count(), event_count);
+    }
 }
 
 #[test]
