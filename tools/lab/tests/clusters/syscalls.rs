@@ -70,6 +70,17 @@ fn count_sleeps(pid: u32) -> f64 {
     sleeps.sum()
 }
 
+/// Applies to this thread, and to the nodes that it starts afterwards.
+///
+/// If a woken leader preempts a follower, it needs one poll for each acknowledgement, not one for both. How often that happens
+/// depends on the machine, and would change the count by more than the test accepts.
+fn disable_wake_up_preemption() {
+    let parameters = libc::sched_param { sched_priority: 0 };
+    // SAFETY: The call only reads `parameters`, which outlives it.
+    let result = unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const parameters) };
+    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+}
+
 fn start(has_faulty_disks: bool) -> (Cluster, Publisher) {
     let plan = Plan {
         threads: ThreadingMode::Shared,
@@ -98,6 +109,7 @@ fn publish(publisher: &mut Publisher, count: u32) {
 #[test]
 fn entry_needs_no_more_system_calls() {
     require(&["perf"]);
+    disable_wake_up_preemption();
     let (cluster, mut publisher) = start(false);
     let statuses = cluster.settled(TIMEOUT).unwrap();
     publish(&mut publisher, EVENTS / 10);
