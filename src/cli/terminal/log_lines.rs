@@ -2,6 +2,9 @@
 //!
 //! A stopped terminal or an unread pipe must not block a node. So lines go into a queue, and one thread writes them. Lines that
 //! don't fit, and repeated lines, are only counted. The queue, the format and the `tracing` subscriber are global to the process.
+//!
+//! At its exit, a process can't know whether the reader of a full stderr only pauses, as a pager does, or never reads. So the wait has
+//! a limit. After that, the process enlarges the pipe, which keeps the last lines for a later read.
 
 use std::fmt::{self, Debug, Display};
 use std::io::{self, IsTerminal, Write};
@@ -21,7 +24,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use super::streams::{Stderr, is_stderr_also_stdout};
+use super::streams::{PIPE_BYTES_MAX, Stderr, is_stderr_also_stdout};
 use crate::base::ids::NodeId;
 use crate::base::units::counted;
 use crate::client::take_unacknowledged;
@@ -262,29 +265,47 @@ pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
 
-/// Waits until all lines are written to stderr, for as long as [`is_stderr_awaited`] holds.
-pub fn flush_stderr() {
-    wait_for_stderr(0);
+/// Waits until all lines are written to stderr. Another thread writes them, so the output could otherwise overtake its warnings.
+pub fn flush_stderr_before_output() {
+    // If both streams share a full pipe, the output would block too. So this wait needs no limit.
+    wait_for_stderr(0, || Stderr::blocked_time() < UNREAD_TIME || is_stderr_also_stdout());
 }
 
-/// Like [`flush_stderr`], but it always waits a moment longer. Call it before the process exits.
+/// Writes the last lines to stderr, unless stderr stays blocked. Call it before the process exits.
 pub fn finish_stderr() {
     // The library's exit handler would write these lines without a time limit.
     for text in take_unacknowledged() {
         print_stderr(format_args!("tercet: {text}"));
     }
-    wait_for_stderr(LAST_POLLS);
+    while wait_for_stderr(LAST_POLLS, || Stderr::blocked_time() < UNREAD_TIME) == Waited::GaveUp {
+        let Some(capacity) = Stderr::enlarge_pipe() else { return };
+        if capacity >= PIPE_BYTES_MAX {
+            // The next process that finds this pipe full has no way to report its loss.
+            print_stderr(
+                "warning: stderr is read too slowly, and its pipe has reached the maximum size. Later messages may be \
+                 dropped; to keep them, redirect stderr to a file",
+            );
+        }
+    }
 }
 
-/// `spare_polls` are used when stderr is no longer awaited. Unlike a deadline, they don't pass while the process is stopped.
-fn wait_for_stderr(mut spare_polls: u32) {
-    let Some(stderr) = STDERR.get() else { return };
+#[derive(PartialEq)]
+enum Waited {
+    Done,
+    GaveUp,
+}
+
+/// Waits while this process awaits stderr and `expects_reader` holds, and then for `spare_polls` more intervals. Unlike a deadline,
+/// they don't pass while the process is stopped.
+fn wait_for_stderr(mut spare_polls: u32, expects_reader: impl Fn() -> bool) -> Waited {
+    let Some(stderr) = STDERR.get() else { return Waited::Done };
     let (done, written) = sync_channel(1);
     let mut unsent = Some(Message::Flush(done));
     loop {
-        if !is_stderr_awaited() {
+        let is_awaited = AWAITS_STDERR.load(Ordering::Relaxed) && expects_reader();
+        if !is_awaited {
             if spare_polls == 0 {
-                return;
+                return Waited::GaveUp;
             }
             spare_polls -= 1;
         }
@@ -295,14 +316,9 @@ fn wait_for_stderr(mut spare_polls: u32) {
         }
         // The channel is disconnected if the system has refused the thread.
         if written.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
-            return;
+            return Waited::Done;
         }
     }
-}
-
-fn is_stderr_awaited() -> bool {
-    // The reader of stdout may pause for any time, as in `2>&1 | less`.
-    AWAITS_STDERR.load(Ordering::Relaxed) && (Stderr::blocked_time() < UNREAD_TIME || is_stderr_also_stdout())
 }
 
 /// Ends the process. Another thread writes stderr, so [`std::process::exit`] alone could lose the last warnings.

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::fstat;
 use rustix::io::{Errno, retry_on_intr};
+use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
 
 /// Stdin without a buffer. Unlike [`io::Stdin`], it waits if another program has made the pipe non-blocking, as Node.js and ssh do.
 pub struct Stdin;
@@ -39,10 +40,22 @@ pub(super) struct Stderr;
 /// When the current write to stderr began.
 static STDERR_WRITE_START: Mutex<Option<Instant>> = Mutex::new(None);
 
+/// The largest pipe that Linux allows an unprivileged process by default.
+pub(super) const PIPE_BYTES_MAX: usize = 1 << 20;
+
 impl Stderr {
     /// How long the current write has taken. Zero between writes.
     pub(super) fn blocked_time() -> Duration {
         STDERR_WRITE_START.lock().map_or(Duration::ZERO, |start| start.elapsed())
+    }
+
+    /// Doubles the capacity of stderr's pipe, and returns the new capacity. `None`: stderr is no pipe, or the pipe can't grow.
+    pub(super) fn enlarge_pipe() -> Option<usize> {
+        let capacity = fcntl_getpipe_size(io::stderr()).ok()?;
+        if capacity >= PIPE_BYTES_MAX {
+            return None;
+        }
+        fcntl_setpipe_size(io::stderr(), 2 * capacity).ok()
     }
 }
 

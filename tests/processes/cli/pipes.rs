@@ -5,10 +5,11 @@ use std::io::{PipeReader, PipeWriter, Read, Write, pipe};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use rustix::io::ioctl_fionbio;
+use rustix::pipe::fcntl_setpipe_size;
 use rustix::process::Signal;
 
 use crate::cluster::{TestCluster, run, signal_pid, tercet, wait_for};
@@ -16,15 +17,30 @@ use crate::cluster::{TestCluster, run, signal_pid, tercet, wait_for};
 /// Most commands reach their input and output in this time. Otherwise a test proves less, but never fails.
 const START_TIME: Duration = Duration::from_millis(300);
 
+/// A command enlarges a full pipe up to this size.
+const PIPE_BYTES_MAX: usize = 1 << 20;
+
 /// A pipe that is full, and doesn't block. Also returns how many bytes it has.
 fn fill_pipe() -> (PipeReader, PipeWriter, usize) {
+    fill_pipe_of(64 << 10)
+}
+
+/// Like [`fill_pipe`], with a capacity in bytes.
+fn fill_pipe_of(capacity: usize) -> (PipeReader, PipeWriter, usize) {
     let (reader, mut writer) = pipe().expect("a pipe");
+    fcntl_setpipe_size(&writer, capacity).expect("a capacity");
     ioctl_fionbio(&writer, true).expect("a mode");
     let mut filled = 0;
     while let Ok(written) = writer.write(&[b'-'; 4096]) {
         filled += written;
     }
     (reader, writer, filled)
+}
+
+/// Starts a command with `both` as its stdout and its stderr.
+fn start_with_one_pipe(arguments: &[&str], both: PipeWriter) -> Child {
+    let stdout = both.try_clone().expect("a descriptor");
+    tercet().args(arguments).stdout(stdout).stderr(both).spawn().expect("the binary starts")
 }
 
 /// Runs a command whose stdout is full at first. Returns what it prints.
@@ -86,36 +102,55 @@ fn warning_waits_for_a_full_stderr() {
     }
 }
 
+/// A script can ignore the pipe, and use only the exit code.
 #[test]
-fn unread_stderr_is_given_up_unless_it_is_also_stdout() {
+fn command_ends_with_an_unread_pipe() {
+    let (_unread, both, _) = fill_pipe_of(PIPE_BYTES_MAX);
+    let mut child = start_with_one_pipe(&["log", "verify", "--data-dir", "missing"], both);
+    assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
+}
+
+#[test]
+fn last_lines_outlive_the_command() {
+    let verify = ["log", "verify", "--data-dir", "missing"];
+    let started = [PIPE_BYTES_MAX / 4, PIPE_BYTES_MAX / 2].map(|capacity| {
+        let (pager, both, filled) = fill_pipe_of(capacity);
+        (start_with_one_pipe(&verify, both), pager, filled)
+    });
+    let [with_reserve, without_reserve] = started.map(|(mut child, mut pager, filled)| {
+        assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
+        let mut printed = String::new();
+        pager.read_to_string(&mut printed).expect("an output");
+        printed.split_off(filled)
+    });
+    assert!(with_reserve.starts_with("tercet: missing does not exist"), "{with_reserve}");
+    assert_eq!(with_reserve.lines().count(), 1, "{with_reserve}");
+    let warning = without_reserve.strip_prefix(&with_reserve).expect("the same error");
+    assert!(warning.contains("Later messages may be dropped"), "{warning}");
+}
+
+#[test]
+fn exported_events_wait_for_their_warning() {
     let mut cluster = TestCluster::start(1);
     cluster.publish("an event\n".repeat(3000));
     cluster.nodes[0].stop();
     let data_dir = cluster.nodes[0].data_dir.display().to_string();
-    let export = |from| ["log", "export", "--from", from, "--data-dir", &data_dir];
-    let cases =
-        [("2", "warning: if you publish this output", 2999), ("9999", "tercet: there are no events", 0)];
-    let paged = cases.map(|(from, warning, event_count)| {
-        let (pager, both, filled) = fill_pipe();
-        let stdout = both.try_clone().expect("a descriptor");
-        let child = tercet().args(export(from)).stdout(stdout).stderr(both).spawn();
-        (child.expect("the binary starts"), pager, filled, warning, event_count)
-    });
+    let export = ["log", "export", "--from", "2", "--data-dir", &data_dir];
+    let (mut pager, both, filled) = fill_pipe();
+    let mut paged = start_with_one_pipe(&export, both);
     std::thread::sleep(4 * START_TIME);
 
-    // When this export ends, the pagers have paused for longer than the limit for an unread stderr.
-    let (_unread, stderr, _) = fill_pipe();
-    let mut apart = tercet().args(export("2")).stdout(Stdio::null()).stderr(stderr).spawn().expect("a child");
+    // When this export ends, the pager has paused for longer than the limit for an unread stderr.
+    let (_unread, stderr, _) = fill_pipe_of(PIPE_BYTES_MAX);
+    let mut apart = tercet().args(export).stdout(Stdio::null()).stderr(stderr).spawn().expect("a child");
     assert_eq!(wait_for("its end", || apart.try_wait().expect("a child")).code(), Some(0));
 
-    for (mut child, mut pager, filled, warning, event_count) in paged {
-        let mut printed = String::new();
-        pager.read_to_string(&mut printed).expect("an output");
-        assert_eq!(child.wait().expect("a child").code(), Some(0));
-        let mut lines = printed[filled..].lines();
-        assert!(lines.next().is_some_and(|line| line.starts_with(warning)), "{warning}");
-        assert_eq!(lines.count(), event_count);
-    }
+    let mut printed = String::new();
+    pager.read_to_string(&mut printed).expect("an output");
+    assert_eq!(paged.wait().expect("a child").code(), Some(0));
+    let mut lines = printed[filled..].lines();
+    assert!(lines.next().is_some_and(|line| line.starts_with("warning: if you publish this output")));
+    assert_eq!(lines.count(), 2999);
 }
 
 #[test]

@@ -199,8 +199,7 @@ fn exit_if_closed(error: &io::Error) {
 
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // Another thread writes stderr. With `2>&1`, the events would overtake their warnings.
-        output::flush_stderr();
+        output::flush_stderr_before_output();
         output::Stdout.write(bytes).inspect_err(exit_if_closed)
     }
 
