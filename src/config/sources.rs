@@ -11,8 +11,15 @@ use crate::base::foreign_formats::detect_foreign_format;
 use crate::base::settings::rows;
 
 /// Variables of the command line that are not settings.
-const OTHER_VARIABLES: [&str; 6] =
-    ["TERCET_LOG", "TERCET_CONFIG", "TERCET_SERVERS", "TERCET_TLS_CERT", "TERCET_TLS_KEY", "TERCET_TLS_CA"];
+const OTHER_VARIABLES: [&str; 7] = [
+    "TERCET_LOG",
+    "TERCET_STDERR_TIMEOUT",
+    "TERCET_CONFIG",
+    "TERCET_SERVERS",
+    "TERCET_TLS_CERT",
+    "TERCET_TLS_KEY",
+    "TERCET_TLS_CA",
+];
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

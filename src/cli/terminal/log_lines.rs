@@ -3,8 +3,8 @@
 //! A stopped terminal or an unread pipe must not block a node. So lines go into a queue, and one thread writes them. Lines that
 //! don't fit, and repeated lines, are only counted. The queue, the format and the `tracing` subscriber are global to the process.
 //!
-//! At its exit, a process can't know whether the reader of a full stderr only pauses, as a pager does, or never reads. So the wait has
-//! a limit. After that, the process enlarges the pipe, which keeps the last lines for a later read.
+//! At its exit, a command can't know whether the reader of a full stderr only pauses, as a pager does, or never reads. So the wait is
+//! short, unless the user asks for more. After the wait, the command enlarges the pipe, which keeps the last lines for a later read.
 
 use std::fmt::{self, Debug, Display};
 use std::io::{self, IsTerminal, Write};
@@ -26,18 +26,18 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use super::streams::{PIPE_BYTES_MAX, Stderr, is_stderr_also_stdout};
 use crate::base::ids::NodeId;
-use crate::base::units::counted;
+use crate::base::units::{counted, parse_duration_ns};
 use crate::client::take_unacknowledged;
 use crate::config::LogFormat;
 use crate::node::RaftStatus;
 
 /// Lines that wait for a blocked stderr. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 1024;
-/// If one write blocks this long, the parent process probably doesn't read stderr, and waits for this process to end.
-const UNREAD_TIME: Duration = Duration::from_secs(5);
+/// The default of `TERCET_STDERR_TIMEOUT`. A script that never reads stderr loses this time with each command.
+const DEFAULT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a wait for stderr checks its limit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Before it exits, each process waits this many intervals for a blocked stderr.
+/// Before it exits, each process waits at least this many intervals for a blocked stderr.
 const LAST_POLLS: u32 = 30;
 /// A line that comes again within this time is only counted.
 const REPEAT_TIME: Duration = Duration::from_secs(10);
@@ -49,7 +49,9 @@ enum Message {
 }
 
 static STDERR: OnceLock<SyncSender<Message>> = OnceLock::new();
-static AWAITS_STDERR: AtomicBool = AtomicBool::new(false);
+static AWAITS_STDERR: AtomicBool = AtomicBool::new(true);
+/// The value of `TERCET_STDERR_TIMEOUT`: how long one write may block before a command stops waiting for it.
+static TIMEOUT: OnceLock<Duration> = OnceLock::new();
 /// Lines that the full queue has dropped since the last warning of that.
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
@@ -162,8 +164,13 @@ fn send(line: String) {
     }
 }
 
-/// Starts logging to stderr, filtered by `TERCET_LOG` (default: info).
+/// Starts logging to stderr, filtered by `TERCET_LOG` (default: info). Also reads `TERCET_STDERR_TIMEOUT`.
 pub fn init_logging() -> Result<(), String> {
+    if let Some(text) = std::env::var_os("TERCET_STDERR_TIMEOUT").filter(|text| !text.is_empty()) {
+        let timeout_ns = parse_duration_ns(&text.to_string_lossy())
+            .map_err(|error| format!("TERCET_STDERR_TIMEOUT: {error}"))?;
+        let _ = TIMEOUT.set(Duration::from_nanos(timeout_ns));
+    }
     let filter = match std::env::var("TERCET_LOG") {
         Ok(text) if !text.is_empty() => parse_filter(&text)?,
         _ => Targets::new().with_default(LevelFilter::INFO),
@@ -260,7 +267,7 @@ pub fn print_stderr(line: impl Display) {
     send(to_line(&line.to_string()));
 }
 
-/// Sets whether the process waits for a slow reader of stderr. By default, it waits only a moment before it exits.
+/// Sets whether the process cares for a slow reader of stderr, as it does by default. If not, it waits only a moment before it exits.
 pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
@@ -268,7 +275,7 @@ pub fn set_awaits_stderr(awaits: bool) {
 /// Waits until all lines are written to stderr. Another thread writes them, so the output could otherwise overtake its warnings.
 pub fn flush_stderr_before_output() {
     // If both streams share a full pipe, the output would block too. So this wait needs no limit.
-    wait_for_stderr(0, || Stderr::blocked_time() < UNREAD_TIME || is_stderr_also_stdout());
+    wait_for_stderr(0, || is_within_timeout() || is_stderr_also_stdout());
 }
 
 /// Writes the last lines to stderr, unless stderr stays blocked. Call it before the process exits.
@@ -277,13 +284,17 @@ pub fn finish_stderr() {
     for text in take_unacknowledged() {
         print_stderr(format_args!("tercet: {text}"));
     }
-    while wait_for_stderr(LAST_POLLS, || Stderr::blocked_time() < UNREAD_TIME) == Waited::GaveUp {
+    while wait_for_stderr(LAST_POLLS, is_within_timeout) == Waited::GaveUp {
+        // In an interrupted command, another thread can still write results. A larger pipe would let it go on.
+        if !AWAITS_STDERR.load(Ordering::Relaxed) {
+            return;
+        }
         let Some(capacity) = Stderr::enlarge_pipe() else { return };
         if capacity >= PIPE_BYTES_MAX {
             // The next process that finds this pipe full has no way to report its loss.
             print_stderr(
-                "warning: stderr is read too slowly, and its pipe has reached the maximum size. Later messages may be \
-                 dropped; to keep them, redirect stderr to a file",
+                "warning: stderr is read too slowly, and its pipe has reached the maximum size, so later messages may be \
+                 dropped. To keep them, set TERCET_STDERR_TIMEOUT=1h",
             );
         }
     }
@@ -295,20 +306,23 @@ enum Waited {
     GaveUp,
 }
 
-/// Waits while this process awaits stderr and `expects_reader` holds, and then for `spare_polls` more intervals. Unlike a deadline,
-/// they don't pass while the process is stopped.
-fn wait_for_stderr(mut spare_polls: u32, expects_reader: impl Fn() -> bool) -> Waited {
+fn is_within_timeout() -> bool {
+    Stderr::blocked_time() < TIMEOUT.get().copied().unwrap_or(DEFAULT_TIMEOUT)
+}
+
+/// Waits for at least `polls_min` intervals. Unlike a deadline, they don't pass while the process is stopped. After them, it waits
+/// while the process awaits stderr and `expects_reader` holds.
+fn wait_for_stderr(polls_min: u32, expects_reader: impl Fn() -> bool) -> Waited {
     let Some(stderr) = STDERR.get() else { return Waited::Done };
     let (done, written) = sync_channel(1);
     let mut unsent = Some(Message::Flush(done));
+    let mut polls_left = polls_min;
     loop {
         let is_awaited = AWAITS_STDERR.load(Ordering::Relaxed) && expects_reader();
-        if !is_awaited {
-            if spare_polls == 0 {
-                return Waited::GaveUp;
-            }
-            spare_polls -= 1;
+        if polls_left == 0 && !is_awaited {
+            return Waited::GaveUp;
         }
+        polls_left = polls_left.saturating_sub(1);
         if let Some(flush) = unsent.take()
             && let Err(TrySendError::Full(flush)) = stderr.try_send(flush)
         {

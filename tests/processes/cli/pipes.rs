@@ -9,7 +9,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use rustix::io::ioctl_fionbio;
-use rustix::pipe::fcntl_setpipe_size;
+use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
 use rustix::process::Signal;
 
 use crate::cluster::{TestCluster, run, signal_pid, tercet, wait_for};
@@ -84,22 +84,23 @@ fn non_blocking_pipes_are_awaited() {
 }
 
 #[test]
-fn warning_waits_for_a_full_stderr() {
-    let mut cluster = TestCluster::start(1);
-    cluster.publish("one\n");
-    cluster.nodes[0].stop();
+fn longer_timeout_awaits_a_full_stderr() {
+    let verify = ["log", "verify", "--data-dir", "missing"];
     for is_non_blocking in [false, true] {
-        let (mut reader, writer, filled) = fill_pipe();
+        let (mut reader, writer, filled) = fill_pipe_of(PIPE_BYTES_MAX);
         ioctl_fionbio(&writer, is_non_blocking).expect("a mode");
-        let export = ["log", "export", "--from", "9", "--data-dir"];
-        let child = tercet().args(export).arg(&cluster.nodes[0].data_dir).stderr(writer).spawn();
-        // A server would give up its last lines in this time.
+        let child = tercet().args(verify).env("TERCET_STDERR_TIMEOUT", "1h").stderr(writer).spawn();
+        // By default, the command would drop its last lines in this time.
         std::thread::sleep(4 * START_TIME);
         let mut printed = String::new();
         reader.read_to_string(&mut printed).expect("an output");
-        assert_eq!(child.expect("the binary starts").wait().expect("a child").code(), Some(0));
-        assert!(printed[filled..].contains("there are no events from offset 9 on"), "{}", &printed[filled..]);
+        assert_eq!(child.expect("the binary starts").wait().expect("a child").code(), Some(2));
+        assert!(printed[filled..].starts_with("tercet: missing does not exist"), "{}", &printed[filled..]);
     }
+
+    let refused = tercet().args(verify).env("TERCET_STDERR_TIMEOUT", "long").output().expect("a child");
+    let reason = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(2) && reason.contains("TERCET_STDERR_TIMEOUT: 'long'"), "{reason}");
 }
 
 /// A script can ignore the pipe, and use only the exit code.
@@ -126,7 +127,7 @@ fn last_lines_outlive_the_command() {
     assert!(with_reserve.starts_with("tercet: missing does not exist"), "{with_reserve}");
     assert_eq!(with_reserve.lines().count(), 1, "{with_reserve}");
     let warning = without_reserve.strip_prefix(&with_reserve).expect("the same error");
-    assert!(warning.contains("Later messages may be dropped"), "{warning}");
+    assert!(warning.contains("later messages may be dropped"), "{warning}");
 }
 
 #[test]
@@ -157,23 +158,26 @@ fn exported_events_wait_for_their_warning() {
 fn interrupted_consumer_does_not_wait_for_stderr() {
     let cluster = TestCluster::start(1);
     cluster.publish(format!("{:150}\n", "x").repeat(3000));
-    let (_unread, stderr, _) = fill_pipe();
+    let (unread, stderr, filled) = fill_pipe();
     ioctl_fionbio(&stderr, false).expect("a mode");
     let (mut events, stdout) = pipe().expect("a pipe");
     let subscribe = ["subscribe", "--consumer", "c", "--servers", &cluster.servers()];
-    let mut child =
-        tercet().args(subscribe).stdout(stdout).stderr(stderr).spawn().expect("the binary starts");
+    let child =
+        tercet().args(subscribe).env("TERCET_STDERR_TIMEOUT", "1h").stdout(stdout).stderr(stderr).spawn();
+    let mut child = child.expect("the binary starts");
     events.read_exact(&mut [0]).expect("an event");
     std::thread::sleep(START_TIME);
     signal_pid(child.id(), Signal::TERM);
     assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(5));
+    assert_eq!(fcntl_getpipe_size(&unread), Ok(filled), "a larger pipe could let more events through");
 }
 
 #[test]
 fn failed_server_does_not_wait_for_stderr() {
     let (_reader, writer, _) = fill_pipe();
+    let arguments = ["node", "--config", "missing.toml"];
     let mut node =
-        tercet().args(["node", "--config", "missing.toml"]).stderr(writer).spawn().expect("a child");
+        tercet().args(arguments).env("TERCET_STDERR_TIMEOUT", "1h").stderr(writer).spawn().expect("a child");
     assert_eq!(wait_for("its end", || node.try_wait().expect("a child")).code(), Some(2));
 }
 
