@@ -2,8 +2,13 @@
 //! it.
 
 use std::fmt::Display;
+use std::io;
 use std::process::ExitCode;
 
+use anstream::{AutoStream, ColorChoice};
+use clap::builder::StyledStr;
+
+use super::output::{print_stderr, print_stdout};
 use crate::ErrorKind;
 
 pub const FAILED: u8 = 1;
@@ -27,23 +32,31 @@ pub struct Failure {
 
 /// Prints help and version to stdout, and an error as one line to stderr.
 pub fn report_argument_error(error: &clap::Error) -> ExitCode {
-    use clap::error::ErrorKind;
-    let is_help = matches!(
-        error.kind(),
-        ErrorKind::DisplayHelp
-            | ErrorKind::DisplayVersion
-            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
-    );
-    if is_help {
-        // An error means that stdout is closed.
-        let _ = error.print();
-        return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
+    if !error.use_stderr() {
+        return print_help(&error.render())
+            .map_or_else(|error| report(&error.into()), |()| ExitCode::SUCCESS);
     }
-    crate::cli::terminal::output::print_stderr(format_args!(
-        "tercet: {}; see --help",
-        one_line(&error.render().to_string())
-    ));
+    if error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        // The exit code reports the mistake, even if stderr is closed.
+        let _ = error.print();
+    } else {
+        print_stderr(format_args!("tercet: {}; see --help", one_line(&error.render().to_string())));
+    }
     ExitCode::from(USAGE)
+}
+
+/// Clap's own printing fails if stdout is a full pipe in non-blocking mode.
+fn print_help(text: &StyledStr) -> io::Result<()> {
+    match AutoStream::choice(&io::stdout()) {
+        ColorChoice::Never => print_stdout(text),
+        _ => print_stdout(text.ansi()),
+    }
+}
+
+/// Prints the failure's line, and returns its exit code.
+pub fn report(failure: &Failure) -> ExitCode {
+    print_stderr(format_args!("tercet: {}", failure.line));
+    ExitCode::from(failure.code)
 }
 
 /// The error without the usage text that clap adds.
@@ -109,8 +122,8 @@ impl From<crate::Error> for Failure {
     }
 }
 
-impl From<std::io::Error> for Failure {
-    fn from(error: std::io::Error) -> Self {
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
         Self::new(FAILED, error)
     }
 }

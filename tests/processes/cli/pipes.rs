@@ -84,6 +84,17 @@ fn non_blocking_pipes_are_awaited() {
 }
 
 #[test]
+fn help_is_not_dropped() {
+    for flag in ["--help", "--version"] {
+        assert_eq!(run_with_full_stdout(&[flag]), run(&[flag]).stdout, "{flag}");
+        let full_disk = OpenOptions::new().write(true).open("/dev/full").expect("a device");
+        let failed = tercet().arg(flag).stdout(full_disk).output().expect("a child");
+        let reason = String::from_utf8_lossy(&failed.stderr);
+        assert!(!failed.status.success() && reason.contains("cannot write to standard output"), "{reason}");
+    }
+}
+
+#[test]
 fn longer_timeout_awaits_a_full_stderr() {
     let verify = ["log", "verify", "--data-dir", "missing"];
     for is_non_blocking in [false, true] {
