@@ -58,7 +58,10 @@ fn parse_and_run<D: Disk + Clone + 'static>(
         .map_err(exit::Failure::from)
         .and_then(|()| output::init_logging().map_err(exit::Failure::usage))
         .and_then(|()| run_command(disk, extend, arguments.command));
-    ended.unwrap_or_else(|failure| exit::report(&failure))
+    ended.unwrap_or_else(|failure| {
+        output::print_stderr(format_args!("tercet: {}", failure.line));
+        ExitCode::from(failure.code)
+    })
 }
 
 /// Prints the error or the help. Clap returns a request for help as an error too.

@@ -49,7 +49,7 @@ enum Message {
 }
 
 static STDERR: OnceLock<SyncSender<Message>> = OnceLock::new();
-static AWAITS_STDERR: AtomicBool = AtomicBool::new(true);
+static AWAITS_STDERR: AtomicBool = AtomicBool::new(false);
 /// The value of `TERCET_STDERR_TIMEOUT`: how long one write may block before a command stops waiting for it.
 static TIMEOUT: OnceLock<Duration> = OnceLock::new();
 /// Lines that the full queue has dropped since the last warning of that.
@@ -267,7 +267,7 @@ pub fn print_stderr(line: impl Display) {
     send(to_line(&line.to_string()));
 }
 
-/// Sets whether the process cares for a slow reader of stderr, as it does by default. If not, it waits only a moment before it exits.
+/// Sets whether the process waits for a slow reader of stderr. By default, it waits only a moment before it exits.
 pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
 }
@@ -284,18 +284,28 @@ pub fn finish_stderr() {
     for text in take_unacknowledged() {
         print_stderr(format_args!("tercet: {text}"));
     }
-    while wait_for_stderr(LAST_POLLS, is_within_timeout) == Waited::GaveUp {
-        // In an interrupted command, another thread can still write results. A larger pipe would let it go on.
-        if !AWAITS_STDERR.load(Ordering::Relaxed) {
-            return;
-        }
-        let Some(capacity) = Stderr::enlarge_pipe() else { return };
+    let waited = wait_for_stderr(LAST_POLLS, is_within_timeout);
+    // In an interrupted command, another thread can still write results. A larger pipe would let it go on.
+    if waited == Waited::GaveUp && AWAITS_STDERR.load(Ordering::Relaxed) {
+        leave_lines_in_pipe();
+    }
+}
+
+/// Enlarges the pipe of stderr until it has all lines, or can't grow.
+fn leave_lines_in_pipe() {
+    while let Some(capacity) = Stderr::enlarge_pipe() {
         if capacity >= PIPE_BYTES_MAX {
             // The next process that finds this pipe full has no way to report its loss.
             print_stderr(
                 "warning: stderr is read too slowly, and its pipe has reached the maximum size, so later messages may be \
                  dropped. To keep them, set TERCET_STDERR_TIMEOUT=1h",
             );
+        }
+        // Other processes can fill the new room. And an old kernel may not wake the blocked write.
+        let start = Instant::now();
+        let can_write = || Stderr::has_room() && start.elapsed() < DEFAULT_TIMEOUT;
+        if wait_for_stderr(1, can_write) == Waited::Done {
+            return;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::fstat;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
@@ -47,6 +47,13 @@ impl Stderr {
     /// How long the current write has taken. Zero between writes.
     pub(super) fn blocked_time() -> Duration {
         STDERR_WRITE_START.lock().map_or(Duration::ZERO, |start| start.elapsed())
+    }
+
+    /// Whether a write would begin at once.
+    pub(super) fn has_room() -> bool {
+        let stderr = io::stderr();
+        let mut polled = [PollFd::new(&stderr, PollFlags::OUT)];
+        retry_on_intr(|| poll(&mut polled, Some(&Timespec::default()))).is_ok_and(|ready| ready > 0)
     }
 
     /// Doubles the capacity of stderr's pipe, and returns the new capacity. `None`: stderr is no pipe, or the pipe can't grow.
