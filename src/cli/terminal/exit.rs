@@ -32,31 +32,28 @@ pub struct Failure {
 
 /// Prints help and version to stdout, and an error as one line to stderr.
 pub fn report_argument_error(error: &clap::Error) -> ExitCode {
+    let text = error.render();
     if !error.use_stderr() {
-        return print_help(&error.render())
-            .map_or_else(|error| report(&error.into()), |()| ExitCode::SUCCESS);
+        // Scripts call `--version` to see whether the program exists, so its exit code stays 0.
+        if let Err(error) = print_stdout(apply_colors(&text, AutoStream::choice(&io::stdout()))) {
+            print_stderr(format_args!("warning: {error}"));
+        }
+        return ExitCode::SUCCESS;
     }
     if error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        // The exit code reports the mistake, even if stderr is closed.
-        let _ = error.print();
+        print_stderr(apply_colors(&text, AutoStream::choice(&io::stderr())).trim_end());
     } else {
-        print_stderr(format_args!("tercet: {}; see --help", one_line(&error.render().to_string())));
+        print_stderr(format_args!("tercet: {}; see --help", one_line(&text.to_string())));
     }
     ExitCode::from(USAGE)
 }
 
-/// Clap's own printing fails if stdout is a full pipe in non-blocking mode.
-fn print_help(text: &StyledStr) -> io::Result<()> {
-    match AutoStream::choice(&io::stdout()) {
-        ColorChoice::Never => print_stdout(text),
-        _ => print_stdout(text.ansi()),
+/// Clap could print the text itself, but that fails for a full pipe in non-blocking mode.
+fn apply_colors(text: &StyledStr, choice: ColorChoice) -> String {
+    match choice {
+        ColorChoice::Never => text.to_string(),
+        _ => text.ansi().to_string(),
     }
-}
-
-/// Prints the failure's line, and returns its exit code.
-pub fn report(failure: &Failure) -> ExitCode {
-    print_stderr(format_args!("tercet: {}", failure.line));
-    ExitCode::from(failure.code)
 }
 
 /// The error without the usage text that clap adds.

@@ -88,9 +88,9 @@ fn help_is_not_dropped() {
     for flag in ["--help", "--version"] {
         assert_eq!(run_with_full_stdout(&[flag]), run(&[flag]).stdout, "{flag}");
         let full_disk = OpenOptions::new().write(true).open("/dev/full").expect("a device");
-        let failed = tercet().arg(flag).stdout(full_disk).output().expect("a child");
-        let reason = String::from_utf8_lossy(&failed.stderr);
-        assert!(!failed.status.success() && reason.contains("cannot write to standard output"), "{reason}");
+        let warned = tercet().arg(flag).stdout(full_disk).output().expect("a child");
+        let reason = String::from_utf8_lossy(&warned.stderr);
+        assert!(warned.status.success() && reason.contains("cannot write to standard output"), "{reason}");
     }
 }
 
@@ -117,15 +117,18 @@ fn longer_timeout_awaits_a_full_stderr() {
 /// A script can ignore the pipe, and use only the exit code.
 #[test]
 fn command_ends_with_an_unread_pipe() {
-    let (_unread, both, _) = fill_pipe_of(PIPE_BYTES_MAX);
-    let mut child = start_with_one_pipe(&["log", "verify", "--data-dir", "missing"], both);
-    assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
+    for arguments in [&["log", "verify", "--data-dir", "missing"][..], &["log"]] {
+        let (_unread, both, _) = fill_pipe_of(PIPE_BYTES_MAX);
+        ioctl_fionbio(&both, false).expect("a mode");
+        let mut child = start_with_one_pipe(arguments, both);
+        assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
+    }
 }
 
 #[test]
 fn last_lines_outlive_the_command() {
     let verify = ["log", "verify", "--data-dir", "missing"];
-    let started = [PIPE_BYTES_MAX / 4, PIPE_BYTES_MAX / 2].map(|capacity| {
+    let started = [PIPE_BYTES_MAX / 16, PIPE_BYTES_MAX / 2].map(|capacity| {
         let (pager, both, filled) = fill_pipe_of(capacity);
         (start_with_one_pipe(&verify, both), pager, filled)
     });
