@@ -2,13 +2,9 @@
 //! it.
 
 use std::fmt::Display;
-use std::io;
 use std::process::ExitCode;
 
-use anstream::{AutoStream, ColorChoice};
-use clap::builder::StyledStr;
-
-use super::output::{print_stderr, print_stdout};
+use super::output::{is_broken_pipe, print_stderr};
 use crate::ErrorKind;
 
 pub const FAILED: u8 = 1;
@@ -32,28 +28,24 @@ pub struct Failure {
 
 /// Prints help and version to stdout, and an error as one line to stderr.
 pub fn report_argument_error(error: &clap::Error) -> ExitCode {
-    let text = error.render();
-    if !error.use_stderr() {
-        // Scripts call `--version` to see whether the program exists, so its exit code stays 0.
-        if let Err(error) = print_stdout(apply_colors(&text, AutoStream::choice(&io::stdout()))) {
-            print_stderr(format_args!("warning: {error}"));
+    use clap::error::ErrorKind;
+    let is_help = matches!(
+        error.kind(),
+        ErrorKind::DisplayHelp
+            | ErrorKind::DisplayVersion
+            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+    );
+    if is_help {
+        // Scripts call `--version` to see whether the program exists, so a lost text doesn't change the exit code.
+        if let Err(cause) = error.print()
+            && !is_broken_pipe(&cause)
+        {
+            print_stderr(format_args!("warning: cannot print the help or the version: {cause}"));
         }
-        return ExitCode::SUCCESS;
+        return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
     }
-    if error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        print_stderr(apply_colors(&text, AutoStream::choice(&io::stderr())).trim_end());
-    } else {
-        print_stderr(format_args!("tercet: {}; see --help", one_line(&text.to_string())));
-    }
+    print_stderr(format_args!("tercet: {}; see --help", one_line(&error.render().to_string())));
     ExitCode::from(USAGE)
-}
-
-/// Clap could print the text itself, but that fails for a full pipe in non-blocking mode.
-fn apply_colors(text: &StyledStr, choice: ColorChoice) -> String {
-    match choice {
-        ColorChoice::Never => text.to_string(),
-        _ => text.ansi().to_string(),
-    }
 }
 
 /// The error without the usage text that clap adds.
@@ -119,8 +111,8 @@ impl From<crate::Error> for Failure {
     }
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
         Self::new(FAILED, error)
     }
 }

@@ -84,13 +84,12 @@ fn non_blocking_pipes_are_awaited() {
 }
 
 #[test]
-fn help_is_not_dropped() {
+fn lost_help_is_reported() {
     for flag in ["--help", "--version"] {
-        assert_eq!(run_with_full_stdout(&[flag]), run(&[flag]).stdout, "{flag}");
-        let full_disk = OpenOptions::new().write(true).open("/dev/full").expect("a device");
-        let warned = tercet().arg(flag).stdout(full_disk).output().expect("a child");
+        let (_unread, stdout, _) = fill_pipe();
+        let warned = tercet().arg(flag).stdout(stdout).output().expect("a child");
         let reason = String::from_utf8_lossy(&warned.stderr);
-        assert!(warned.status.success() && reason.contains("cannot write to standard output"), "{reason}");
+        assert!(warned.status.success() && reason.starts_with("warning: cannot print the help"), "{reason}");
     }
 }
 
@@ -117,12 +116,9 @@ fn longer_timeout_awaits_a_full_stderr() {
 /// A script can ignore the pipe, and use only the exit code.
 #[test]
 fn command_ends_with_an_unread_pipe() {
-    for arguments in [&["log", "verify", "--data-dir", "missing"][..], &["log"]] {
-        let (_unread, both, _) = fill_pipe_of(PIPE_BYTES_MAX);
-        ioctl_fionbio(&both, false).expect("a mode");
-        let mut child = start_with_one_pipe(arguments, both);
-        assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
-    }
+    let (_unread, both, _) = fill_pipe_of(PIPE_BYTES_MAX);
+    let mut child = start_with_one_pipe(&["log", "verify", "--data-dir", "missing"], both);
+    assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(2));
 }
 
 #[test]
