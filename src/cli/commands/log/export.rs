@@ -13,7 +13,7 @@ use crate::StoredEvent;
 use crate::archive::{Archived, KeepFilter};
 use crate::base::units::counted;
 use crate::cli::events::print::Printer;
-use crate::cli::terminal::output::print_stderr;
+use crate::cli::terminal::output::{print_stderr, warn_before_output};
 use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
 
 const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
@@ -58,8 +58,8 @@ impl<W: Write> Export<W> {
     pub fn apply_erasures_of(&mut self, rules: Arc<ArchiveRules>) {
         let from = *self.offsets.start();
         if from > 1 && rules.erasures.iter().any(|erasure| erasure.before.0 >= from) {
-            print_stderr(format_args!(
-                "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
+            warn_before_output(format_args!(
+                "this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
                  there, first without --yes: a key can also match newer events. An event above offset {0} can return at another offset, for \
                  example from a timer, so find it again before you use --offset",
                 from - 1
@@ -75,7 +75,7 @@ impl<W: Write> Export<W> {
 
     fn warn_once(&mut self, warning: &'static str) {
         if self.printed_warnings.insert(warning) {
-            print_stderr(format_args!("warning: {warning}"));
+            warn_before_output(warning);
         }
     }
 
@@ -106,7 +106,7 @@ impl<W: Write> Export<W> {
 
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
         for flaw in self.flaws.drain(..) {
-            print_stderr(format_args!("warning: the output can lack events, or have erased ones: {flaw}"));
+            warn_before_output(format_args!("the output can lack events, or have erased ones: {flaw}"));
         }
         if *self.offsets.start() > 1 {
             self.warn_once(RECOVERY);
