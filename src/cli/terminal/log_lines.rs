@@ -267,15 +267,6 @@ pub fn print_stderr(line: impl Display) {
     send(to_line(&line.to_string()));
 }
 
-/// Prints a warning about the results that follow.
-pub fn warn_before_output(warning: impl Display) {
-    // A script can read a shared pipe only after the exit. The warning must not take the room of the results.
-    if is_stderr_also_stdout() && Stderr::is_pipe_short_of_room() {
-        enlarge_pipe();
-    }
-    print_stderr(format_args!("warning: {warning}"));
-}
-
 /// Sets whether the process waits for a slow reader of stderr. By default, it waits only a moment before it exits.
 pub fn set_awaits_stderr(awaits: bool) {
     AWAITS_STDERR.store(awaits, Ordering::Relaxed);
@@ -302,7 +293,14 @@ pub fn finish_stderr() {
 
 /// Enlarges the pipe of stderr until it has all lines, or can't grow.
 fn leave_lines_in_pipe() {
-    while enlarge_pipe() {
+    while let Some(capacity) = Stderr::enlarge_pipe() {
+        if capacity >= PIPE_BYTES_MAX {
+            // The next process that finds this pipe full has no way to report its loss.
+            print_stderr(
+                "warning: stderr is read too slowly, and its pipe has reached the maximum size, so later messages may be \
+                 dropped. To keep them, set TERCET_STDERR_TIMEOUT=1h",
+            );
+        }
         // Other processes can fill the new room. And an old kernel may not wake the blocked write.
         let start = Instant::now();
         let can_write = || Stderr::has_room() && start.elapsed() < DEFAULT_TIMEOUT;
@@ -310,19 +308,6 @@ fn leave_lines_in_pipe() {
             return;
         }
     }
-}
-
-/// Returns whether the pipe of stderr has grown.
-fn enlarge_pipe() -> bool {
-    let Some(capacity) = Stderr::double_pipe() else { return false };
-    if capacity >= PIPE_BYTES_MAX {
-        // The next process that finds this pipe full has no way to report its loss.
-        print_stderr(
-            "warning: stderr is read too slowly, and its pipe has reached the maximum size, so later messages may be dropped. \
-             To keep them, set TERCET_STDERR_TIMEOUT=1h",
-        );
-    }
-    true
 }
 
 #[derive(PartialEq)]

@@ -20,7 +20,7 @@ pub use super::inherited::was_stdout_closed;
 use super::json::to_json_line;
 pub use super::log_lines::{
     exit_after_stderr, finish_stderr, flush_stderr_before_output, init_logging, print_stderr,
-    set_awaits_stderr, warn_before_output,
+    set_awaits_stderr,
 };
 pub use super::streams::{Stdin, Stdout};
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::fstat;
-use rustix::io::{Errno, ioctl_fionread, retry_on_intr};
+use rustix::io::{Errno, retry_on_intr};
 use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
 
 /// Stdin without a buffer. Unlike [`io::Stdin`], it waits if another program has made the pipe non-blocking, as Node.js and ssh do.
@@ -42,8 +42,6 @@ static STDERR_WRITE_START: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// The largest pipe that Linux allows an unprivileged process by default.
 pub(super) const PIPE_BYTES_MAX: usize = 1 << 20;
-/// The capacity of a new pipe.
-const PIPE_BYTES_DEFAULT: u64 = 64 << 10;
 
 impl Stderr {
     /// How long the current write has taken. Zero between writes.
@@ -58,16 +56,8 @@ impl Stderr {
         retry_on_intr(|| poll(&mut polled, Some(&Timespec::default()))).is_ok_and(|ready| ready > 0)
     }
 
-    /// Whether stderr is a pipe that may have less room than a new pipe.
-    pub(super) fn is_pipe_short_of_room() -> bool {
-        let Ok(capacity) = fcntl_getpipe_size(io::stderr()) else { return false };
-        let Ok(unread) = ioctl_fionread(io::stderr()) else { return false };
-        // Small writes can leave half of each page unused.
-        2 * (unread + PIPE_BYTES_DEFAULT) > capacity as u64
-    }
-
     /// Doubles the capacity of stderr's pipe, and returns the new capacity. `None`: stderr is no pipe, or the pipe can't grow.
-    pub(super) fn double_pipe() -> Option<usize> {
+    pub(super) fn enlarge_pipe() -> Option<usize> {
         let capacity = fcntl_getpipe_size(io::stderr()).ok()?;
         if capacity >= PIPE_BYTES_MAX {
             return None;

@@ -146,8 +146,8 @@ fn exported_events_wait_for_their_warning() {
     cluster.publish("an event\n".repeat(3000));
     cluster.nodes[0].stop();
     let data_dir = cluster.nodes[0].data_dir.display().to_string();
-    let export = ["log", "export", "--from", "2", "--data-dir", &data_dir];
-    let (mut pager, both, filled) = fill_pipe_of(PIPE_BYTES_MAX);
+    let export = ["log", "export", "--from", "2", "--skip-erased", "--data-dir", &data_dir];
+    let (mut pager, both, filled) = fill_pipe();
     let mut paged = start_with_one_pipe(&export, both);
     std::thread::sleep(4 * START_TIME);
 
@@ -162,27 +162,6 @@ fn exported_events_wait_for_their_warning() {
     let mut lines = printed[filled..].lines();
     assert!(lines.next().is_some_and(|line| line.starts_with("warning: if you publish this output")));
     assert_eq!(lines.count(), 2999);
-}
-
-/// A script can read the pipe after the exit, if the events fit into it.
-#[test]
-fn warning_leaves_room_for_the_events() {
-    let mut cluster = TestCluster::start(1);
-    cluster.publish("one\ntwo\n");
-    cluster.nodes[0].stop();
-    let data_dir = cluster.nodes[0].data_dir.display().to_string();
-    let export = ["log", "export", "--from", "2", "--data-dir", &data_dir];
-    let event = run(&export).expect_code(0).text();
-    let (mut reader, mut both) = pipe().expect("a pipe");
-    let capacity = fcntl_getpipe_size(&both).expect("a capacity");
-    both.write_all(&vec![b'-'; capacity - event.len()]).expect("a reader");
-    let mut child = start_with_one_pipe(&export, both);
-    assert_eq!(wait_for("its end", || child.try_wait().expect("a child")).code(), Some(0));
-
-    let mut printed = String::new();
-    reader.read_to_string(&mut printed).expect("an output");
-    let printed = printed.trim_start_matches('-');
-    assert!(printed.starts_with("warning: if you publish") && printed.ends_with(&event), "{printed}");
 }
 
 #[test]

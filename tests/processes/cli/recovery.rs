@@ -257,7 +257,8 @@ fn copy_of_a_transaction_gets_warnings() {
     for _ in 0..2 {
         client(&cluster).transactions().commit(&write).expect("a leader");
     }
-    let exported = export(&mut cluster, &["--from", "4"]);
+    assert_eq!(export(&mut cluster, &["--from", "4"]).stderr, "", "scripts of 0.4 expect no message");
+    let exported = export(&mut cluster, &["--from", "4", "--skip-erased"]);
     assert!(exported.stderr.contains("has writes of transactions"), "{}", exported.stderr);
     publish_json(&cluster, &exported.stdout).expect_line("copied one by one");
 }

@@ -53,6 +53,7 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     let restored = restore(&mut cluster, &backup, ["--until", &wanted])
         .expect_line("timestamp of offset 1 gives another end");
     assert!(restored.json()["caution"].as_str().unwrap().contains("ETags and fencing tokens above 1."));
+    assert!(restored.json()["caution"].as_str().unwrap().contains("leave out the events of timers"));
     cluster.nodes[0].start();
     cluster.publish("junk\n");
     cluster.nodes[0].stop();

@@ -13,7 +13,7 @@ use crate::StoredEvent;
 use crate::archive::{Archived, KeepFilter};
 use crate::base::units::counted;
 use crate::cli::events::print::Printer;
-use crate::cli::terminal::output::{print_stderr, warn_before_output};
+use crate::cli::terminal::output::print_stderr;
 use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
 
 const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
@@ -58,8 +58,8 @@ impl<W: Write> Export<W> {
     pub fn apply_erasures_of(&mut self, rules: Arc<ArchiveRules>) {
         let from = *self.offsets.start();
         if from > 1 && rules.erasures.iter().any(|erasure| erasure.before.0 >= from) {
-            warn_before_output(format_args!(
-                "this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
+            print_stderr(format_args!(
+                "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
                  there, first without --yes: a key can also match newer events. An event above offset {0} can return at another offset, for \
                  example from a timer, so find it again before you use --offset",
                 from - 1
@@ -75,7 +75,15 @@ impl<W: Write> Export<W> {
 
     fn warn_once(&mut self, warning: &'static str) {
         if self.printed_warnings.insert(warning) {
-            warn_before_output(warning);
+            print_stderr(format_args!("warning: {warning}"));
+        }
+    }
+
+    /// Scripts of release 0.4 expect no message for a healthy log. So only an export with `--skip-erased` gets advice for publishing.
+    /// Other users get that advice from `tercet restore` and `tercet publish`.
+    fn advise_once(&mut self, advice: &'static str) {
+        if self.skips_erased {
+            self.warn_once(advice);
         }
     }
 
@@ -106,14 +114,14 @@ impl<W: Write> Export<W> {
 
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
         for flaw in self.flaws.drain(..) {
-            warn_before_output(format_args!("the output can lack events, or have erased ones: {flaw}"));
+            print_stderr(format_args!("warning: the output can lack events, or have erased ones: {flaw}"));
         }
         if *self.offsets.start() > 1 {
-            self.warn_once(RECOVERY);
+            self.advise_once(RECOVERY);
         }
         let has = |name| event.attributes.get(name).is_some();
         if has(WRITES_ATTRIBUTE) && !has(LETTER_OFFSET_ATTRIBUTE) {
-            self.warn_once(TRANSACTIONS);
+            self.advise_once(TRANSACTIONS);
         }
         let event = StoredEvent {
             offset: offset.0,

@@ -63,7 +63,7 @@ pub struct ExportOptions {
     /// Also print the last events, of which this node doesn't know whether they are committed. Some can be acknowledged
     #[arg(long)]
     pub uncommitted: bool,
-    /// Leave out the erased events that the log still has
+    /// Leave out the erased events that the log still has, and give advice for publishing the output
     #[arg(long)]
     pub skip_erased: bool,
 }
