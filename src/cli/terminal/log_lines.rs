@@ -33,7 +33,7 @@ use crate::node::RaftStatus;
 
 /// Lines that wait for a blocked stderr. Further lines are dropped.
 const QUEUED_LINES_MAX: usize = 1024;
-/// The default of `TERCET_STDERR_TIMEOUT`. A script that never reads stderr loses this time with each command.
+/// The default and the minimum of `TERCET_STDERR_TIMEOUT`. A script that never reads stderr loses this time with each command.
 const DEFAULT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a wait for stderr checks its limit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -169,7 +169,7 @@ pub fn init_logging() -> Result<(), String> {
     if let Some(text) = std::env::var_os("TERCET_STDERR_TIMEOUT").filter(|text| !text.is_empty()) {
         let timeout_ns = parse_duration_ns(&text.to_string_lossy())
             .map_err(|error| format!("TERCET_STDERR_TIMEOUT: {error}"))?;
-        let _ = TIMEOUT.set(Duration::from_nanos(timeout_ns));
+        let _ = TIMEOUT.set(Duration::from_nanos(timeout_ns).max(DEFAULT_TIMEOUT));
     }
     let filter = match std::env::var("TERCET_LOG") {
         Ok(text) if !text.is_empty() => parse_filter(&text)?,
@@ -293,19 +293,20 @@ pub fn finish_stderr() {
 
 /// Enlarges the pipe of stderr until it has all lines, or can't grow.
 fn leave_lines_in_pipe() {
-    while let Some(capacity) = Stderr::enlarge_pipe() {
+    loop {
+        // Another process can have enlarged the pipe, or filled the new room. An old kernel may not wake the blocked write.
+        let start = Instant::now();
+        let can_write = || Stderr::has_room() && start.elapsed() < DEFAULT_TIMEOUT;
+        if wait_for_stderr(1, can_write) == Waited::Done {
+            return;
+        }
+        let Some(capacity) = Stderr::enlarge_pipe() else { return };
         if capacity >= PIPE_BYTES_MAX {
             // The next process that finds this pipe full has no way to report its loss.
             print_stderr(
                 "warning: stderr is read too slowly, and its pipe has reached the maximum size, so later messages may be \
                  dropped. To keep them, set TERCET_STDERR_TIMEOUT=1h",
             );
-        }
-        // Other processes can fill the new room. And an old kernel may not wake the blocked write.
-        let start = Instant::now();
-        let can_write = || Stderr::has_room() && start.elapsed() < DEFAULT_TIMEOUT;
-        if wait_for_stderr(1, can_write) == Waited::Done {
-            return;
         }
     }
 }
