@@ -52,8 +52,13 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     command(&cluster, &format!("backup --output {backup}")).expect_code(0);
     let restored = restore(&mut cluster, &backup, ["--until", &wanted])
         .expect_line("timestamp of offset 1 gives another end");
-    assert!(restored.json()["caution"].as_str().unwrap().contains("ETags and fencing tokens above 1."));
-    assert!(restored.json()["caution"].as_str().unwrap().contains("leave out the events of timers"));
+    for part in [
+        "ETags and fencing tokens above 1.",
+        "leave out the events of timers",
+        "After publishing, repeat your erasures",
+    ] {
+        assert!(restored.json()["caution"].as_str().unwrap().contains(part), "{part}");
+    }
     cluster.nodes[0].start();
     cluster.publish("junk\n");
     cluster.nodes[0].stop();

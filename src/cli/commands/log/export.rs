@@ -79,8 +79,8 @@ impl<W: Write> Export<W> {
         }
     }
 
-    /// Scripts of release 0.4 expect no message for a healthy log. So only an export with `--skip-erased` gets advice for publishing.
-    /// Other users get that advice from `tercet restore` and `tercet publish`.
+    /// Scripts of release 0.4 expect no message from an ordinary export. So only an export with `--skip-erased` gets advice for
+    /// publishing. Other users get that advice from `tercet restore` and `tercet publish`.
     fn advise_once(&mut self, advice: &'static str) {
         if self.skips_erased {
             self.warn_once(advice);
