@@ -179,6 +179,7 @@ fn export_brings_no_erased_event_back() {
         "left out 1 erased event",
         "above offset 2 can return",
         "leave out the events of timers",
+        "set again those that you still need",
         "erase again",
     ] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);

@@ -52,11 +52,7 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     command(&cluster, &format!("backup --output {backup}")).expect_code(0);
     let restored = restore(&mut cluster, &backup, ["--until", &wanted])
         .expect_line("timestamp of offset 1 gives another end");
-    for part in [
-        "ETags and fencing tokens above 1.",
-        "leave out the events of timers",
-        "After publishing, repeat your erasures",
-    ] {
+    for part in ["ETags and fencing tokens above 1.", "`tercet log export --from 2 --skip-erased`"] {
         assert!(restored.json()["caution"].as_str().unwrap().contains(part), "{part}");
     }
     cluster.nodes[0].start();

@@ -398,9 +398,9 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
     let caution = format!(
         "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
          {offset}. Before programs start, repeat each `tercet topic keep` and `tercet topic erase` that you ran after this data was \
-         copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset. If you publish lost events \
-         from `tercet log export`, leave out the events of timers, consumers and services. The new cluster writes those again. \
-         After publishing, repeat your erasures by key"
+         copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset. Don't publish lost events \
+         unfiltered: export them with `tercet log export --from {} --skip-erased`, which says what to leave out",
+        offset.next()
     );
     if is_json {
         output::print_json(&json!({

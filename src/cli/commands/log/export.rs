@@ -17,8 +17,9 @@ use crate::cli::terminal::output::print_stderr;
 use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
 
 const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
-const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, which \
-    it writes again. If that cluster has erased keys, erase again afterwards";
+const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, or you can \
+    get them twice. That cluster lacks the timers that this output sets in the topics tercet.later.*, so set again those that you \
+    still need, also if they have fired here. If you have made new erasures by key in that cluster, erase again afterwards";
 const TRANSACTIONS: &str = "the output has writes of transactions, with the attribute tercet.writes; don't publish only some of them";
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
@@ -57,7 +58,8 @@ impl<W: Write> Export<W> {
 
     pub fn apply_erasures_of(&mut self, rules: Arc<ArchiveRules>) {
         let from = *self.offsets.start();
-        if from > 1 && rules.erasures.iter().any(|erasure| erasure.before.0 >= from) {
+        let has_later_erasure = rules.erasures.iter().any(|erasure| erasure.before.0 >= from);
+        if self.skips_erased && from > 1 && has_later_erasure {
             print_stderr(format_args!(
                 "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
                  there, first without --yes: a key can also match newer events. An event above offset {0} can return at another offset, for \
@@ -80,7 +82,7 @@ impl<W: Write> Export<W> {
     }
 
     /// Scripts of release 0.4 expect no message from an ordinary export. So only an export with `--skip-erased` gets advice for
-    /// publishing. Other users get that advice from `tercet restore` and `tercet publish`.
+    /// publishing. `tercet restore` names that flag.
     fn advise_once(&mut self, advice: &'static str) {
         if self.skips_erased {
             self.warn_once(advice);
