@@ -52,9 +52,11 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     command(&cluster, &format!("backup --output {backup}")).expect_code(0);
     let restored = restore(&mut cluster, &backup, ["--until", &wanted])
         .expect_line("timestamp of offset 1 gives another end");
-    for part in ["ETags and fencing tokens above 1.", "`tercet log export --from 2 --skip-erased`"] {
-        assert!(restored.json()["caution"].as_str().unwrap().contains(part), "{part}");
+    let caution = restored.json()["caution"].as_str().unwrap().to_owned();
+    for part in ["ETags and fencing tokens above 1.", "cancelled or replaced", "--skip-erased"] {
+        assert!(caution.contains(part), "{caution}");
     }
+    assert!(caution.ends_with(" offset 1"), "{caution}");
     cluster.nodes[0].start();
     cluster.publish("junk\n");
     cluster.nodes[0].stop();

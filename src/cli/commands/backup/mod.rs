@@ -394,13 +394,14 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
 fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Outcome {
     let offset = restored.last.last_offset();
     let dir = settings.data_dir.display();
-    // An offset doesn't name its cluster, so no later request can get this warning.
+    // An offset doesn't name its cluster, so no later request can get this warning. It ends with the offset, because scripts
+    // take the offset from the end of the output.
     let caution = format!(
         "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
          {offset}. Before programs start, repeat each `tercet topic keep` and `tercet topic erase` that you ran after this data was \
-         copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset. Don't publish lost events \
-         unfiltered: export them with `tercet log export --from {} --skip-erased`, which says what to leave out",
-        offset.next()
+         copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset. Timers that were \
+         cancelled or replaced since the copy are back, and will fire. To recover lost events, run `tercet log export` on the old data, \
+         with --from and --skip-erased, and follow its advice. The lost events are those after offset {offset}"
     );
     if is_json {
         output::print_json(&json!({

@@ -19,7 +19,8 @@ use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTR
 const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
 const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, or you can \
     get them twice. That cluster lacks the timers that this output sets in the topics tercet.later.*, so set again those that you \
-    still need, also if they have fired here. If you have made new erasures by key in that cluster, erase again afterwards";
+    still need, also if they have fired here. Repeat the cancellations of timers too. If you have made new erasures by key in that \
+    cluster, erase again afterwards";
 const TRANSACTIONS: &str = "the output has writes of transactions, with the attribute tercet.writes; don't publish only some of them";
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
@@ -56,10 +57,15 @@ impl<W: Write> Export<W> {
         }
     }
 
+    /// Whether the user has given `--from`, as one does to recover the events that a restore has lost.
+    fn has_first_offset(&self) -> bool {
+        *self.offsets.start() > 0
+    }
+
     pub fn apply_erasures_of(&mut self, rules: Arc<ArchiveRules>) {
         let from = *self.offsets.start();
         let has_later_erasure = rules.erasures.iter().any(|erasure| erasure.before.0 >= from);
-        if self.skips_erased && from > 1 && has_later_erasure {
+        if self.skips_erased && self.has_first_offset() && has_later_erasure {
             print_stderr(format_args!(
                 "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
                  there, first without --yes: a key can also match newer events. An event above offset {0} can return at another offset, for \
@@ -118,7 +124,7 @@ impl<W: Write> Export<W> {
         for flaw in self.flaws.drain(..) {
             print_stderr(format_args!("warning: the output can lack events, or have erased ones: {flaw}"));
         }
-        if *self.offsets.start() > 1 {
+        if self.has_first_offset() {
             self.advise_once(RECOVERY);
         }
         let has = |name| event.attributes.get(name).is_some();

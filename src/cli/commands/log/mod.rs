@@ -63,7 +63,7 @@ pub struct ExportOptions {
     /// Also print the last events, of which this node doesn't know whether they are committed. Some can be acknowledged
     #[arg(long)]
     pub uncommitted: bool,
-    /// Leave out the erased events that the log still has, and give advice for publishing the output
+    /// Leave out the erased events that the log still has. With --from, also give advice for recovering lost events
     #[arg(long)]
     pub skip_erased: bool,
 }
