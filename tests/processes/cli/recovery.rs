@@ -180,12 +180,13 @@ fn export_brings_no_erased_event_back() {
         "above offset 2 can return",
         "leave out the events of timers",
         "set again those that you still need",
+        "their publishers send again",
         "Repeat the cancellations",
         "erase again",
     ] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);
     }
-    let advice = export(&mut cluster, &["--from", "1", "--skip-erased"]).stderr;
+    let advice = export(&mut cluster, &["--from", "0", "--skip-erased"]).stderr;
     assert!(
         advice.contains("above offset 0 can return") && advice.contains("leave out the events"),
         "{advice}"

@@ -53,16 +53,16 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     let restored = restore(&mut cluster, &backup, ["--until", &wanted])
         .expect_line("timestamp of offset 1 gives another end");
     let caution = restored.json()["caution"].as_str().unwrap().to_owned();
-    for part in ["ETags and fencing tokens above 1.", "cancelled or replaced", "--skip-erased"] {
+    for part in ["ETags and fencing tokens above 1.", "cancelled or replaced", "`--from 2 --skip-erased`"] {
         assert!(caution.contains(part), "{caution}");
     }
-    assert!(caution.ends_with(" offset 1"), "{caution}");
     cluster.nodes[0].start();
     cluster.publish("junk\n");
     cluster.nodes[0].stop();
     let again =
         run(&["restore", "--input", &backup, "--config", cluster.nodes[0].config(), "--until", &wanted]);
-    again.expect_code(0).expect_line("nothing is reset");
+    let text = again.expect_code(0).expect_line("nothing is reset").text();
+    assert!(text.lines().count() == 1 && text.ends_with(" up to offset 1\n"), "{text}");
 }
 
 #[test]

@@ -394,14 +394,14 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
 fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Outcome {
     let offset = restored.last.last_offset();
     let dir = settings.data_dir.display();
-    // An offset doesn't name its cluster, so no later request can get this warning. It ends with the offset, because scripts
-    // take the offset from the end of the output.
+    // An offset doesn't name its cluster, so no later request can get this warning.
     let caution = format!(
         "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
          {offset}. Before programs start, repeat each `tercet topic keep` and `tercet topic erase` that you ran after this data was \
          copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset. Timers that were \
          cancelled or replaced since the copy are back, and will fire. To recover lost events, run `tercet log export` on the old data, \
-         with --from and --skip-erased, and follow its advice. The lost events are those after offset {offset}"
+         with `--from {} --skip-erased`, and follow its advice",
+        offset.next()
     );
     if is_json {
         output::print_json(&json!({
@@ -421,9 +421,10 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
                 restored.last.exact_time_text()
             ),
         };
+        // Scripts expect one line that ends with the offset.
         output::print_stdout(format_args!(
-            "{} for node {} of the new cluster {}. {end}. The old and the new cluster have the same events up to offset \
-             {offset}\nCaution: {caution}\n",
+            "{} for node {} of the new cluster {}. {end}. Caution: {caution}. The old and the new cluster have the same events up \
+             to offset {offset}\n",
             if restored.was_restored {
                 format!("{dir} was already restored")
             } else {

@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::ExportOptions;
 use crate::StoredEvent;
 use crate::archive::{Archived, KeepFilter};
 use crate::base::units::counted;
@@ -17,10 +18,11 @@ use crate::cli::terminal::output::print_stderr;
 use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
 
 const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
-const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, or you can \
-    get them twice. That cluster lacks the timers that this output sets in the topics tercet.later.*, so set again those that you \
-    still need, also if they have fired here. Repeat the cancellations of timers too. If you have made new erasures by key in that \
-    cluster, erase again afterwards";
+const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, and \
+    those that their publishers send again. Otherwise you get them twice. That cluster lacks the timers that this output sets in \
+    the topics tercet.later.*, so set again those that you still need, also if they have fired here. Repeat the cancellations of \
+    timers too: these are the deletes without the attribute tercet.expired. If you have made new erasures by key in that cluster, \
+    erase again afterwards. For all steps, see 'Recover the lost events' in docs/playbooks/second-site.md";
 const TRANSACTIONS: &str = "the output has writes of transactions, with the attribute tercet.writes; don't publish only some of them";
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
@@ -30,6 +32,8 @@ pub struct Export<W: Write> {
     /// `out` gets whole lines, so that no warning splits an event under `2>&1`.
     line: Vec<u8>,
     offsets: RangeInclusive<u64>,
+    /// The user has given `--from`, as one does to recover the events that a restore has lost.
+    has_first_offset: bool,
     /// Events in the range that may not be committed.
     uncommitted: u64,
     keep_filter: KeepFilter,
@@ -42,14 +46,15 @@ pub struct Export<W: Write> {
 }
 
 impl<W: Write> Export<W> {
-    pub fn new(out: W, offsets: RangeInclusive<u64>, skips_erased: bool) -> Self {
+    pub fn new(out: W, offsets: RangeInclusive<u64>, options: &ExportOptions) -> Self {
         Self {
             out,
             line: Vec::new(),
             offsets,
+            has_first_offset: options.from.is_some(),
             uncommitted: 0,
             keep_filter: KeepFilter::default(),
-            skips_erased,
+            skips_erased: options.skip_erased,
             skipped: 0,
             printed_warnings: BTreeSet::new(),
             flaws: Vec::new(),
@@ -57,20 +62,15 @@ impl<W: Write> Export<W> {
         }
     }
 
-    /// Whether the user has given `--from`, as one does to recover the events that a restore has lost.
-    fn has_first_offset(&self) -> bool {
-        *self.offsets.start() > 0
-    }
-
     pub fn apply_erasures_of(&mut self, rules: Arc<ArchiveRules>) {
         let from = *self.offsets.start();
         let has_later_erasure = rules.erasures.iter().any(|erasure| erasure.before.0 >= from);
-        if self.skips_erased && self.has_first_offset() && has_later_erasure {
+        if self.skips_erased && self.has_first_offset && has_later_erasure {
             print_stderr(format_args!(
-                "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset lacks. Repeat them \
-                 there, first without --yes: a key can also match newer events. An event above offset {0} can return at another offset, for \
-                 example from a timer, so find it again before you use --offset",
-                from - 1
+                "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset may lack. \
+                 Repeat them there, first without --yes: a key can also match newer events. An event above offset {0} can return at \
+                 another offset, for example from a timer, so find it again before you use --offset",
+                from.saturating_sub(1)
             ));
         }
         self.keep_filter = KeepFilter::new(rules);
@@ -124,7 +124,7 @@ impl<W: Write> Export<W> {
         for flaw in self.flaws.drain(..) {
             print_stderr(format_args!("warning: the output can lack events, or have erased ones: {flaw}"));
         }
-        if self.has_first_offset() {
+        if self.has_first_offset {
             self.advise_once(RECOVERY);
         }
         let has = |name| event.attributes.get(name).is_some();

@@ -159,7 +159,7 @@ pub fn export(options: &ExportOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
     warn_of_copied_files(data_dir);
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
-    let mut export = Export::new(stdout(), offsets.clone(), options.skip_erased);
+    let mut export = Export::new(stdout(), offsets.clone(), options);
     let mut unchecked_from = options.from;
     let mut on_log_start = |first_offset: Offset| {
         if unchecked_from.take().is_some_and(|from| from.max(1) < first_offset.0) {
