@@ -179,10 +179,10 @@ fn export_brings_no_erased_event_back() {
         "left out 1 erased event",
         "above offset 2 can return",
         "leave out the events of timers",
-        "set again those that you still need",
+        "rows of tables",
         "their publishers send again",
-        "Repeat the cancellations",
-        "erase again",
+        "lacks the timers and cancellations",
+        "its erasures don't cover",
     ] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);
     }

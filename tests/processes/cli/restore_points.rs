@@ -62,7 +62,10 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     let again =
         run(&["restore", "--input", &backup, "--config", cluster.nodes[0].config(), "--until", &wanted]);
     let text = again.expect_code(0).expect_line("nothing is reset").text();
-    assert!(text.lines().count() == 1 && text.ends_with(" up to offset 1\n"), "{text}");
+    assert!(
+        text.lines().count() == 1 && text.ends_with(". Both clusters have the events up to offset 1\n"),
+        "{text}"
+    );
 }
 
 #[test]

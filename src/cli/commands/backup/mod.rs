@@ -399,7 +399,7 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
         "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
          {offset}. Before programs start, repeat each `tercet topic keep` and `tercet topic erase` that you ran after this data was \
          copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset. Timers that were \
-         cancelled or replaced since the copy are back, and will fire. To recover lost events, run `tercet log export` on the old data, \
+         cancelled or replaced at later offsets are back, and will fire. To recover lost events, run `tercet log export` on the old data, \
          with `--from {} --skip-erased`, and follow its advice",
         offset.next()
     );
@@ -421,10 +421,9 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
                 restored.last.exact_time_text()
             ),
         };
-        // Scripts expect one line that ends with the offset.
+        // Scripts of release 0.4 expect one line, with this beginning and this last sentence.
         output::print_stdout(format_args!(
-            "{} for node {} of the new cluster {}. {end}. Caution: {caution}. The old and the new cluster have the same events up \
-             to offset {offset}\n",
+            "{} for node {} of the new cluster {}. {end}. Caution: {caution}. Both clusters have the events up to offset {offset}\n",
             if restored.was_restored {
                 format!("{dir} was already restored")
             } else {

@@ -18,11 +18,9 @@ use crate::cli::terminal::output::print_stderr;
 use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
 
 const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
-const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, and \
-    those that their publishers send again. Otherwise you get them twice. That cluster lacks the timers that this output sets in \
-    the topics tercet.later.*, so set again those that you still need, also if they have fired here. Repeat the cancellations of \
-    timers too: these are the deletes without the attribute tercet.expired. If you have made new erasures by key in that cluster, \
-    erase again afterwards. For all steps, see 'Recover the lost events' in docs/playbooks/second-site.md";
+const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, the \
+    rows of tables, and the events that their publishers send again. That cluster lacks the timers and cancellations in this \
+    output, and its erasures don't cover these events. Follow 'Recover the lost events' in docs/playbooks/second-site.md";
 const TRANSACTIONS: &str = "the output has writes of transactions, with the attribute tercet.writes; don't publish only some of them";
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
