@@ -183,6 +183,7 @@ fn export_brings_no_erased_event_back() {
         "their publishers send again",
         "lacks the timers and cancellations",
         "its erasures don't cover",
+        "can undo newer changes",
     ] {
         assert!(exported.stderr.contains(note), "{}", exported.stderr);
     }

@@ -66,6 +66,10 @@ fn restore_warns_of_an_uncommitted_point() {
         let stderr = restore(&node.data_dir, node.config(), &options).expect_code(0).stderr;
         assert_eq!(stderr.contains("was committed"), has_warning, "{stderr}");
     }
+    let new = cluster.path("end");
+    let text =
+        restore(&node.data_dir, node.config(), &["--data-dir", new.to_str().unwrap()]).expect_code(0).text();
+    assert!(text.contains("may not have been committed"), "{text}");
 }
 
 #[test]

@@ -20,7 +20,8 @@ use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTR
 const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
 const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, the \
     rows of tables, and the events that their publishers send again. That cluster lacks the timers and cancellations in this \
-    output, and its erasures don't cover these events. Follow 'Recover the lost events' in docs/playbooks/second-site.md";
+    output, and its erasures don't cover these events. They come after newer events, so a consumer can undo newer changes. \
+    Follow 'Recover the lost events' in docs/playbooks/second-site.md";
 const TRANSACTIONS: &str = "the output has writes of transactions, with the attribute tercet.writes; don't publish only some of them";
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
