@@ -69,7 +69,10 @@ fn restore_warns_of_an_uncommitted_point() {
     let new = cluster.path("end");
     let text =
         restore(&node.data_dir, node.config(), &["--data-dir", new.to_str().unwrap()]).expect_code(0).text();
-    assert!(text.contains("may not have been committed"), "{text}");
+    assert!(
+        text.contains("Caution: the entries after index") && text.contains("all offsets in this message"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -161,11 +164,12 @@ fn duplicate_cannot_add_a_due_time() {
 }
 
 #[test]
-fn playbook_leaves_out_fired_timers() {
+fn playbook_leaves_out_rows_and_fired_timers() {
     let cluster = TestCluster::start(1);
     command(&cluster, "publish --topic orders", b"lost\n").expect_code(0);
     command(&cluster, "publish --topic orders --after 0s", b"fired\n").expect_code(0);
-    let lost = command(&cluster, "subscribe --json --count 4", b"").expect_code(0).text();
+    command(&cluster, "table put orders key row", b"").expect_code(0);
+    let lost = command(&cluster, "subscribe --json --count 5", b"").expect_code(0).text();
     fs::write(cluster.path("lost.ndjson"), lost).unwrap();
     let mut blocks = include_str!("../../../docs/playbooks/second-site.md").split("```");
     let script = blocks.find(|block| block.contains("lost-orders")).unwrap().replacen("sh", "", 1);
@@ -174,7 +178,7 @@ fn playbook_leaves_out_fired_timers() {
     spawn_program(shell.current_dir(cluster.path("")).env("TERCET_SERVERS", cluster.servers()))
         .wait()
         .expect_code(0);
-    assert_eq!(command(&cluster, "subscribe --from 5 --until-end", b"").text(), "lost\n");
+    assert_eq!(command(&cluster, "subscribe --from 6 --until-end", b"").text(), "lost\n");
 }
 
 #[test]

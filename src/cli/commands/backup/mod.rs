@@ -394,13 +394,15 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
 fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Outcome {
     let offset = restored.last.last_offset();
     let dir = settings.data_dir.display();
+    let doubt = explain_doubtful_offset(restored).unwrap_or_default();
     // An offset doesn't name its cluster, so no later request can get this warning.
     let caution = format!(
-        "later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
+        "{doubt}later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
          {offset}. Before programs start, repeat each `tercet topic keep` and `tercet topic erase` that you ran after this data was \
          copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset. Later changes of \
-         timers and rows are lost, so cancelled timers will fire, and rows have their old expiry. {}",
-        advise_recovery(restored)
+         timers and rows are lost, so cancelled timers will fire, and rows have their old values. To recover lost events, run \
+         `tercet log export` on the old data, with `--from {} --uncommitted --skip-erased`, and follow its advice",
+        offset.next()
     );
     if is_json {
         output::print_json(&json!({
@@ -435,23 +437,19 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says where the lost events begin. A later leader can have replaced a node's uncommitted entries with acknowledged ones.
-fn advise_recovery(restored: &Restored) -> String {
+/// The beginning of the caution, if the two logs can differ before the restored offset. A later leader can have replaced a node's
+/// uncommitted entries with acknowledged ones.
+fn explain_doubtful_offset(restored: &Restored) -> Option<String> {
     let last = restored.last.header;
-    let advice = format!(
-        "To recover lost events, run `tercet log export` on the old data, with `--from {} --uncommitted --skip-erased`, and \
-         follow its advice",
-        restored.last.last_offset().next()
-    );
-    if !restored.is_from_node || last.index <= restored.committed {
-        return advice;
-    }
-    format!(
-        "The entries after index {} may not have been committed. Check with `tercet log dump` that the newest old log has entry {} \
-         of term {}. If not, the lost events begin earlier, at the first entry that differs, and the following numbers are too high. \
-         {advice}",
-        restored.committed, last.index, last.term
-    )
+    let committed = restored.committed;
+    (restored.is_from_node && last.index > committed).then(|| {
+        format!(
+            "the entries after index {committed} may not have been committed. Check with `tercet log dump` that the newest old log \
+             has entry {} of term {}. If it doesn't, all offsets in this message are too high: count from the last entry that both \
+             logs share. If you can't check, count from entry {committed}. In any case, ",
+            last.index, last.term
+        )
+    })
 }
 
 /// Warns if the restore ends at an entry that may be uncommitted. A former leader can have entries that the cluster has replaced.
