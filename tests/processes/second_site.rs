@@ -165,7 +165,12 @@ impl Drill {
             self.follow_block("systemctl stop", id);
             self.follow("tercet log export", id, SECOND, last_offset + 1);
         }
-        self.follow("grep ", FIRST[0], SECOND, 0);
+        // The drill's own publisher sends its lost events again. So the export needs an event that no program repeats.
+        let export = self.dir.path().join("lost.ndjson");
+        let lines = fs::read_to_string(&export).expect("the export");
+        fs::write(&export, lines + "{\"topic\":\"orders\",\"body\":\"lost\"}\n").expect("a file");
+        self.follow_block("grep ", FIRST[0]);
+        assert_eq!(read(&self.client(SECOND), "orders"), ["lost"]);
         self.add_standbys(FIRST, SECOND);
         FIRST.into_iter().for_each(|id| drop(self.follow("tercet member promote", id, SECOND, 0)));
         for id in SECOND {
