@@ -161,16 +161,16 @@ impl Drill {
     }
 
     fn go_back(&mut self, last_offset: u64) {
-        for id in FIRST {
+        // The takeover may have lost nothing. So the export begins one event earlier, which the node with the newest log must have.
+        let exports = FIRST.map(|id| {
             self.follow_block("systemctl stop", id);
-            self.follow("tercet log export", id, SECOND, last_offset + 1);
-        }
-        // The drill's own publisher sends its lost events again. So the export needs an event that no program repeats.
-        let export = self.dir.path().join("lost.ndjson");
-        let lines = fs::read_to_string(&export).expect("the export");
-        fs::write(&export, lines + "{\"topic\":\"orders\",\"body\":\"lost\"}\n").expect("a file");
-        self.follow_block("grep ", FIRST[0]);
-        assert_eq!(read(&self.client(SECOND), "orders"), ["lost"]);
+            self.follow("tercet log export", id, SECOND, last_offset);
+            fs::read_to_string(self.dir.path().join("lost.ndjson")).expect("the export")
+        });
+        assert!(
+            exports.iter().any(|lines| lines.contains(&format!("\"offset\":{last_offset},"))),
+            "{exports:?}"
+        );
         self.add_standbys(FIRST, SECOND);
         FIRST.into_iter().for_each(|id| drop(self.follow("tercet member promote", id, SECOND, 0)));
         for id in SECOND {

@@ -38,7 +38,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often a wait for stderr checks its limit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Before it exits, each process waits at least this many intervals for a blocked stderr.
-const LAST_POLLS: u32 = 30;
+const LAST_POLLS: u32 = (DEFAULT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis()) as u32;
 /// A line that comes again within this time is only counted.
 const REPEAT_TIME: Duration = Duration::from_secs(10);
 

@@ -142,11 +142,12 @@ fn last_lines_outlive_the_command() {
 
 #[test]
 fn exported_events_wait_for_their_warning() {
-    let mut cluster = TestCluster::start(1);
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_bytes = Some(1 << 30));
     cluster.publish("an event\n".repeat(3000));
+    run(&["topic", "erase", "t", "--all", "--yes", "--servers", &cluster.servers()]).expect_code(0);
     cluster.nodes[0].stop();
     let data_dir = cluster.nodes[0].data_dir.display().to_string();
-    let export = ["log", "export", "--from", "2", "--skip-erased", "--data-dir", &data_dir];
+    let export = ["log", "export", "--from", "2", "--data-dir", &data_dir];
     let (mut pager, both, filled) = fill_pipe();
     let mut paged = start_with_one_pipe(&export, both);
     std::thread::sleep(4 * START_TIME);
@@ -160,7 +161,7 @@ fn exported_events_wait_for_their_warning() {
     pager.read_to_string(&mut printed).expect("an output");
     assert_eq!(paged.wait().expect("a child").code(), Some(0));
     let mut lines = printed[filled..].lines();
-    assert!(lines.next().is_some_and(|line| line.starts_with("warning: if you publish this output")));
+    assert!(lines.next().is_some_and(|line| line.starts_with("warning: the output has erased events")));
     assert_eq!(lines.count(), 2999);
 }
 

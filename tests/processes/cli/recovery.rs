@@ -175,23 +175,7 @@ fn export_brings_no_erased_event_back() {
     export(&mut cluster, &[]).expect_line("warning: the output has erased events");
     let exported = export(&mut cluster, &["--from", "3", "--skip-erased"]);
     assert_eq!(Vec::from_iter(exported.json_lines().iter().map(|event| &event["offset"])), [4, 5, 6]);
-    for note in [
-        "left out 1 erased event",
-        "above offset 2 can return",
-        "leave out the events of timers",
-        "rows of tables",
-        "their publishers send again",
-        "lacks the timers and cancellations",
-        "its erasures don't cover",
-        "can undo newer changes",
-    ] {
-        assert!(exported.stderr.contains(note), "{}", exported.stderr);
-    }
-    let advice = export(&mut cluster, &["--from", "0", "--skip-erased"]).stderr;
-    assert!(
-        advice.contains("above offset 0 can return") && advice.contains("leave out the events"),
-        "{advice}"
-    );
+    exported.expect_line("left out 1 erased event");
 
     // The output doesn't fit into the pipe, so `head` ends the export early.
     cluster.publish(format!("{}\n", "x".repeat(900_000)));
@@ -258,7 +242,7 @@ fn export_fails_if_the_hard_state_is_older_than_the_log() {
 }
 
 #[test]
-fn copy_of_a_transaction_gets_warnings() {
+fn copy_of_a_transaction_gets_a_warning() {
     let mut cluster = TestCluster::start(1);
     let mut write = Transaction::new();
     write.send(Event::new("orders", "o17"));
@@ -266,9 +250,8 @@ fn copy_of_a_transaction_gets_warnings() {
     for _ in 0..2 {
         client(&cluster).transactions().commit(&write).expect("a leader");
     }
-    assert_eq!(export(&mut cluster, &["--from", "4"]).stderr, "", "scripts of 0.4 expect no message");
-    let exported = export(&mut cluster, &["--from", "4", "--skip-erased"]);
-    assert!(exported.stderr.contains("has writes of transactions"), "{}", exported.stderr);
+    let exported = export(&mut cluster, &["--from", "4"]);
+    assert_eq!(exported.stderr, "", "scripts of 0.4 expect no message");
     publish_json(&cluster, &exported.stdout).expect_line("copied one by one");
 }
 

@@ -53,14 +53,7 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     let restored = restore(&mut cluster, &backup, ["--until", &wanted])
         .expect_line("timestamp of offset 1 gives another end");
     let caution = restored.json()["caution"].as_str().unwrap().to_owned();
-    for part in [
-        "ETags and fencing tokens above 1.",
-        "cancelled timers will fire",
-        "`--from 2 --uncommitted --skip-erased`",
-    ] {
-        assert!(caution.contains(part), "{caution}");
-    }
-    assert!(!caution.contains("may not have been committed"), "{caution}");
+    assert!(caution.contains("will be used again") && caution.contains("'After a restore'"), "{caution}");
     cluster.nodes[0].start();
     cluster.publish("junk\n");
     cluster.nodes[0].stop();

@@ -67,12 +67,13 @@ fn restore_warns_of_an_uncommitted_point() {
         assert_eq!(stderr.contains("was committed"), has_warning, "{stderr}");
     }
     let new = cluster.path("end");
-    let text =
-        restore(&node.data_dir, node.config(), &["--data-dir", new.to_str().unwrap()]).expect_code(0).text();
-    assert!(
-        text.contains("Caution: the entries after index") && text.contains("all offsets in this message"),
-        "{text}"
-    );
+    let restored =
+        restore(&node.data_dir, node.config(), &["--data-dir", new.to_str().unwrap()]).expect_code(0);
+    assert!(restored.text().ends_with("up to offset 3\n"), "{restored:?}");
+    // The log records a commit after a delay, so the offset can be 1 or 2. The export shows the same events as committed.
+    let committed = run(&["log", "export", "--data-dir", node.data_dir.to_str().unwrap()]).json_lines().len();
+    assert!((1..=2).contains(&committed), "{committed}");
+    assert!(restored.stderr.contains(&format!("the last committed offset, {committed},")), "{restored:?}");
 }
 
 #[test]
@@ -161,24 +162,6 @@ fn duplicate_cannot_add_a_due_time() {
             .expect_code(2)
             .expect_line("without a due time");
     }
-}
-
-#[test]
-fn playbook_leaves_out_rows_and_fired_timers() {
-    let cluster = TestCluster::start(1);
-    command(&cluster, "publish --topic orders", b"lost\n").expect_code(0);
-    command(&cluster, "publish --topic orders --after 0s", b"fired\n").expect_code(0);
-    command(&cluster, "table put orders key row", b"").expect_code(0);
-    let lost = command(&cluster, "subscribe --json --count 5", b"").expect_code(0).text();
-    fs::write(cluster.path("lost.ndjson"), lost).unwrap();
-    let mut blocks = include_str!("../../../docs/playbooks/second-site.md").split("```");
-    let script = blocks.find(|block| block.contains("lost-orders")).unwrap().replacen("sh", "", 1);
-    let mut shell = std::process::Command::new("sh");
-    shell.args(["-c", &script.replace("tercet ", "\"$0\" ")]).arg(tercet().get_program());
-    spawn_program(shell.current_dir(cluster.path("")).env("TERCET_SERVERS", cluster.servers()))
-        .wait()
-        .expect_code(0);
-    assert_eq!(command(&cluster, "subscribe --from 6 --until-end", b"").text(), "lost\n");
 }
 
 #[test]

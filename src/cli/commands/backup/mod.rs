@@ -106,6 +106,10 @@ fn parse_until(text: &str) -> Result<Until, String> {
     }
 }
 
+/// Each restore prints this text. An offset doesn't name its cluster, so no later request can get such a warning.
+const CAUTION: &str = "offsets, row versions and fencing tokens will be used again, and erased events can return. Before programs \
+    start, follow 'After a restore' in docs/playbooks/back-up-and-restore.md";
+
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// If retention overtakes the copy, the backup starts again. It makes this many attempts, and further attempts until the timeout.
 const ATTEMPTS_MIN: usize = 3;
@@ -394,16 +398,6 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
 fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Outcome {
     let offset = restored.last.last_offset();
     let dir = settings.data_dir.display();
-    let doubt = explain_doubtful_offset(restored).unwrap_or_default();
-    // An offset doesn't name its cluster, so no later request can get this warning.
-    let caution = format!(
-        "{doubt}later offsets will be used again. Programs must discard the offsets, row versions, ETags and fencing tokens above \
-         {offset}. Before programs start, repeat each `tercet topic keep` and `tercet topic erase` that you ran after this data was \
-         copied. Erase by key if you can: a restored timer can publish an erased event again, at a new offset. Later changes of \
-         timers and rows are lost, so cancelled timers will fire, and rows have their old values. To recover lost events, run \
-         `tercet log export` on the old data, with `--from {} --uncommitted --skip-erased`, and follow its advice",
-        offset.next()
-    );
     if is_json {
         output::print_json(&json!({
             "cluster_id": restored.cluster_id.to_string(),
@@ -411,7 +405,7 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
             "last_index": restored.last.header.index.0,
             "last_offset": offset.0,
             "last_written_unix_ns": restored.last_events.map(|point| point.header.timestamp_unix_ns),
-            "caution": caution,
+            "caution": CAUTION,
         }))?;
     } else {
         let end = match restored.last_events {
@@ -424,7 +418,7 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
         };
         // Scripts of release 0.4 expect one line, with this beginning and this last sentence.
         output::print_stdout(format_args!(
-            "{} for node {} of the new cluster {}. {end}. Caution: {caution}. Both clusters have the events up to offset {offset}\n",
+            "{} for node {} of the new cluster {}. {end}. Caution: {CAUTION}. Both clusters have the events up to offset {offset}\n",
             if restored.was_restored {
                 format!("{dir} was already restored")
             } else {
@@ -437,35 +431,21 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
     Ok(ExitCode::SUCCESS)
 }
 
-/// The beginning of the caution, if the two logs can differ before the restored offset. A later leader can have replaced a node's
-/// uncommitted entries with acknowledged ones.
-fn explain_doubtful_offset(restored: &Restored) -> Option<String> {
-    let last = restored.last.header;
-    let committed = restored.committed;
-    (restored.is_from_node && last.index > committed).then(|| {
-        format!(
-            "the entries after index {committed} may not have been committed. Check with `tercet log dump` that the newest old log \
-             has entry {} of term {}. If it doesn't, all offsets in this message are too high: count from the last entry that both \
-             logs share. If you can't check, count from entry {committed}. In any case, ",
-            last.index, last.term
-        )
-    })
-}
-
-/// Warns if the restore ends at an entry that may be uncommitted. A former leader can have entries that the cluster has replaced.
+/// Warns if the restore ends at an entry that may be uncommitted. A later leader can have replaced such entries with acknowledged ones.
 fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Option<String> {
+    let last = restored.last;
     let deciding_entry = match until {
-        // `explain_unexpected_end` has the warning for this case.
-        Until::End => return None,
         // The next entry has ended the restore, because its time is too late. So that entry must be committed too.
-        Until::Time(_) if !restored.is_whole => restored.last.header.index.next(),
-        _ => restored.last.header.index,
+        Until::Time(_) if !restored.is_whole => last.header.index.next(),
+        _ => last.header.index,
     };
     (restored.is_from_node && deciding_entry > restored.committed).then(|| {
         format!(
-            "{} does not show that entry {deciding_entry} was committed, so the old cluster can have other events at the end. If \
-             other directories remain, use the one whose last entry has the highest term",
-            input.display()
+            "{} does not show that entry {deciding_entry} was committed, so the old cluster can have other events at the end. For \
+             the steps after the restore, use the last committed offset, {}, in place of the printed offset. If other directories \
+             remain, use the one whose last entry has the highest term",
+            input.display(),
+            restored.committed_offset.min(last.last_offset())
         )
     })
 }

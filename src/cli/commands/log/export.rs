@@ -1,28 +1,19 @@
 //! `tercet log export`: prints committed events in the format of `tercet subscribe --json`.
 //!
-//! `tercet publish` reads that format, so events can move from a stopped node or a backup into a cluster. The caller reads the files;
-//! this file only writes to the output and to stderr. Each warning precedes its first event, because `| head` can end the process.
+//! The caller reads the files; this file only writes to the output and to stderr. Each warning precedes its first event, because
+//! `| head` can end the process.
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::ExportOptions;
 use crate::StoredEvent;
 use crate::archive::{Archived, KeepFilter};
 use crate::base::units::counted;
 use crate::cli::events::print::Printer;
 use crate::cli::terminal::output::print_stderr;
-use crate::entry::{ArchiveRules, EntryView, LETTER_OFFSET_ATTRIBUTE, WRITES_ATTRIBUTE};
-
-const ERASED: &str = "the output has erased events; before you publish it, export again with --skip-erased";
-const RECOVERY: &str = "if you publish this output in a restored cluster, leave out the events of timers, consumers and services, the \
-    rows of tables, and the events that their publishers send again. That cluster lacks the timers and cancellations in this \
-    output, and its erasures don't cover these events. They come after newer events, so a consumer can undo newer changes. \
-    Follow 'Recover the lost events' in docs/playbooks/second-site.md";
-const TRANSACTIONS: &str = "the output has writes of transactions, with the attribute tercet.writes; don't publish only some of them";
+use crate::entry::{ArchiveRules, EntryView};
 
 /// Prints the events in a range of offsets. After a write error it prints nothing more, and [`Export::finish`] returns
 /// the error.
@@ -31,47 +22,34 @@ pub struct Export<W: Write> {
     /// `out` gets whole lines, so that no warning splits an event under `2>&1`.
     line: Vec<u8>,
     offsets: RangeInclusive<u64>,
-    /// The user has given `--from`, as one does to recover the events that a restore has lost.
-    has_first_offset: bool,
     /// Events in the range that may not be committed.
     uncommitted: u64,
     keep_filter: KeepFilter,
     skips_erased: bool,
     skipped: u64,
-    printed_warnings: BTreeSet<&'static str>,
+    has_warned_of_erased: bool,
     /// What is wrong with the files, until a warning has said it.
     flaws: Vec<String>,
     failure: Option<io::Error>,
 }
 
 impl<W: Write> Export<W> {
-    pub fn new(out: W, offsets: RangeInclusive<u64>, options: &ExportOptions) -> Self {
+    pub fn new(out: W, offsets: RangeInclusive<u64>, skips_erased: bool) -> Self {
         Self {
             out,
             line: Vec::new(),
             offsets,
-            has_first_offset: options.from.is_some(),
             uncommitted: 0,
             keep_filter: KeepFilter::default(),
-            skips_erased: options.skip_erased,
+            skips_erased,
             skipped: 0,
-            printed_warnings: BTreeSet::new(),
+            has_warned_of_erased: false,
             flaws: Vec::new(),
             failure: None,
         }
     }
 
     pub fn apply_erasures_of(&mut self, rules: Arc<ArchiveRules>) {
-        let from = *self.offsets.start();
-        let has_later_erasure = rules.erasures.iter().any(|erasure| erasure.before.0 >= from);
-        if self.skips_erased && self.has_first_offset && has_later_erasure {
-            print_stderr(format_args!(
-                "warning: this log has erasures from after offset {0}, which a cluster that was restored to that offset may lack. \
-                 Repeat them there, first without --yes: a key can also match newer events. An event above offset {0} can return at \
-                 another offset, for example from a timer, so find it again before you use --offset",
-                from.saturating_sub(1)
-            ));
-        }
         self.keep_filter = KeepFilter::new(rules);
     }
 
@@ -80,17 +58,10 @@ impl<W: Write> Export<W> {
         self.flaws.push(flaw.to_string());
     }
 
-    fn warn_once(&mut self, warning: &'static str) {
-        if self.printed_warnings.insert(warning) {
-            print_stderr(format_args!("warning: {warning}"));
-        }
-    }
-
-    /// Scripts of release 0.4 expect no message from an ordinary export. So only an export with `--skip-erased` gets advice for
-    /// publishing. `tercet restore` names that flag.
-    fn advise_once(&mut self, advice: &'static str) {
-        if self.skips_erased {
-            self.warn_once(advice);
+    fn warn_of_erased(&mut self) {
+        if !self.has_warned_of_erased {
+            self.has_warned_of_erased = true;
+            print_stderr("warning: the output has erased events; to leave them out, add --skip-erased");
         }
     }
 
@@ -112,7 +83,7 @@ impl<W: Write> Export<W> {
                     self.skipped += 1;
                     continue;
                 }
-                self.warn_once(ERASED);
+                self.warn_of_erased();
             }
             let producer = events.producers().get(event.producer_slot).map_or("", |producer| producer.name);
             self.print(Archived { index, written_unix_ns, offset, producer, event });
@@ -122,13 +93,6 @@ impl<W: Write> Export<W> {
     pub fn print(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
         for flaw in self.flaws.drain(..) {
             print_stderr(format_args!("warning: the output can lack events, or have erased ones: {flaw}"));
-        }
-        if self.has_first_offset {
-            self.advise_once(RECOVERY);
-        }
-        let has = |name| event.attributes.get(name).is_some();
-        if has(WRITES_ATTRIBUTE) && !has(LETTER_OFFSET_ATTRIBUTE) {
-            self.advise_once(TRANSACTIONS);
         }
         let event = StoredEvent {
             offset: offset.0,

@@ -63,7 +63,7 @@ pub struct ExportOptions {
     /// Also print the last events, of which this node doesn't know whether they are committed. Some can be acknowledged
     #[arg(long)]
     pub uncommitted: bool,
-    /// Leave out the erased events that the log still has. With --from, also give advice for recovering lost events
+    /// Leave out the erased events that the log still has
     #[arg(long)]
     pub skip_erased: bool,
 }
@@ -159,12 +159,13 @@ pub fn export(options: &ExportOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
     warn_of_copied_files(data_dir);
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
-    let mut export = Export::new(stdout(), offsets.clone(), options);
+    let mut export = Export::new(stdout(), offsets.clone(), options.skip_erased);
     let mut unchecked_from = options.from;
     let mut on_log_start = |first_offset: Offset| {
         if unchecked_from.take().is_some_and(|from| from.max(1) < first_offset.0) {
             output::print_stderr(format_args!(
-                "tercet: retention has deleted the events before offset {first_offset}, except those of kept topics"
+                "tercet: retention has deleted the events before offset {first_offset}. The output has only those that the archive \
+                 still has, so it can lack events of kept topics too"
             ));
         }
     };
