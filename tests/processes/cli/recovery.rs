@@ -1,5 +1,7 @@
 //! Events that come back, from dead letters or from the files of a stopped node.
 
+use std::os::unix::fs::FileExt;
+
 use rustix::process::Signal;
 use serde_json::json;
 use tercet::log::layout::HARD_STATE_NAME;
@@ -219,6 +221,26 @@ fn export_warns_that_an_entry_of_a_newer_release_can_hide_an_erasure() {
         entry[76..80].copy_from_slice(&checksum.to_le_bytes());
     };
     export_with_changed_entry(raise_version, 2);
+}
+
+#[test]
+fn export_warns_of_a_torn_tail_first() {
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("whole\n");
+    cluster.nodes[0].kill();
+    let data_dir = cluster.nodes[0].data_dir.display().to_string();
+    let report = run(&["log", "verify", "--json", "--data-dir", &data_dir]).json();
+    let segment = &report["segments"][0];
+    let file = std::fs::File::options().write(true).open(segment["file"].as_str().unwrap()).unwrap();
+    file.write_all_at(b"TCE1 and a part of an entry", segment["end_position"].as_u64().unwrap()).unwrap();
+
+    let exported = run(&["log", "export", "--uncommitted", "--data-dir", &data_dir]).expect_code(0);
+    assert!(exported.text().contains("whole"), "{exported:?}");
+    let first = exported.stderr.lines().next().unwrap_or_default();
+    assert!(
+        first.starts_with("warning: the output can lack events") && first.contains("torn tail"),
+        "{exported:?}"
+    );
 }
 
 /// An interrupted backup has such a hard state.
