@@ -204,10 +204,8 @@ pub struct Restored {
     pub is_whole: bool,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
     pub is_from_node: bool,
-    /// The last entry that the input records as committed. Zero if the input is damaged.
+    /// The last entry that the input records as committed.
     pub committed: LogIndex,
-    /// The last offset that the input records as committed.
-    pub committed_offset: Offset,
     /// The directory was already restored.
     pub was_restored: bool,
     /// The node has run since an earlier call restored its directory.
@@ -350,7 +348,6 @@ pub fn restore_to<D: Disk + Clone>(
         is_whole: read.last == Some(last.index),
         is_from_node: read.is_from_node,
         committed: read.committed,
-        committed_offset: read.committed_offset,
         was_restored,
         is_used,
         misplaced_event: found.misplaced_event,
@@ -377,7 +374,6 @@ struct InputSummary {
     last: Option<LogIndex>,
     is_from_node: bool,
     committed: LogIndex,
-    committed_offset: Offset,
     archive: ArchiveNeeds,
     /// The entry that begins the tables. Zero: the checkpoint already has tables, and that entry was not seen.
     tables_since: Option<LogIndex>,
@@ -410,24 +406,18 @@ fn find_point<D: Disk>(
     let mut archive = ArchiveNeeds::new(&checkpoints);
     let mut search = PointSearch::new(until, checkpoints);
     let mut first = None;
-    let mut committed_offset = Offset::ZERO;
+    // A damaged input has no report, so the commit hint comes from its intact entries.
+    let mut committed = LogIndex::ZERO;
     let verified = log::verify(source, input, options, &mut |entry, commit_hint| {
-        let header = entry.header();
-        if header.index <= commit_hint {
-            committed_offset = header.next_offset().prev();
-        } else if first.is_none() {
-            // Retention deletes only committed entries.
-            committed_offset = header.base_offset.prev();
-        }
+        committed = commit_hint;
         search.note(entry);
         archive.note(entry);
-        first.get_or_insert(header.index);
-        if header.kind == EntryKind::BeginTables {
-            tables_since = Some(header.index);
+        first.get_or_insert(entry.header().index);
+        if entry.header().kind == EntryKind::BeginTables {
+            tables_since = Some(entry.header().index);
         }
     });
 
-    let committed = verified.as_ref().map_or(LogIndex::ZERO, |report| report.commit_hint);
     let last = match (verified, search.newest()) {
         // A backup gets its hard state at the end.
         (Ok(report), _) if !is_from_node && report.hard_state.term < report.last.term => {
@@ -454,7 +444,6 @@ fn find_point<D: Disk>(
             last,
             is_from_node,
             committed,
-            committed_offset,
             archive,
             tables_since,
         },

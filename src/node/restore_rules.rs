@@ -107,8 +107,8 @@ impl<D: Disk + Clone> Input<'_, D> {
         }
         if source.rules().erasures.iter().any(|erasure| erasure.before > self.log_start) {
             warnings.push(
-                "the restored log can have erased events, and readers get them until retention deletes them. Set log.retention_age \
-                 in the new cluster, and check with `tercet topic erase`"
+                "the restored log can have erased events, and readers get them until retention deletes them. Make sure that the \
+                 new cluster has log.retention_age, and check with `tercet topic erase`"
                     .to_owned(),
             );
         }

@@ -441,11 +441,11 @@ fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Optio
     };
     (restored.is_from_node && deciding_entry > restored.committed).then(|| {
         format!(
-            "{} does not show that entry {deciding_entry} was committed, so the old cluster can have other events at the end. For \
-             the steps after the restore, use the last committed offset, {}, in place of the printed offset. If other directories \
-             remain, use the one whose last entry has the highest term",
+            "{} does not show that entry {deciding_entry} was committed, so the old cluster can have other events at the end. To \
+             keep only committed events, restore into an empty directory with --until-index {}. See 'Restore uncommitted entries' \
+             in docs/playbooks/back-up-and-restore.md",
             input.display(),
-            restored.committed_offset.min(last.last_offset())
+            restored.committed
         )
     })
 }
