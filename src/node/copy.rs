@@ -202,6 +202,8 @@ pub struct Restored {
     pub is_rest_damaged: bool,
     /// The copy has no later entries.
     pub is_whole: bool,
+    /// The number of events in the copy after the last restored entry. If the copy is damaged, only those before the damage count.
+    pub later_events: u64,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
     pub is_from_node: bool,
     /// The last entry that the input records as committed.
@@ -346,6 +348,7 @@ pub fn restore_to<D: Disk + Clone>(
         has_later_rules: rules_hash != 0 && read.archive.rules().index > last.index,
         is_rest_damaged: read.last.is_none(),
         is_whole: read.last == Some(last.index),
+        later_events: read.next_offset.0.saturating_sub(last.next_offset().0),
         is_from_node: read.is_from_node,
         committed: read.committed,
         was_restored,
@@ -372,6 +375,8 @@ struct InputSummary {
     first: LogIndex,
     /// `None` if the log is damaged after the point.
     last: Option<LogIndex>,
+    /// The offset after the last intact entry.
+    next_offset: Offset,
     is_from_node: bool,
     committed: LogIndex,
     archive: ArchiveNeeds,
@@ -406,10 +411,12 @@ fn find_point<D: Disk>(
     let mut archive = ArchiveNeeds::new(&checkpoints);
     let mut search = PointSearch::new(until, checkpoints);
     let mut first = None;
-    // A damaged input has no report, so the commit hint comes from its intact entries.
+    // A damaged input has no report, so these values come from its intact entries.
     let mut committed = LogIndex::ZERO;
+    let mut next_offset = Offset::ZERO;
     let verified = log::verify(source, input, options, &mut |entry, commit_hint| {
         committed = commit_hint;
+        next_offset = entry.header().next_offset();
         search.note(entry);
         archive.note(entry);
         first.get_or_insert(entry.header().index);
@@ -442,6 +449,7 @@ fn find_point<D: Disk>(
         InputSummary {
             first: first.unwrap_or_default(),
             last,
+            next_offset,
             is_from_node,
             committed,
             archive,

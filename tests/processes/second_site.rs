@@ -18,7 +18,7 @@ use tercet::{Cluster, Event, StartAt};
 
 use crate::applications::{build_examples, target};
 use crate::cluster::{
-    CommandOutput, DISK_STALL_LIMIT_S, LIMIT, MISSED_HEARTBEATS, TERCET, signal_pid, spawn_program, tercet,
+    CommandOutput, DISK_STALL_LIMIT_S, LIMIT, MISSED_HEARTBEATS, TERCET, spawn_program, tercet,
     unused_address, wait_for,
 };
 use crate::files::root;
@@ -101,14 +101,6 @@ impl Drill {
         self.nodes[id] = Some(Process(child.expect("it starts")));
     }
 
-    /// Stops the node as systemd does. A killed node may not have recorded its last commits.
-    fn stop(&mut self, id: usize) {
-        if let Some(mut node) = self.nodes[id].take() {
-            signal_pid(node.0.id(), rustix::process::Signal::TERM);
-            wait_for("its end", || node.0.try_wait().expect("a child"));
-        }
-    }
-
     fn place_on_machine(&self, path: &str, id: usize) -> String {
         let [data, etc] = ["data", "etc"].map(|name| self.path(name, id).display().to_string());
         path.replace("/var/lib/tercet", &data).replace("/etc/tercet", &etc)
@@ -117,7 +109,7 @@ impl Drill {
     fn follow_block(&mut self, start: &str, id: usize) {
         for command in find_commands(start) {
             match command.as_str() {
-                "systemctl stop tercet" => self.stop(id),
+                "systemctl stop tercet" => self.nodes[id] = None,
                 "systemctl start tercet" => self.start(id),
                 command => drop(self.follow(command, id, SECOND, 0)),
             }
@@ -130,7 +122,7 @@ impl Drill {
         let words = line.split(' ').map(|word| match word {
             "tercet" => TERCET[0].to_owned(),
             "1" | "4" if line.starts_with("tercet") => id.to_string(),
-            "6270" | "400001" => number.to_string(),
+            "6278" | "400001" => number.to_string(),
             "far-1:9001" => self.addresses[id][0].clone(),
             "far-1:9101" => self.addresses[id][1].clone(),
             _ => self.place_on_machine(word, id),
@@ -156,11 +148,11 @@ impl Drill {
             let (_, rest) = text.split_once(words).expect("these words");
             rest.split_whitespace().next().and_then(|number| number.parse().ok()).expect("a number")
         };
-        let committed = SECOND.map(|id| {
+        let lasts = SECOND.map(|id| {
             self.follow_block("systemctl stop", id);
-            number_after(&self.follow("tercet log verify", id, SECOND, 0).text(), "committed up to ")
+            number_after(&self.follow("tercet log verify", id, SECOND, 0).text(), "last: index ")
         });
-        let lowest = committed.into_iter().min().expect("three nodes");
+        let lowest = lasts.into_iter().min().expect("three nodes");
         let printed = SECOND.map(|id| self.follow("tercet restore", id, SECOND, lowest).text());
         let clusters = printed.each_ref().map(|text| text.split_once("new cluster").expect("an id").1);
         assert!(clusters.iter().all(|cluster| *cluster == clusters[0]), "{printed:?}");

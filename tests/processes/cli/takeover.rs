@@ -70,15 +70,16 @@ fn restore_warns_of_an_uncommitted_point() {
     let restored =
         restore(&node.data_dir, node.config(), &["--data-dir", new.to_str().unwrap()]).expect_code(0);
     assert!(restored.text().ends_with("up to offset 3\n"), "{restored:?}");
-    let (_, advice) = restored.stderr.split_once("with --until-index ").expect("advice");
-    let (index, _) = advice.split_once('.').expect("a sentence");
+    let (_, advice) = restored.stderr.split_once("the entries after index ").expect("advice");
+    let (index, _) = advice.split_once(';').expect("a sentence");
 
     let new = cluster.path("committed");
     let options = ["--data-dir", new.to_str().unwrap(), "--until-index", index, "--json"];
     let restored = restore(&node.data_dir, node.config(), &options).expect_code(0);
-    assert_eq!(restored.stderr, "");
     // The log records a commit after a delay, so it may not show the commit of the second event.
-    assert!(matches!(restored.json()["last_offset"].as_u64(), Some(1 | 2)), "{restored:?}");
+    let left_out = 3 - restored.json()["last_offset"].as_u64().expect("an offset");
+    assert!((1..=2).contains(&left_out), "{restored:?}");
+    restored.expect_line(&format!("--until-index leaves out {left_out} event"));
 }
 
 #[test]

@@ -28,6 +28,7 @@ use self::history::HistoryCheck;
 use self::update::OldBackup;
 use crate::Cluster;
 use crate::base::ids::{LogIndex, Offset};
+use crate::base::units::counted;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::node::{NodeOptions, check_new_dir, explain_bad_dir_name};
 use crate::cli::args::parse_timeout;
@@ -441,9 +442,9 @@ fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Optio
     };
     (restored.is_from_node && deciding_entry > restored.committed).then(|| {
         format!(
-            "{} does not show that entry {deciding_entry} was committed, so the old cluster can have other events at the end. To \
-             keep only committed events, restore into an empty directory with --until-index {}. See 'Restore uncommitted entries' \
-             in docs/playbooks/back-up-and-restore.md",
+            "{} does not show that entry {deciding_entry} was committed, so the old cluster can have other events at the end. Before \
+             you start the nodes, choose whether to keep the entries after index {}; see 'Restore uncommitted entries' in \
+             docs/playbooks/back-up-and-restore.md",
             input.display(),
             restored.committed
         )
@@ -464,6 +465,12 @@ fn explain_unexpected_end(restored: &Restored, until: Until, input: &Path) -> Op
              whose last entry has the highest term, and among these the highest index. Here it is index {} of term {}. Use \
              the same directory for all nodes",
             last.header.index, last.header.term
+        )),
+        // After a failure, operators choose an index to get equal or committed logs. An index doesn't show how many events that costs.
+        Until::Index(_) if restored.is_from_node && restored.later_events > 0 => Some(format!(
+            "--until-index leaves out {} of {input}, which may have been acknowledged. To keep all events, copy this directory to \
+             each machine, and restore into empty directories without --until-index",
+            counted(restored.later_events, "event", "events")
         )),
         Until::Offset(offset) if last.last_offset() < offset => Some(format!(
             "the entry with offset {offset} also has later events, so the log ends before it, at offset {}. To include that entry, \
