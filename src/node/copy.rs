@@ -204,6 +204,8 @@ pub struct Restored {
     pub is_whole: bool,
     /// The number of events in the copy after the last restored entry. If the copy is damaged, only those before the damage count.
     pub later_events: u64,
+    /// A description of the torn tail of the copy, which no restore includes.
+    pub torn_tail: Option<String>,
     /// The copy comes from a node and not from a backup, so it may lack acknowledged events.
     pub is_from_node: bool,
     /// The last entry that the input records as committed.
@@ -349,6 +351,7 @@ pub fn restore_to<D: Disk + Clone>(
         is_rest_damaged: read.last.is_none(),
         is_whole: read.last == Some(last.index),
         later_events: read.next_offset.0.saturating_sub(last.next_offset().0),
+        torn_tail: read.torn_tail,
         is_from_node: read.is_from_node,
         committed: read.committed,
         was_restored,
@@ -377,6 +380,7 @@ struct InputSummary {
     last: Option<LogIndex>,
     /// The offset after the last intact entry.
     next_offset: Offset,
+    torn_tail: Option<String>,
     is_from_node: bool,
     committed: LogIndex,
     archive: ArchiveNeeds,
@@ -425,6 +429,8 @@ fn find_point<D: Disk>(
         }
     });
 
+    let cut = verified.as_ref().ok().and_then(|report| report.recovery.cut.as_ref());
+    let torn_tail = cut.map(ToString::to_string);
     let last = match (verified, search.newest()) {
         // A backup gets its hard state at the end.
         (Ok(report), _) if !is_from_node && report.hard_state.term < report.last.term => {
@@ -450,6 +456,7 @@ fn find_point<D: Disk>(
             first: first.unwrap_or_default(),
             last,
             next_offset,
+            torn_tail,
             is_from_node,
             committed,
             archive,

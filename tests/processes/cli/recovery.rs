@@ -224,7 +224,7 @@ fn export_warns_that_an_entry_of_a_newer_release_can_hide_an_erasure() {
 }
 
 #[test]
-fn export_warns_of_a_torn_tail_first() {
+fn export_and_restore_warn_of_a_torn_tail() {
     let mut cluster = TestCluster::start(1);
     cluster.publish("whole\n");
     cluster.nodes[0].kill();
@@ -241,6 +241,12 @@ fn export_warns_of_a_torn_tail_first() {
         first.starts_with("warning: the output can lack events") && first.contains("torn tail"),
         "{exported:?}"
     );
+
+    let new = cluster.path("new").display().to_string();
+    let restore =
+        ["restore", "--input", &data_dir, "--config", cluster.nodes[0].config(), "--data-dir", &new];
+    let restored = run(&restore).expect_code(0);
+    assert!(restored.stderr.contains("leaves out a torn tail"), "{restored:?}");
 }
 
 /// An interrupted backup has such a hard state.

@@ -83,6 +83,27 @@ fn restore_warns_of_an_uncommitted_point() {
 }
 
 #[test]
+fn restore_to_an_index_names_later_damage() {
+    let mut cluster = TestCluster::start(1);
+    cluster.publish("kept\n");
+    let index = cluster.wait_in_sync()[0]["last_index"].to_string();
+    cluster.publish("damaged\n");
+    cluster.nodes[0].stop();
+    let node = &cluster.nodes[0];
+    let segment = node.data_dir.join("group-0/seg-0000000000000001.log");
+    let mut bytes = fs::read(&segment).unwrap();
+    let position = bytes.windows(7).position(|part| part == b"damaged").expect("the event");
+    bytes[position] ^= 1;
+    fs::write(segment, bytes).unwrap();
+
+    let new = cluster.path("new");
+    let options = ["--data-dir", new.to_str().unwrap(), "--until-index", &index];
+    restore(&node.data_dir, node.config(), &options)
+        .expect_code(0)
+        .expect_line("all events from the damage on");
+}
+
+#[test]
 fn root_restores_for_the_owner_of_the_input() {
     const SERVICE_USER: u32 = 10_001;
     let mut cluster = TestCluster::start(1);

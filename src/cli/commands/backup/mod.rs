@@ -108,8 +108,9 @@ fn parse_until(text: &str) -> Result<Until, String> {
 }
 
 /// Each restore prints this text. An offset doesn't name its cluster, so no later request can get such a warning.
-const CAUTION: &str = "offsets, row versions and fencing tokens will be used again, and erased events can return. Before programs \
-    start, follow 'After a restore' in docs/playbooks/back-up-and-restore.md";
+const CAUTION: &str = "offsets, row versions and fencing tokens will be used again. Without your newer rules and erasures, kept \
+    events can be deleted, and erased events can return. Before you start the nodes, read 'After a restore' in \
+    docs/playbooks/back-up-and-restore.md";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// If retention overtakes the copy, the backup starts again. It makes this many attempts, and further attempts until the timeout.
@@ -380,6 +381,11 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     for warning in warnings.iter().flatten().chain(&restored.archive_warnings) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
+    if let Some(torn_tail) = &restored.torn_tail {
+        output::print_stderr(format_args!(
+            "warning: the restore leaves out a torn tail: {torn_tail}. If another copy has more entries, use that copy"
+        ));
+    }
     if restored.has_later_rules && restored.is_from_node && settings.nodes.len() > 1 {
         output::print_stderr(format_args!(
             "warning: {} has erasures or rules for kept topics from after that point. A directory without them gives another cluster \
@@ -467,9 +473,14 @@ fn explain_unexpected_end(restored: &Restored, until: Until, input: &Path) -> Op
             last.header.index, last.header.term
         )),
         // After a failure, operators choose an index to get equal or committed logs. An index doesn't show how many events that costs.
+        Until::Index(_) if restored.is_rest_damaged => Some(format!(
+            "--until-index leaves out {} before the damage in {input}, and all events from the damage on. They may have been \
+             acknowledged. If you need them, use another copy",
+            counted(restored.later_events, "event", "events")
+        )),
         Until::Index(_) if restored.is_from_node && restored.later_events > 0 => Some(format!(
-            "--until-index leaves out {} of {input}, which may have been acknowledged. To keep all events, copy this directory to \
-             each machine, and restore into empty directories without --until-index",
+            "--until-index leaves out {} of {input}, which may have been acknowledged. If you need them, restore into an empty \
+             directory with a higher index",
             counted(restored.later_events, "event", "events")
         )),
         Until::Offset(offset) if last.last_offset() < offset => Some(format!(
