@@ -202,7 +202,7 @@ pub struct Restored {
     pub is_rest_damaged: bool,
     /// The copy has no later entries.
     pub is_whole: bool,
-    /// The number of events in the copy after the last restored entry. If the copy is damaged, only those before the damage count.
+    /// The number of events in the copy after the last restored entry. Zero if the copy is damaged there.
     pub later_events: u64,
     /// A description of the torn tail of the copy, which no restore includes.
     pub torn_tail: Option<String>,
@@ -378,7 +378,7 @@ struct InputSummary {
     first: LogIndex,
     /// `None` if the log is damaged after the point.
     last: Option<LogIndex>,
-    /// The offset after the last intact entry.
+    /// The offset after the last entry. Zero if the log is damaged after the point.
     next_offset: Offset,
     torn_tail: Option<String>,
     is_from_node: bool,
@@ -415,12 +415,10 @@ fn find_point<D: Disk>(
     let mut archive = ArchiveNeeds::new(&checkpoints);
     let mut search = PointSearch::new(until, checkpoints);
     let mut first = None;
-    // A damaged input has no report, so these values come from its intact entries.
+    // A damaged input has no report, so the commit hint comes from its intact entries.
     let mut committed = LogIndex::ZERO;
-    let mut next_offset = Offset::ZERO;
     let verified = log::verify(source, input, options, &mut |entry, commit_hint| {
         committed = commit_hint;
-        next_offset = entry.header().next_offset();
         search.note(entry);
         archive.note(entry);
         first.get_or_insert(entry.header().index);
@@ -429,6 +427,7 @@ fn find_point<D: Disk>(
         }
     });
 
+    let next_offset = verified.as_ref().map_or(Offset::ZERO, |report| report.next_offset);
     let cut = verified.as_ref().ok().and_then(|report| report.recovery.cut.as_ref());
     let torn_tail = cut.map(ToString::to_string);
     let last = match (verified, search.newest()) {

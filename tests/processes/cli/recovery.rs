@@ -246,7 +246,7 @@ fn export_and_restore_warn_of_a_torn_tail() {
     let restore =
         ["restore", "--input", &data_dir, "--config", cluster.nodes[0].config(), "--data-dir", &new];
     let restored = run(&restore).expect_code(0);
-    assert!(restored.stderr.contains("leaves out a torn tail"), "{restored:?}");
+    assert!(restored.stderr.contains("has a torn tail"), "{restored:?}");
 }
 
 /// An interrupted backup has such a hard state.

@@ -83,10 +83,12 @@ fn restore_warns_of_an_uncommitted_point() {
 }
 
 #[test]
-fn restore_to_an_index_names_later_damage() {
+fn restore_to_a_point_names_later_damage() {
     let mut cluster = TestCluster::start(1);
     cluster.publish("kept\n");
     let index = cluster.wait_in_sync()[0]["last_index"].to_string();
+    let time = format!("@{:.6}", std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64());
+    cluster.publish("intact\n");
     cluster.publish("damaged\n");
     cluster.nodes[0].stop();
     let node = &cluster.nodes[0];
@@ -96,11 +98,14 @@ fn restore_to_an_index_names_later_damage() {
     bytes[position] ^= 1;
     fs::write(segment, bytes).unwrap();
 
-    let new = cluster.path("new");
-    let options = ["--data-dir", new.to_str().unwrap(), "--until-index", &index];
-    restore(&node.data_dir, node.config(), &options)
-        .expect_code(0)
-        .expect_line("all events from the damage on");
+    for (number, point) in
+        [["--until-index", &index], ["--until", "1"], ["--until", &time]].iter().enumerate()
+    {
+        let new = cluster.path(&format!("new-{number}"));
+        let options = ["--data-dir", new.to_str().unwrap(), point[0], point[1]];
+        let restored = restore(&node.data_dir, node.config(), &options).expect_code(0);
+        restored.expect_line("lacks all events after offset 1, and can lack later erasures and rules");
+    }
 }
 
 #[test]

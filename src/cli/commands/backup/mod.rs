@@ -376,15 +376,10 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let restored = restore(&settings, &options.input, until, policy)?;
     owner::copy_owner(&find_backup(&options.input), &options.node.config, &settings.data_dir, &new_parents)?;
 
-    let warnings = [explain_uncommitted, explain_unexpected_end]
+    let warnings = [explain_uncommitted, explain_unexpected_end, explain_damage]
         .map(|explain| explain(&restored, until, &options.input));
     for warning in warnings.iter().flatten().chain(&restored.archive_warnings) {
         output::print_stderr(format_args!("warning: {warning}"));
-    }
-    if let Some(torn_tail) = &restored.torn_tail {
-        output::print_stderr(format_args!(
-            "warning: the restore leaves out a torn tail: {torn_tail}. If another copy has more entries, use that copy"
-        ));
     }
     if restored.has_later_rules && restored.is_from_node && settings.nodes.len() > 1 {
         output::print_stderr(format_args!(
@@ -457,6 +452,25 @@ fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Optio
     })
 }
 
+/// Warns if the end of the input can't be read. A restore takes its rules and erasures from the whole input, even after the point.
+fn explain_damage(restored: &Restored, until: Until, input: &Path) -> Option<String> {
+    let damage = match &restored.torn_tail {
+        Some(torn_tail) => format!("has a torn tail ({torn_tail})"),
+        None if restored.is_rest_damaged => "is damaged after the restored point".to_owned(),
+        None => return None,
+    };
+    let clock = match until {
+        Until::Time(_) => " A wrong clock there would not show, so the log can end too early.",
+        _ => "",
+    };
+    Some(format!(
+        "{} {damage}. The new cluster lacks all events after offset {}, and can lack later erasures and rules for kept topics.{clock} \
+         Use an intact copy if you have one",
+        input.display(),
+        restored.last.last_offset()
+    ))
+}
+
 /// Why the new cluster can have fewer events than the user expects.
 fn explain_unexpected_end(restored: &Restored, until: Until, input: &Path) -> Option<String> {
     let last = restored.last;
@@ -473,11 +487,7 @@ fn explain_unexpected_end(restored: &Restored, until: Until, input: &Path) -> Op
             last.header.index, last.header.term
         )),
         // After a failure, operators choose an index to get equal or committed logs. An index doesn't show how many events that costs.
-        Until::Index(_) if restored.is_rest_damaged => Some(format!(
-            "--until-index leaves out {} before the damage in {input}, and all events from the damage on. They may have been \
-             acknowledged. If you need them, use another copy",
-            counted(restored.later_events, "event", "events")
-        )),
+        // If the input is damaged, the number is unknown, and `explain_damage` warns.
         Until::Index(_) if restored.is_from_node && restored.later_events > 0 => Some(format!(
             "--until-index leaves out {} of {input}, which may have been acknowledged. If you need them, restore into an empty \
              directory with a higher index",
@@ -499,10 +509,6 @@ fn explain_unexpected_end(restored: &Restored, until: Until, input: &Path) -> Op
              with `tercet log dump --json`; for another end, restore into an empty directory with --until-index"
             ))
         }
-        Until::Time(_) if restored.is_rest_damaged => Some(format!(
-            "the log ends at {last}, because the next entry has a later time. {input} is damaged after that, so a wrong clock would \
-             not show. If the end is too early, use another copy"
-        )),
         Until::Time(time) if restored.is_whole && last.time() < time => Some(format!(
             "{input} ends before that time, at {last}. If the cluster wrote more events until then, they are missing"
         )),
