@@ -4,7 +4,11 @@ use std::os::unix::fs::FileExt;
 
 use rustix::process::Signal;
 use serde_json::json;
+use tercet::base::limits::SEGMENT_BYTES_MIN;
+use tercet::entry::Entry;
 use tercet::log::layout::HARD_STATE_NAME;
+use tercet::log::{Identity, LogOptions, RealDisk, read_checkpoints, read_entries};
+use tercet::node::{GROUP, LogCopy};
 use tercet::{Due, Durability, Event, StartAt, Transaction};
 
 use super::archive::{client, keep_briefly, publish_orders, tercet};
@@ -247,6 +251,33 @@ fn export_and_restore_warn_of_a_torn_tail() {
         ["restore", "--input", &data_dir, "--config", cluster.nodes[0].config(), "--data-dir", &new];
     let restored = run(&restore).expect_code(0);
     assert!(restored.stderr.contains("has a torn tail"), "{restored:?}");
+}
+
+/// A node has such a log just after a leader's checkpoint has replaced it.
+#[test]
+fn export_of_an_empty_log_names_the_deleted_events() {
+    let mut cluster = TestCluster::start_with(1, keep_briefly);
+    cluster.publish("deleted\n");
+    cluster.wait_deleted(1);
+    cluster.nodes[0].stop();
+    let old = &cluster.nodes[0].data_dir;
+    let options = LogOptions::new(GROUP, SEGMENT_BYTES_MIN).unwrap();
+    let checkpoint = read_checkpoints(&RealDisk, old, &options).unwrap().pop().expect("a checkpoint");
+    let mut entries = Vec::new();
+    read_entries(&RealDisk, old, &options, &mut |entry, _| {
+        entries.push(Entry::decode(entry.bytes()).unwrap())
+    })
+    .unwrap();
+    let first =
+        entries.iter().find(|entry| entry.header().base_offset.0 == 2).expect("an entry after the event");
+    let empty = cluster.path("empty");
+    let identity = Identity::read(&RealDisk, old).unwrap();
+    LogCopy::create_like(RealDisk, &empty, identity, first, Some(checkpoint)).unwrap().finish().unwrap();
+    std::fs::copy(old.join(HARD_STATE_NAME), empty.join(HARD_STATE_NAME)).unwrap();
+
+    run(&["log", "export", "--from", "1", "--data-dir", empty.to_str().unwrap()])
+        .expect_code(0)
+        .expect_line("retention has deleted the events before offset 2");
 }
 
 /// An interrupted backup has such a hard state.

@@ -435,19 +435,25 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
 
 /// Warns if the restore ends at an entry that may be uncommitted. A later leader can have replaced such entries with acknowledged ones.
 fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Option<String> {
-    let last = restored.last;
-    let deciding_entry = match until {
-        // The next entry has ended the restore, because its time is too late. So that entry must be committed too.
-        Until::Time(_) if !restored.is_whole => last.header.index.next(),
-        _ => last.header.index,
-    };
-    (restored.is_from_node && deciding_entry > restored.committed).then(|| {
+    let last = restored.last.header.index;
+    let committed = restored.committed;
+    let input = input.display();
+    if !restored.is_from_node || last < committed {
+        return None;
+    }
+    if last > committed {
+        return Some(format!(
+            "{input} does not show that entry {last} was committed, so the old cluster can have other events at the end. Before you \
+             start the nodes, choose whether to keep the entries after index {committed}; see 'Restore uncommitted entries' in \
+             docs/playbooks/back-up-and-restore.md"
+        ));
+    }
+    // The next entry has ended the restore, because its time is too late. So that entry must be committed too.
+    (matches!(until, Until::Time(_)) && !restored.is_whole).then(|| {
         format!(
-            "{} does not show that entry {deciding_entry} was committed, so the old cluster can have other events at the end. Before \
-             you start the nodes, choose whether to keep the entries after index {}; see 'Restore uncommitted entries' in \
-             docs/playbooks/back-up-and-restore.md",
-            input.display(),
-            restored.committed
+            "{input} does not show that entry {} was committed, so the old cluster can have more events before that time. If other \
+             directories remain, use the one whose last entry has the highest term",
+            last.next()
         )
     })
 }

@@ -176,6 +176,10 @@ pub fn export(options: &ExportOptions) -> Outcome {
         on_log_start(entry.header().base_offset);
         export.entry(entry, options.uncommitted || entry.header().index <= hint)
     });
+    if let Ok(report) = &checked {
+        // A log that a leader has just replaced has no entry that shows its start.
+        on_log_start(report.next_offset);
+    }
     let exported = export.finish();
 
     if let (Some(from), Ok(report)) = (options.from, &checked)
