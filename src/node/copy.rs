@@ -307,9 +307,10 @@ pub fn restore_to<D: Disk + Clone>(
         configuration: &configuration,
         log_start,
         has_tables,
+        policy: &place.archive_policy,
     };
     let newest = read.archive.open(source.clone(), input)?;
-    let mut archive = restored_input.plan_archive(newest, place.archive_policy)?;
+    let mut archive = restored_input.plan_archive(newest)?;
     let rules_hash = restored_input.hash_change(&archive.rules);
     let cluster_id = new_cluster_id(wanted.cluster_id, point.chain ^ rules_hash);
     let wanted = Configuration {

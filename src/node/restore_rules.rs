@@ -6,6 +6,9 @@
 //! delete, and the operator can choose the rules of the point. That also undoes the later changes that were right, so the restore
 //! shows those too.
 //!
+//! The input lacks the rules that an operator has set after the backup. The new cluster can delete their events in its first seconds, so
+//! repeating them after the start would be a race. Therefore the restore itself can add rules that keep topics for ever (`--keep`).
+//!
 //! The newest rules may already have removed events from the input's files. So an earlier rule gets only the events that the files
 //! prove to have. Otherwise readers would miss events without an error.
 //!
@@ -23,6 +26,7 @@ use super::removals::{
 };
 use super::restore_point::Point;
 use super::{GROUP, NodeFailure};
+use crate::agent::batcher::{Place, keep_forever};
 use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, KeepFilter, incomplete};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
@@ -40,12 +44,14 @@ const RESTORED_TIMERS: &str = "A restored timer can publish an erased event agai
                                it has no key, so read the timer's topic and erase the event there";
 
 /// What the operator has decided about the kept events.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ArchivePolicy {
     /// The restore gives up the kept events that the archive of the input lacks.
     pub accepts_loss: bool,
     /// The rules and erasures of the point apply, and not the newest ones of the input.
     pub uses_rules_at_point: bool,
+    /// The new cluster keeps the topics of these patterns for ever.
+    pub kept_patterns: BTreeSet<String>,
 }
 
 /// The input of a restore, up to its point.
@@ -59,11 +65,12 @@ pub(super) struct Input<'a, D> {
     pub log_start: Offset,
     /// The cluster has used tables or timers by then.
     pub has_tables: bool,
+    pub policy: &'a ArchivePolicy,
 }
 
 /// The archive of the new cluster.
 pub(super) struct RestoredArchive<D: Disk> {
-    /// The archive from which it is copied. `None`: there have never been rules.
+    /// The archive from which it is copied. `None`: the input has no rules that apply.
     pub source: Option<Archive<D>>,
     pub rules: Arc<ArchiveRules>,
     /// The version at the point, because the log may contain its entries, or a later one if the rules need it.
@@ -73,16 +80,12 @@ pub(super) struct RestoredArchive<D: Disk> {
 
 impl<D: Disk + Clone> Input<'_, D> {
     /// Chooses the rules. `newest` is the archive of the input under its newest rules.
-    pub(super) fn plan_archive(
-        &self,
-        newest: Option<Archive<D>>,
-        policy: ArchivePolicy,
-    ) -> Result<RestoredArchive<D>, NodeFailure> {
+    pub(super) fn plan_archive(&self, newest: Option<Archive<D>>) -> Result<RestoredArchive<D>, NodeFailure> {
         let mut warnings = Vec::new();
-        let source = match newest {
+        let mut source = match newest {
             // The rules have not changed since the point, so there is nothing to choose.
             Some(newest) if newest.rules().index <= self.configuration.archive.index => Some(newest),
-            Some(newest) if policy.uses_rules_at_point => {
+            Some(newest) if self.policy.uses_rules_at_point => {
                 self.open_at_point(newest.rules(), &mut warnings)?
             }
             Some(newest) => {
@@ -91,11 +94,38 @@ impl<D: Disk + Clone> Input<'_, D> {
             }
             None => None,
         };
-        let mut cluster_version = self.configuration.cluster_version;
-        let Some(mut source) = source else {
-            return Ok(RestoredArchive { source: None, rules: Arc::default(), cluster_version, warnings });
+        let mut rules = match &mut source {
+            Some(source) => self.take_rules(source, &mut warnings)?,
+            None => ArchiveRules::default(),
         };
 
+        let old_version = self.configuration.cluster_version;
+        let mut cluster_version = old_version;
+        if !self.policy.kept_patterns.is_empty() {
+            rules = self.with_kept_patterns(&rules)?;
+            // In earlier versions, a shorter rule can delete events that it shares with a new rule.
+            cluster_version = cluster_version.max(HISTORY_SINCE);
+            let source_rules = source.as_ref().map(|source| Arc::clone(source.rules())).unwrap_or_default();
+            warnings.extend(self.explain_unmatched(&source_rules, &rules)?);
+        }
+        if rules.index > LogIndex::ZERO {
+            cluster_version = fit_to_version(&mut rules, cluster_version)?;
+        }
+        if cluster_version > old_version {
+            warnings.push(format!(
+                "the cluster had version {old_version} at that point, but the rules for kept topics need version {cluster_version}. \
+                 The new cluster has that version, so its nodes can't run an older release"
+            ));
+        }
+        Ok(RestoredArchive { source, rules: Arc::new(rules), cluster_version, warnings })
+    }
+
+    /// Adapts the rules of the source to the new cluster, and checks that the source has all their events.
+    fn take_rules(
+        &self,
+        source: &mut Archive<D>,
+        warnings: &mut Vec<String>,
+    ) -> Result<ArchiveRules, NodeFailure> {
         let mut rules = self.restart(source.rules());
         if self.has_tables && self.has_later_erasure(source.rules()) {
             // The restored tables can still have erased rows. This note in the rules keeps those events from being reported as gone.
@@ -115,21 +145,53 @@ impl<D: Disk + Clone> Input<'_, D> {
 
         // This reads all files, and turns their damaged parts into gaps. The warning describes the gaps, so the returned texts are not
         // needed.
-        find_damage(&mut source)?;
-        let gaps = gaps_before(&source, self.log_start);
+        find_damage(source)?;
+        let gaps = gaps_before(source, self.log_start);
         if !gaps.is_empty() {
-            warnings.push(self.give_up(&mut rules, source.rules(), &gaps, policy)?);
+            warnings.push(self.give_up(&mut rules, source.rules(), &gaps)?);
         }
+        Ok(rules)
+    }
 
-        let needed = fit_to_version(&mut rules, cluster_version)?;
-        if needed > cluster_version {
-            warnings.push(format!(
-                "the cluster had version {cluster_version} at that point, but the rules for kept topics need version {needed}. The \
-                 new cluster has that version, so its nodes can't run an older release"
-            ));
-            cluster_version = needed;
+    /// These rules, after `tercet topic keep PATTERN --forever` for each pattern of the policy.
+    fn with_kept_patterns(&self, rules: &ArchiveRules) -> Result<ArchiveRules, NodeFailure> {
+        let header = &self.point.header;
+        let place = Place {
+            index: header.index.next(),
+            log_start: self.log_start,
+            next_offset: header.next_offset(),
+        };
+        let history = Some(rules.history_or_worst_case());
+        let mut next = ArchiveRules { index: place.index, history, ..rules.clone() };
+        for pattern in &self.policy.kept_patterns {
+            keep_forever(&mut next, pattern, place)
+                .map_err(|why| NodeFailure::Unusable(format!("--keep can't add a rule: {why}")))?;
         }
-        Ok(RestoredArchive { source: Some(source), rules: Arc::new(rules), cluster_version, warnings })
+        Ok(next)
+    }
+
+    /// Warns of patterns that keep no restored event. A typing error would otherwise show only when the events are deleted.
+    fn explain_unmatched(
+        &self,
+        source_rules: &ArchiveRules,
+        rules: &ArchiveRules,
+    ) -> Result<Option<String>, NodeFailure> {
+        let is_added = |rule: &&KeepRule| self.policy.kept_patterns.contains(&rule.pattern);
+        let mut unmatched: Vec<_> = rules.rules.iter().filter(is_added).collect();
+        let mut keep_filter = KeepFilter::new(Arc::new(rules.clone()));
+        visit_stored(self.disk, self.dir, source_rules, self.point.header.next_offset(), |stored| {
+            // Index zero makes the filter check all erasures.
+            if !unmatched.is_empty() && keep_filter.keeps(stored.offset, &stored.event, LogIndex::ZERO) {
+                unmatched.retain(|rule| !rule.matches(stored.event.topic));
+            }
+        })?;
+        let patterns = list_names(unmatched.iter().map(|rule| rule.pattern.as_str()));
+        Ok((!unmatched.is_empty()).then(|| {
+            format!(
+                "--keep matches no restored event for {patterns}. If that is a mistake, restore into an empty directory with the \
+                 right pattern"
+            )
+        }))
     }
 
     /// Whether events were erased after the point. `forgotten` is the index of the newest erasure that the rules no longer list.
@@ -191,10 +253,11 @@ impl<D: Disk + Clone> Input<'_, D> {
     fn describe_deletions(&self, newest: &ArchiveRules) -> Result<Vec<String>, NodeFailure> {
         const ADVICE: &str = "To undo that, restore into an empty directory with --rules-at-point";
         let at_point = self.rules_at_point(newest);
+        let restored = self.with_kept_patterns(newest)?;
         let Difference { erased, not_kept } =
-            self.compare(&at_point, newest, self.point.header.next_offset())?;
+            self.compare(&at_point, &restored, self.point.header.next_offset())?;
         let mut warnings = Vec::new();
-        let shortened = find_shortened(&at_point, newest);
+        let shortened = find_shortened(&at_point, &restored);
         if !shortened.is_empty() {
             let patterns = list_names(shortened);
             warnings.push(format!(
@@ -245,7 +308,7 @@ impl<D: Disk + Clone> Input<'_, D> {
         let mut rules = self.rules_at_point(newest);
         if self.configuration.archive.index == LogIndex::ZERO {
             warnings.push(
-                "no topic was kept at that point, so the new cluster has no rules and no erasures".to_owned(),
+                "no topic was kept at that point, so the new cluster gets no rules and no erasures from the input".to_owned(),
             );
             warnings.extend(self.describe_undone(&rules, newest)?);
             return Ok(None);
@@ -286,9 +349,12 @@ impl<D: Disk + Clone> Input<'_, D> {
     ) -> Result<Vec<String>, NodeFailure> {
         let mut warnings = vec![describe_undone_rules(at_point, newest)];
         let end = self.point.header.next_offset();
-        let not_kept = self.compare(newest, &self.rules_at_point(newest), end)?.not_kept;
+        let restored = self.with_kept_patterns(&self.rules_at_point(newest))?;
+        let not_kept = self.compare(newest, &restored, end)?.not_kept;
         if !not_kept.is_empty() {
-            warnings.push(format!("only later rules keep {not_kept}. Retention deletes these events unless you repeat those rules"));
+            warnings.push(format!(
+                "only later rules keep {not_kept}. To keep these events, restore into an empty directory with --keep PATTERN"
+            ));
         }
         // A rule of the point can begin later than a narrower rule that has replaced it.
         let not_copied = self.compare(newest, at_point, self.log_start)?.not_kept;
@@ -366,10 +432,9 @@ impl<D: Disk + Clone> Input<'_, D> {
         rules: &mut ArchiveRules,
         source_rules: &ArchiveRules,
         gaps: &[Span],
-        policy: ArchivePolicy,
     ) -> Result<String, NodeFailure> {
         let shown = self.describe_gaps(source_rules, gaps)?;
-        if !policy.accepts_loss {
+        if !self.policy.accepts_loss {
             return Err(NodeFailure::Damaged(format!(
                 "the archive of {} lacks the kept events {shown}. They are missing or damaged. Use another copy, or give them up \
                  with --accept-loss",
@@ -429,9 +494,8 @@ fn describe_undone_rules(at_point: &ArchiveRules, newest: &ArchiveRules) -> Stri
     let examples =
         if changed.is_empty() { String::new() } else { format!(", at least for {}", list_names(changed)) };
     format!(
-        "the restore undoes each `tercet topic keep` after that point{examples}. Start the nodes without retention, and repeat the \
-         correct commands in their original order. Do that at once, because archived events expire by the earlier rules. Then turn \
-         retention on again"
+        "the restore undoes each `tercet topic keep` after that point{examples}. Set the correct rules again in the new cluster. Until \
+         then, their events are safe only if the restore has --keep with their patterns"
     )
 }
 

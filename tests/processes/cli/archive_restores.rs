@@ -68,6 +68,8 @@ fn restore_shows_and_undoes_later_rules() {
         &newest,
         &["deletes 2 events of 'orders', written", "erases 1 event of 'fills'", "--rules-at-point"],
     );
+    let kept = restore(&mut cluster, &backup, &["--until", "4", "--keep", "orders"]).expect_code(0);
+    assert!(!kept.stderr.contains("'orders'"), "{kept:?}");
     let earlier = restore(&mut cluster, &backup, &["--until", "4", "--rules-at-point"]).expect_code(0);
     assert_ne!(earlier.text(), newest.text(), "nodes with different rules are of different clusters");
     assert_says(&earlier, &["keeps 1 event of 'fills'", "at least for 'orders'."]);
@@ -107,6 +109,9 @@ fn restore_names_the_changes_that_it_undoes() {
                 "read the timer's topic",
             ],
         );
+        let flags = ["--until", &point, "--rules-at-point", "--keep", "fills"];
+        let kept = restore(&mut cluster, &backup, &flags).expect_code(0);
+        assert!(!kept.stderr.contains("only later rules"), "{kept:?}");
     }
 }
 
@@ -200,6 +205,77 @@ fn restore_reaches_before_the_version_of_its_rules() {
     cluster.nodes[0].start();
     assert_eq!(client(&cluster).archive_state().unwrap().rules.rules[0].pattern, "orders");
     cluster.assert_events(b"ada\n");
+}
+
+/// With a rule of the backup that is shorter, wider or narrower than the pattern of `--keep`, or without any rule.
+#[test]
+fn kept_pattern_outlasts_the_rules_of_the_backup() {
+    for (old_pattern, kept_pattern) in
+        [(Some("orders"), "orders"), (Some("o*"), "orders"), (Some("orders"), "o*"), (None, "orders")]
+    {
+        let mut cluster = TestCluster::start(1);
+        if let Some(pattern) = old_pattern {
+            tercet(&cluster, &format!("topic keep {pattern} --forever")).expect_code(0);
+            restart_with(&mut cluster, keep_briefly);
+        }
+        publish(&client(&cluster), "orders", &["ada"]);
+        if old_pattern.is_some() {
+            wait_archived(&client(&cluster));
+            restart_with(&mut cluster, |settings| settings.log.retention_age_ns = None);
+        }
+        publish(&client(&cluster), "orders", &["bob"]);
+        publish(&client(&cluster), "prices", &["cyd"]);
+        let backup = back_up(&cluster);
+        restart_with(&mut cluster, keep_briefly);
+
+        let restored = restore(&mut cluster, &backup, &["--keep", kept_pattern]).expect_code(0);
+        assert_eq!(restored.stderr, "");
+        cluster.nodes[0].start();
+        // If the patterns differ, only the added rule remains.
+        if let Some(pattern) = old_pattern.filter(|pattern| *pattern != kept_pattern) {
+            tercet(&cluster, &format!("topic keep {pattern} --stop --yes")).expect_code(0);
+        }
+        wait_archived(&client(&cluster));
+        assert_eq!([read(&cluster, "orders"), read(&cluster, "prices")], ["ada\nbob\n", ""]);
+    }
+}
+
+#[test]
+fn kept_pattern_is_in_force_from_the_start() {
+    let mut cluster = TestCluster::start(1);
+    tercet(&cluster, "topic keep orders --for 1s").expect_code(0);
+    tercet(&cluster, "topic keep fills --for 1s").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada"]);
+    publish(&client(&cluster), "fills", &["bob"]);
+    let backup = back_up(&cluster);
+    restart_with(&mut cluster, keep_briefly);
+
+    let mut restore_with = |flags: &[&str]| restore(&mut cluster, &backup, flags);
+    restore_with(&["--keep", "a*b"]).expect_code(2).expect_line("use a topic, a prefix");
+    let plain = restore_with(&[]).expect_code(0);
+    let reversed = restore_with(&["--keep", "typo", "--keep", "orders"]).expect_code(0);
+    let kept = restore_with(&["--keep", "orders", "--keep", "typo"]).expect_code(0);
+    let kept = kept.expect_line("--keep matches no restored event for 'typo'.");
+    assert_eq!(kept.text(), reversed.text());
+    assert_ne!(kept.text(), plain.text(), "nodes with different rules are of different clusters");
+
+    cluster.nodes[0].start();
+    wait_for("the expiry of the other rule", || {
+        let rules = client(&cluster).archive_state().ok()?.rules;
+        (rules.keeps_topic_from("fills").0 > 2).then_some(())
+    });
+    assert_eq!(read(&cluster, "orders"), "ada\n");
+}
+
+#[test]
+fn kept_pattern_raises_the_cluster_version() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 8);
+    publish(&client(&cluster), "orders", &["ada"]);
+    let backup = back_up(&cluster);
+    restart_with(&mut cluster, |settings| settings.cluster_version_max = 9);
+    restore(&mut cluster, &backup, &["--keep", "orders"]).expect_code(0).expect_line("need version 9");
+    cluster.nodes[0].start();
+    assert_eq!(client(&cluster).archive_state().unwrap().rules.keeps_topic_from("orders").0, 1);
 }
 
 #[test]

@@ -203,6 +203,32 @@ fn restore_warns_if_a_standby_node_gets_a_vote() {
         .expect_line("node 2 was a standby node");
 }
 
+/// A killed standby node may not have recorded its last commits.
+#[test]
+fn standby_node_takes_over_at_its_committed_index() {
+    let mut cluster = TestCluster::start(1);
+    let old_config = cluster.nodes[0].config().to_owned();
+    let far = cluster.add_standby();
+    cluster.publish("a\n");
+    cluster.publish("b\n");
+    assert_eq!(cluster.read(far, "t"), b"a\nb\n");
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    let input = cluster.nodes[far].data_dir.display().to_string();
+    let verified = run(&["log", "verify", "--data-dir", &input]).expect_code(0).text();
+    let (_, rest) = verified.split_once("committed up to ").expect("an index");
+    let committed = rest.lines().next().expect("a line");
+
+    std::fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
+    let restored =
+        run(&["restore", "--input", &input, "--until-index", committed, "--config", &old_config, "--json"])
+            .expect_code(0);
+    let count = restored.json()["last_offset"].as_u64().expect("an offset") as usize;
+    assert!(!restored.stderr.contains("was committed"), "{restored:?}");
+    assert_eq!(restored.stderr.contains("--until-index leaves out"), count < 2, "{restored:?}");
+    cluster.nodes[0].start();
+    assert_eq!(cluster.read(0, "t"), b"a\nb\n"[..2 * count]);
+}
+
 /// A standby node and a consumer are away. Only one voter has the slack in its settings, because the largest value applies.
 fn outlast_retention(retention_s: u64, outage: Duration) {
     let mut cluster = TestCluster::start_with(3, |settings| {

@@ -40,7 +40,7 @@ use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
 use crate::client::LogSource;
 use crate::config::Settings;
-use crate::entry::Entry;
+use crate::entry::{DEAD_LETTERS_PATTERN, Entry, is_keep_pattern};
 use crate::log::{Checkpoint, RealDisk};
 use crate::node::{
     ArchiveNeeds, ArchivePolicy, LogCopy, Restored, Until, add_deleted_topics, find_backup, remove_copy,
@@ -86,6 +86,9 @@ pub struct RestoreOptions {
     /// Default: the newest ones of the input
     #[arg(long)]
     pub rules_at_point: bool,
+    /// Keep these topics for ever, from the new cluster's start on. Use it for each `tercet topic keep` that the input lacks. Can be repeated
+    #[arg(long, value_name = "PATTERN", value_parser = parse_keep_pattern)]
+    pub keep: Vec<String>,
     #[command(flatten)]
     pub node: NodeOptions,
     /// DANGER: gives up the kept events that the archive of the input lacks. Use only if no other copy has them
@@ -107,9 +110,14 @@ fn parse_until(text: &str) -> Result<Until, String> {
     }
 }
 
+fn parse_keep_pattern(text: &str) -> Result<String, String> {
+    let advice = || format!("use a topic, a prefix that ends in '*', or '{DEAD_LETTERS_PATTERN}'");
+    is_keep_pattern(text).then(|| text.to_owned()).ok_or_else(advice)
+}
+
 /// Each restore prints this text. An offset doesn't name its cluster, so no later request can get such a warning.
-const CAUTION: &str = "offsets, row versions and fencing tokens will be used again. Without your newer rules and erasures, kept \
-    events can be deleted, and erased events can return. Before you start the nodes, read 'After a restore' in \
+const CAUTION: &str = "offsets, row versions and fencing tokens will be used again, and erased events can return. The events of rules \
+    that the input lacks can be deleted, unless you restore with --keep. Before you start the nodes, read 'After a restore' in \
     docs/playbooks/back-up-and-restore.md";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -365,8 +373,11 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     update::check_unowned(&settings.data_dir)?;
     let index = options.until_index.map(|index| Until::Index(LogIndex(index)));
     let until = options.until.or(index).unwrap_or(Until::End);
-    let policy =
-        ArchivePolicy { accepts_loss: options.accept_loss, uses_rules_at_point: options.rules_at_point };
+    let policy = ArchivePolicy {
+        accepts_loss: options.accept_loss,
+        uses_rules_at_point: options.rules_at_point,
+        kept_patterns: options.keep.iter().cloned().collect(),
+    };
     if let Some(mistake) = explain_bad_dir_name(&options.input).filter(|_| !options.input.exists()) {
         return Err(Failure::usage(mistake));
     }
@@ -376,8 +387,11 @@ pub fn run_restore(options: &RestoreOptions) -> Outcome {
     let restored = restore(&settings, &options.input, until, policy)?;
     owner::copy_owner(&find_backup(&options.input), &options.node.config, &settings.data_dir, &new_parents)?;
 
-    let warnings = [explain_uncommitted, explain_unexpected_end, explain_damage]
-        .map(|explain| explain(&restored, until, &options.input));
+    let warnings = [
+        explain_uncommitted(&restored, until, &options.input),
+        explain_unexpected_end(&restored, until, &options.input),
+        explain_damage(&restored, &options.input),
+    ];
     for warning in warnings.iter().flatten().chain(&restored.archive_warnings) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
@@ -459,19 +473,15 @@ fn explain_uncommitted(restored: &Restored, until: Until, input: &Path) -> Optio
 }
 
 /// Warns if the end of the input can't be read. A restore takes its rules and erasures from the whole input, even after the point.
-fn explain_damage(restored: &Restored, until: Until, input: &Path) -> Option<String> {
+fn explain_damage(restored: &Restored, input: &Path) -> Option<String> {
     let damage = match &restored.torn_tail {
         Some(torn_tail) => format!("has a torn tail ({torn_tail})"),
         None if restored.is_rest_damaged => "is damaged after the restored point".to_owned(),
         None => return None,
     };
-    let clock = match until {
-        Until::Time(_) => " A wrong clock there would not show, so the log can end too early.",
-        _ => "",
-    };
     Some(format!(
-        "{} {damage}. The new cluster lacks all events after offset {}, and can lack later erasures and rules for kept topics.{clock} \
-         Use an intact copy if you have one",
+        "{} {damage}. The new cluster lacks all events after offset {}, and can lack later erasures and rules for kept topics. Use an \
+         intact copy if you have one",
         input.display(),
         restored.last.last_offset()
     ))
@@ -495,7 +505,7 @@ fn explain_unexpected_end(restored: &Restored, until: Until, input: &Path) -> Op
         // After a failure, operators choose an index to get equal or committed logs. An index doesn't show how many events that costs.
         // If the input is damaged, the number is unknown, and `explain_damage` warns.
         Until::Index(_) if restored.is_from_node && restored.later_events > 0 => Some(format!(
-            "--until-index leaves out {} of {input}, which may have been acknowledged. If you need them, restore into an empty \
+            "--until-index leaves out {} of {input}, which may have been acknowledged. To lose no event, restore into an empty \
              directory with a higher index",
             counted(restored.later_events, "event", "events")
         )),

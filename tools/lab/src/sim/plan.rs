@@ -277,6 +277,8 @@ fn add_feature(shape: &mut Shape, feature: Feature, prng: &mut Prng) {
                 erasures: if prng.chance(250_000) { FEW_ERASURES } else { ErasureLimits::default() },
             };
             shape.batcher.erasures = shape.archive.erasures;
+            // The first pattern is wider than another rule can be, and the second one is narrower.
+            shape.kept_by_restore = if prng.chance(500_000) { &["q*", "t/a"] } else { &[] };
             // So small a directory can end a file with each entry. With the usual pause, hundreds of them would take minutes.
             if shape.archive.rows_bytes == 100 {
                 shape.lists.pause_ns = NS_PER_MS;
@@ -346,6 +348,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
             ..ListLimits::default()
         },
         archive: ArchiveLimits::default(),
+        kept_by_restore: &[],
         dispatcher: DispatcherLimits::default(),
         service: None,
         interleaved: prng.chance(500_000),

@@ -19,7 +19,7 @@ use crate::entry::{
 
 /// The log before the entry with the next rules.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub struct Place {
     /// The index that the entry with the next rules will get.
     pub index: LogIndex,
     pub log_start: Offset,
@@ -78,6 +78,14 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
         ));
     }
     check_limits(next, "rules and remnants of stopped rules; stop some that no other rule covers")
+}
+
+/// Keeps the topics of a pattern for ever. A restore calls this before any node runs. After an error, drop `next`.
+///
+/// # Errors
+/// The pattern is not valid, or there are too many rules.
+pub fn keep_forever(next: &mut ArchiveRules, pattern: &str, place: Place) -> Result<(), String> {
+    keep(next, Keep { pattern, age_ns: FOREVER_NS, may_delete: false }, place)
 }
 
 fn count_own_rules(rules: &ArchiveRules) -> usize {

@@ -493,13 +493,14 @@ impl SimNode {
         self.disk = SimDisk::new(self.prng.next_u64());
         let dir = Path::new(DATA_DIR);
         let options = shape.log_options();
+        let kept_patterns = shape.kept_by_restore.iter().map(ToString::to_string).collect();
         let place = NewNode {
             disk: self.disk.clone(),
             dir,
             options,
             node_id: self.id,
             incarnation: self.incarnation,
-            archive_policy: ArchivePolicy::default(),
+            archive_policy: ArchivePolicy { kept_patterns, ..ArchivePolicy::default() },
         };
         let restored = restore_to(place, copy, dir, until, shape.first_configuration())?;
         // Retention may delete the new configuration later.

@@ -43,6 +43,8 @@ pub struct Shape {
     pub lists: ListLimits,
     /// Small, so that files have several blocks, and are merged.
     pub archive: ArchiveLimits,
+    /// The patterns of `tercet restore --keep`.
+    pub kept_by_restore: &'static [&'static str],
     pub dispatcher: DispatcherLimits,
     pub election: ElectionSettings,
     /// Each start of a node has one of these. They may be equal.
