@@ -275,7 +275,9 @@ impl<D: Disk + Clone> Input<'_, D> {
                  retention trims it. {ADVICE}"
             ));
         }
-        if newest.was_shortened_after(self.configuration.archive.index) {
+        // Rules without a history show a change only by their ages.
+        let has_lower_age = !find_shortened(&at_point, newest).is_empty();
+        if has_lower_age || newest.was_shortened_after(self.configuration.archive.index) {
             warnings.extend(self.explain_shortened(&at_point, newest));
         }
         warnings.extend(self.explain_removed(newest, &self.find_rewritten()?));

@@ -108,7 +108,7 @@ fn refusal_text(settings: &ConductorSettings, hello: &PeerHello, code: RefuseCod
     match code {
         RefuseCode::WrongCluster => format!(
             "nodes {node} and {from} belong to different clusters; a node joins a cluster with `tercet format --join`; \
-             after a restore, all nodes need the same backup and list of nodes"
+             after a restore, all nodes need the same backup, options and list of nodes"
         ),
         RefuseCode::WrongNode => {
             format!(

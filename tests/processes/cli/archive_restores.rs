@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tercet::config::Settings;
+use tercet::entry::{FOREVER_NS, KEEP_RULES_MAX};
+use tercet::protocol::archive::ArchiveChange;
 
 use super::archive::keep_briefly;
 use super::archive_backups::{
@@ -265,6 +267,38 @@ fn kept_pattern_is_in_force_from_the_start() {
         (rules.keeps_topic_from("fills").0 > 2).then_some(())
     });
     assert_eq!(read(&cluster, "orders"), "ada\n");
+}
+
+#[test]
+fn kept_pattern_hides_no_deletion_of_version_8() {
+    let mut cluster = TestCluster::start_with(1, |settings| {
+        keep_briefly(settings);
+        settings.cluster_version_max = 8;
+    });
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
+    publish(&client(&cluster), "orders", &["ada"]);
+    wait_archived(&client(&cluster));
+    restart_with(&mut cluster, |settings| settings.log.retention_age_ns = None);
+    let point = publish(&client(&cluster), "orders", &["bob"]).to_string();
+    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    let old = copy_cleaned_directory(&mut cluster);
+    let restored = restore(&mut cluster, &old, &["--until", &point, "--keep", "orders"]).expect_code(0);
+    assert_says(&restored, &["may have already deleted archived events of 'orders'"]);
+}
+
+#[test]
+fn wide_rule_at_the_limit_replaces_no_rule_in_silence() {
+    let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
+    let client = client(&cluster);
+    for number in 0..KEEP_RULES_MAX {
+        let pattern = &format!("t{number}");
+        client
+            .change_archive(ArchiveChange::Keep { pattern, age_ns: FOREVER_NS, may_delete: false })
+            .unwrap();
+    }
+    let backup = back_up(&cluster);
+    tercet(&cluster, "topic keep * --forever").expect_code(0).expect_line("has replaced 1024 narrower rules");
+    restore(&mut cluster, &backup, &["--keep", "*"]).expect_code(2).expect_line("1024 rules already");
 }
 
 #[test]

@@ -116,9 +116,9 @@ fn parse_keep_pattern(text: &str) -> Result<String, String> {
 }
 
 /// Each restore prints this text. An offset doesn't name its cluster, so no later request can get such a warning.
-const CAUTION: &str = "offsets, row versions and fencing tokens will be used again, and erased events can return. The events of rules \
-    that the input lacks can be deleted, unless you restore with --keep. Before you start the nodes, read 'After a restore' in \
-    docs/playbooks/back-up-and-restore.md";
+const CAUTION: &str = "offsets, row versions and fencing tokens will be used again, and erased events can return. If you have run \
+    `tercet topic keep` since the backup, the restore needs --keep, or events can be deleted. Before you start the nodes, read \
+    'After a restore' in docs/playbooks/back-up-and-restore.md";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// If retention overtakes the copy, the backup starts again. It makes this many attempts, and further attempts until the timeout.

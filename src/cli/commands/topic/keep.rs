@@ -24,7 +24,9 @@ use crate::cli::health::archive::{ArchiveList, count_missing};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output;
 use crate::client::{ArchiveChange, ArchiveState};
-use crate::entry::{DEAD_LETTERS_PATTERN, FOREVER_NS, KeepRule, Keeping, Span, is_keep_pattern};
+use crate::entry::{
+    DEAD_LETTERS_PATTERN, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping, Span, is_keep_pattern,
+};
 use crate::kafka::gateway::disown_rule;
 use crate::kafka::wire::is_valid_topic;
 use crate::{Cluster, Error};
@@ -145,14 +147,15 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         ));
     }
 
-    let state = cluster.archive_state()?;
-    let old_version = explain_old_version(&state, pattern, old).filter(|_| is_cluster_old(counting, &state));
-    let explain_longer = || explain_longer_retention(&state, pattern, age_ns, shortened.is_some());
+    let after = cluster.archive_state()?;
+    warn_of_replaced_rules(&state, &after, pattern);
+    let old_version = explain_old_version(&after, pattern, old).filter(|_| is_cluster_old(counting, &after));
+    let explain_longer = || explain_longer_retention(&after, pattern, age_ns, shortened.is_some());
     if let Some(warning) = old_version.or_else(explain_longer) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
     let topics = (!options.stop).then(|| count_topics(counting, pattern)).flatten();
-    let first_offset = find_rule(&state, pattern).map(|rule| rule.keeping.first_offset.0);
+    let first_offset = find_rule(&after, pattern).map(|rule| rule.keeping.first_offset.0);
     if options.cluster.json {
         let deleted = deleted.map_or(Some(json!([])), |deleted| deleted.ok().as_ref().map(Deleted::to_json));
         let changed =
@@ -170,6 +173,20 @@ fn check_pattern(pattern: &str) -> Result<(), Failure> {
         )));
     }
     Ok(())
+}
+
+/// At the limit of the rules, a new rule replaces the narrower ones that keep their events no longer than it does.
+fn warn_of_replaced_rules(before: &ArchiveState, after: &ArchiveState, pattern: &str) {
+    let Some(new) = find_rule(after, pattern) else { return };
+    let covered = before.rules.rules.iter().filter(|rule| !rule.is_remnant() && new.covers(&rule.pattern));
+    let replaced = covered.filter(|rule| find_rule(after, &rule.pattern).is_none()).count() as u64;
+    if replaced > 0 {
+        output::print_stderr(format_args!(
+            "warning: a cluster has at most {KEEP_RULES_MAX} rules, so this rule has replaced {}. If you shorten or stop this rule, \
+             that applies to all its topics",
+            counted(replaced, "narrower rule", "narrower rules")
+        ));
+    }
 }
 
 /// Deletes the topic's row in `kafka/rules`. The rule is the operator's now, so a Kafka client that deletes the topic must no longer stop

@@ -85,7 +85,18 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
 /// # Errors
 /// The pattern is not valid, or there are too many rules.
 pub fn keep_forever(next: &mut ArchiveRules, pattern: &str, place: Place) -> Result<(), String> {
-    keep(next, Keep { pattern, age_ns: FOREVER_NS, may_delete: false }, place)
+    let has_rule = find_rule(next, pattern).is_ok_and(|at| !next.rules[at].is_remnant());
+    // `keep` would replace narrower rules. But the operator will shorten this rule, and needs them then.
+    if !has_rule && count_own_rules(next) >= KEEP_RULES_MAX {
+        return Err(format!("there are {KEEP_RULES_MAX} rules already; use only patterns that have a rule"));
+    }
+    keep(next, Keep { pattern, age_ns: FOREVER_NS, may_delete: false }, place)?;
+
+    // A restored rule can be newer than the restored log, and begin after the log's start.
+    let at = find_rule(next, pattern).expect("the rule was just set");
+    let keeping = &mut next.rules[at].keeping;
+    keeping.first_offset = keeping.first_offset.min(place.log_start);
+    Ok(())
 }
 
 fn count_own_rules(rules: &ArchiveRules) -> usize {
@@ -220,6 +231,7 @@ mod tests {
 
     use super::{
         ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, Keep, LogIndex, Offset, Place, age, count_own_rules, keep,
+        keep_forever,
     };
     use crate::entry::{History, NEVER};
 
@@ -252,6 +264,17 @@ mod tests {
         age(&mut rules, &[Offset(20), Offset(99), Offset(0)], place(4));
         assert_eq!(firsts(&rules), [("o*", 30), ("orders.*", 40), ("orders.new", 10)]);
         assert_eq!(Vec::from_iter(rules.rules.iter().map(|rule| rule.raised.0)), [0, 4, 0]);
+    }
+
+    #[test]
+    fn restored_rule_covers_the_log_and_replaces_no_rule() {
+        let patterns = Vec::from_iter((0..KEEP_RULES_MAX).map(|number| format!("t{number:04}")));
+        let mut rules = change(&Vec::from_iter(patterns.iter().map(|pattern| (pattern.as_str(), 5))));
+        assert!(keep_forever(&mut rules.clone(), "*", place(2)).is_err());
+        keep_forever(&mut rules, "t0000", place(2)).unwrap();
+        keep_forever(&mut rules, "t0002", place(2)).unwrap();
+        assert_eq!(firsts(&rules)[..4], [("t0000", 10), ("t0001", 20), ("t0002", 20), ("t0003", 40)]);
+        assert_eq!(rules.effective_age_ns("t0002"), Some(FOREVER_NS));
     }
 
     #[test]
