@@ -496,7 +496,7 @@ fn describe_undone_rules(at_point: &ArchiveRules, newest: &ArchiveRules) -> Stri
     let examples =
         if changed.is_empty() { String::new() } else { format!(", at least for {}", list_names(changed)) };
     format!(
-        "the restore undoes each `tercet topic keep` after that point{examples}. Set the correct rules again in the new cluster. Until \
+        "the restore undoes each change of a rule after that point{examples}. Set the correct rules again in the new cluster. Until \
          then, their events are safe only if the restore has --keep with their patterns"
     )
 }

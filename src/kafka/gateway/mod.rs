@@ -55,7 +55,7 @@ use self::reset_guard::ResetGuard;
 pub use self::server::{Ports, serve};
 #[cfg(feature = "internals")]
 pub use self::session::Session;
-pub use self::topics::disown_rule;
+pub use self::topics::{disown_rule, read_wanted_ages};
 use super::wire::PartitionId;
 use crate::base::address::Address;
 use crate::base::budget::Budget;

@@ -126,7 +126,7 @@ fn restore_warns_of_rules_that_came_and_went() {
     tercet(&cluster, "topic keep audit --stop --yes").expect_code(0);
     let backup = back_up(&cluster);
     let restored = restore(&mut cluster, &backup, &["--until", &point, "--rules-at-point"]).expect_code(0);
-    restored.expect_line("undoes each `tercet topic keep` after that point");
+    restored.expect_line("undoes each change of a rule after that point");
 }
 
 #[test]

@@ -86,7 +86,7 @@ pub struct RestoreOptions {
     /// Default: the newest ones of the input
     #[arg(long)]
     pub rules_at_point: bool,
-    /// Keep these topics for ever, from the new cluster's start on. Use it for each `tercet topic keep` that the input lacks. Can be repeated
+    /// Keep these topics for ever, from the new cluster's start on. Use it for each rule that has changed since the backup. Can be repeated
     #[arg(long, value_name = "PATTERN", value_parser = parse_keep_pattern)]
     pub keep: Vec<String>,
     #[command(flatten)]
@@ -116,9 +116,9 @@ fn parse_keep_pattern(text: &str) -> Result<String, String> {
 }
 
 /// Each restore prints this text. An offset doesn't name its cluster, so no later request can get such a warning.
-const CAUTION: &str = "offsets, row versions and fencing tokens will be used again, and erased events can return. If you have run \
-    `tercet topic keep` since the backup, the restore needs --keep, or events can be deleted. Before you start the nodes, read \
-    'After a restore' in docs/playbooks/back-up-and-restore.md";
+const CAUTION: &str = "offsets, row versions and fencing tokens will be used again, and erased events can return. If `tercet topic \
+    keep` or a Kafka client has changed a rule since the backup, the restore needs --keep, or events can be deleted. Before you start \
+    the nodes, read 'After a restore' in docs/playbooks/back-up-and-restore.md";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// If retention overtakes the copy, the backup starts again. It makes this many attempts, and further attempts until the timeout.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{is_cluster_old, warn_if_limited, warn_if_undecided};
+use super::copies::{is_cluster_old, list_names, warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::last_argument;
@@ -27,7 +27,7 @@ use crate::client::{ArchiveChange, ArchiveState};
 use crate::entry::{
     DEAD_LETTERS_PATTERN, FOREVER_NS, KEEP_RULES_MAX, KeepRule, Keeping, Span, is_keep_pattern,
 };
-use crate::kafka::gateway::disown_rule;
+use crate::kafka::gateway::{disown_rule, read_wanted_ages};
 use crate::kafka::wire::is_valid_topic;
 use crate::{Cluster, Error};
 
@@ -106,6 +106,9 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
 
     let counting = &cluster.clone().with_timeout(COUNT_TIMEOUT.min(cluster.timeout));
     let shortened = old.filter(|old| age_ns < old.keeping.age_ns);
+    if let Some(old) = shortened {
+        warn_of_kafka_topics(counting, &state, old, age_ns);
+    }
     // This only counts, and deletes nothing. `None`: the change shortens no rule.
     let deleted = shortened.map(|old| Deleted::find(counting, &state, old, age_ns));
     // These stored events stay for now, and are deleted when they reach the new age.
@@ -148,12 +151,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     }
 
     let after = cluster.archive_state()?;
-    warn_of_replaced_rules(&state, &after, pattern);
-    let old_version = explain_old_version(&after, pattern, old).filter(|_| is_cluster_old(counting, &after));
-    let explain_longer = || explain_longer_retention(&after, pattern, age_ns, shortened.is_some());
-    if let Some(warning) = old_version.or_else(explain_longer) {
-        output::print_stderr(format_args!("warning: {warning}"));
-    }
+    warn_of_other_rules(counting, &state, &after, pattern, age_ns);
     let topics = (!options.stop).then(|| count_topics(counting, pattern)).flatten();
     let first_offset = find_rule(&after, pattern).map(|rule| rule.keeping.first_offset.0);
     if options.cluster.json {
@@ -173,6 +171,45 @@ fn check_pattern(pattern: &str) -> Result<(), Failure> {
         )));
     }
     Ok(())
+}
+
+/// A gateway makes no rule for a topic that a wildcard rule keeps. So shortening that rule can break a promise to a Kafka client, even
+/// for a topic without events, which the count doesn't name.
+fn warn_of_kafka_topics(cluster: &Cluster, state: &ArchiveState, old: &KeepRule, age_ns: u64) {
+    if !old.pattern.contains('*') {
+        return;
+    }
+    let mut remaining = state.rules.clone();
+    remaining.rules.retain(|rule| rule.pattern != old.pattern);
+    // An error must not prevent the change. Running gateways repeat this check.
+    let mut wanted = read_wanted_ages(cluster).unwrap_or_default();
+    wanted.retain(|topic, wanted_ns| {
+        old.matches(topic) && *wanted_ns > remaining.effective_age_ns(topic).unwrap_or(0).max(age_ns)
+    });
+    if !wanted.is_empty() {
+        output::print_stderr(format_args!(
+            "warning: after this change, no rule keeps {} for as long as Kafka clients have asked. Add a rule for each of these topics",
+            list_names(wanted.keys().map(|topic| format!("'{topic}'")))
+        ));
+    }
+}
+
+/// After a change: warns if other rules, or the log's retention, give the change an unexpected effect.
+fn warn_of_other_rules(
+    cluster: &Cluster,
+    before: &ArchiveState,
+    after: &ArchiveState,
+    pattern: &str,
+    age_ns: u64,
+) {
+    warn_of_replaced_rules(before, after, pattern);
+    let old = find_rule(before, pattern);
+    let is_shortened = old.is_some_and(|old| age_ns < old.keeping.age_ns);
+    let old_version = explain_old_version(after, pattern, old).filter(|_| is_cluster_old(cluster, after));
+    let explain_longer = || explain_longer_retention(after, pattern, age_ns, is_shortened);
+    if let Some(warning) = old_version.or_else(explain_longer) {
+        output::print_stderr(format_args!("warning: {warning}"));
+    }
 }
 
 /// At the limit of the rules, a new rule replaces the narrower ones that keep their events no longer than it does.

@@ -274,7 +274,8 @@ impl<'a> ClusterView<'a> {
             return Some(finding("leads a second cluster, without any other node", advice, lost_disk));
         }
         if counter(status, names::OTHER_CLUSTER) > 0 {
-            let advice = "If theirs runs, stop this node and keep its data directory. Format a new one with `tercet format --join`";
+            let advice = "If theirs runs, stop this node and keep its data directory. Format a new one with `tercet format --join`. \
+                          If you have just restored all nodes, repeat the restore with the same backup, options and list of nodes";
             return Some(finding(
                 "belongs to another cluster than its other nodes",
                 advice,

@@ -24,7 +24,7 @@ pub use self::create::{create, store_again};
 pub use self::delete::delete;
 use self::lookup::Lookup;
 pub use self::rules::disown_rule;
-pub use self::unkept::warn_of_unkept_topics;
+pub use self::unkept::{read_wanted_ages, warn_of_unkept_topics};
 use super::Gateway;
 use super::account::{Account, TIMEOUT};
 use super::created::{is_changelog, is_state};

@@ -347,6 +347,22 @@ fn readers_need_no_tables_while_an_old_node_is_down() {
 }
 
 #[test]
+fn stop_of_a_wide_rule_names_the_topics_that_rely_on_it() {
+    let cluster = TestCluster::start_with(1, keep_briefly);
+    tercet(&cluster, "topic keep * --forever").expect_code(0);
+    tercet(&cluster, "topic keep safe --forever").expect_code(0);
+    let gateway = Gateway::start_with_all_options(&cluster);
+    let mut client = gateway.connect();
+    for topic in ["safe", "t"] {
+        assert_eq!(client.create(topic, "compact", false), Ok(()));
+    }
+    for (flags, code) in [("", 2), (" --yes", 0)] {
+        let stopped = tercet(&cluster, &format!("topic keep * --stop{flags}")).expect_code(code);
+        assert!(stopped.stderr.contains("no rule keeps 't' for as long as Kafka clients"), "{stopped:?}");
+    }
+}
+
+#[test]
 fn change_brings_no_stopped_rule_back() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     let gateway = Gateway::start_with_all_options(&cluster);
