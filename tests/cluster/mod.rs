@@ -650,6 +650,15 @@ impl TestCluster {
         });
     }
 
+    /// Waits until a reader no longer gets this event. After `wait_deleted`, a node can still serve the event until its trim is finished.
+    pub fn wait_unreadable(&self, topic: &str, offset: u64) {
+        self.wait_deleted(offset);
+        let from = offset.to_string();
+        let command =
+            ["subscribe", "--servers", &self.servers(), "--topic", topic, "--from", &from, "--until-end"];
+        wait_for("the end of the trim", || (run(&command).code == Some(1)).then_some(()));
+    }
+
     /// Waits until all running nodes know the same leader, and returns its position in `nodes`.
     pub fn leader(&self) -> usize {
         wait_for("a leader that all running nodes know", || {

@@ -343,7 +343,7 @@ mod deep {
         let doors = Doors::open(cluster);
         let input = with_id(&[send("t", "1")]);
         doors.run(&input, &[]).expect_code(0);
-        doors.cluster.wait_deleted(1);
+        doors.cluster.wait_unreadable("t", 1);
         assert!(doors.repeat(&input, 1).contains("lack some of them"));
     }
 
@@ -358,7 +358,7 @@ mod deep {
         for input in [&kept, &mixed] {
             doors.run(input, &[]).expect_code(0);
         }
-        doors.cluster.wait_deleted(4);
+        doors.cluster.wait_unreadable("deleted", 4);
         assert_eq!(doors.repeat(&kept, 1), "");
         assert!(doors.repeat(&mixed, 3).contains("not stored now"));
         for input in [kept, mixed] {

@@ -61,7 +61,7 @@ fn later_warning_replaces_no_earlier_one() {
     let upload = |table| web.post("/v1/events?producer=p&sequence=1", copied_row(table).to_string()).1;
     assert_eq!(upload("first")["first_offset"], 1);
     cluster.publish(("x".repeat(1_000_000) + "\n").repeat(35));
-    cluster.wait_deleted(1);
+    cluster.wait_unreadable("first", 1);
     assert_warns(&upload("second"), &["not stored now", "without its due time"]);
 }
 
