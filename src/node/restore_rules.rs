@@ -155,6 +155,9 @@ impl<D: Disk + Clone> Input<'_, D> {
 
     /// These rules, after `tercet topic keep PATTERN --forever` for each pattern of the policy.
     fn with_kept_patterns(&self, rules: &ArchiveRules) -> Result<ArchiveRules, NodeFailure> {
+        if self.policy.kept_patterns.is_empty() {
+            return Ok(rules.clone());
+        }
         let header = &self.point.header;
         let place = Place {
             index: header.index.next(),
@@ -162,7 +165,7 @@ impl<D: Disk + Clone> Input<'_, D> {
             next_offset: header.next_offset(),
         };
         let history = Some(rules.history_or_worst_case());
-        let mut next = ArchiveRules { index: place.index, history, ..rules.clone() };
+        let mut next = ArchiveRules { index: place.index.max(rules.index), history, ..rules.clone() };
         for pattern in &self.policy.kept_patterns {
             keep_forever(&mut next, pattern, place)
                 .map_err(|why| NodeFailure::Unusable(format!("--keep can't add a rule: {why}")))?;
@@ -188,8 +191,8 @@ impl<D: Disk + Clone> Input<'_, D> {
         let patterns = list_names(unmatched.iter().map(|rule| rule.pattern.as_str()));
         Ok((!unmatched.is_empty()).then(|| {
             format!(
-                "--keep matches no restored event for {patterns}. If that is a mistake, restore into an empty directory with the \
-                 right pattern"
+                "--keep matches no restored event for {patterns}. That is normal for a topic that is newer than the backup. If the \
+                 pattern is wrong, restore into an empty directory with the right one"
             )
         }))
     }
@@ -255,7 +258,7 @@ impl<D: Disk + Clone> Input<'_, D> {
         let at_point = self.rules_at_point(newest);
         let restored = self.with_kept_patterns(newest)?;
         let Difference { erased, not_kept } =
-            self.compare(&at_point, &restored, self.point.header.next_offset())?;
+            self.compare(&self.with_kept_patterns(&at_point)?, &restored, self.point.header.next_offset())?;
         let mut warnings = Vec::new();
         let shortened = find_shortened(&at_point, &restored);
         if !shortened.is_empty() {

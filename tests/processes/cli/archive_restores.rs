@@ -114,6 +114,8 @@ fn restore_names_the_changes_that_it_undoes() {
         let flags = ["--until", &point, "--rules-at-point", "--keep", "fills"];
         let kept = restore(&mut cluster, &backup, &flags).expect_code(0);
         assert!(!kept.stderr.contains("only later rules"), "{kept:?}");
+        let newest = restore(&mut cluster, &backup, &["--until", &point, "--keep", "mails"]).expect_code(0);
+        assert_says(&newest, &["erases 1 event of 'mails'"]);
     }
 }
 

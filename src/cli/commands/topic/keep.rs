@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{is_cluster_old, list_names, warn_if_limited, warn_if_undecided};
+use super::copies::{is_cluster_old, warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::last_argument;
@@ -173,23 +173,27 @@ fn check_pattern(pattern: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A gateway makes no rule for a topic that a wildcard rule keeps. So shortening that rule can break a promise to a Kafka client, even
+/// A gateway makes no rule for a topic that an operator's rule keeps. So shortening that rule can break a promise to a Kafka client, even
 /// for a topic without events, which the count doesn't name.
 fn warn_of_kafka_topics(cluster: &Cluster, state: &ArchiveState, old: &KeepRule, age_ns: u64) {
-    if !old.pattern.contains('*') {
-        return;
-    }
+    let mut wanted = match read_wanted_ages(cluster) {
+        Ok(wanted) => wanted,
+        Err(error) => {
+            return output::print_stderr(format_args!(
+                "warning: cannot check whether Kafka clients rely on this rule: {error}"
+            ));
+        }
+    };
     let mut remaining = state.rules.clone();
     remaining.rules.retain(|rule| rule.pattern != old.pattern);
-    // An error must not prevent the change. Running gateways repeat this check.
-    let mut wanted = read_wanted_ages(cluster).unwrap_or_default();
     wanted.retain(|topic, wanted_ns| {
         old.matches(topic) && *wanted_ns > remaining.effective_age_ns(topic).unwrap_or(0).max(age_ns)
     });
     if !wanted.is_empty() {
+        let topics = Vec::from_iter(wanted.keys().map(|topic| format!("'{topic}'"))).join(", ");
         output::print_stderr(format_args!(
-            "warning: after this change, no rule keeps {} for as long as Kafka clients have asked. Add a rule for each of these topics",
-            list_names(wanted.keys().map(|topic| format!("'{topic}'")))
+            "warning: after this change, no rule keeps {topics} for as long as Kafka clients have asked. If they need that, give each \
+             topic a rule that is long enough"
         ));
     }
 }

@@ -347,7 +347,7 @@ fn readers_need_no_tables_while_an_old_node_is_down() {
 }
 
 #[test]
-fn stop_of_a_wide_rule_names_the_topics_that_rely_on_it() {
+fn stop_of_a_rule_names_the_topics_that_rely_on_it() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep * --forever").expect_code(0);
     tercet(&cluster, "topic keep safe --forever").expect_code(0);
@@ -356,9 +356,12 @@ fn stop_of_a_wide_rule_names_the_topics_that_rely_on_it() {
     for topic in ["safe", "t"] {
         assert_eq!(client.create(topic, "compact", false), Ok(()));
     }
-    for (flags, code) in [("", 2), (" --yes", 0)] {
-        let stopped = tercet(&cluster, &format!("topic keep * --stop{flags}")).expect_code(code);
-        assert!(stopped.stderr.contains("no rule keeps 't' for as long as Kafka clients"), "{stopped:?}");
+    for (change, code, topic) in
+        [("* --stop", 2, "t"), ("* --stop --yes", 0, "t"), ("safe --for 1d --yes", 0, "safe")]
+    {
+        let changed = tercet(&cluster, &format!("topic keep {change}")).expect_code(code);
+        let warning = format!("no rule keeps '{topic}' for as long as Kafka clients");
+        assert!(changed.stderr.contains(&warning), "{changed:?}");
     }
 }
 
