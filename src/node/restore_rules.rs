@@ -26,7 +26,7 @@ use super::removals::{
 };
 use super::restore_point::Point;
 use super::{GROUP, NodeFailure};
-use crate::agent::batcher::{Place, keep_forever};
+use crate::agent::batcher::{Place, cover_log, keep_forever};
 use crate::archive::{ARCHIVE_NAME, Archive, FileHeader, KeepFilter, incomplete};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
@@ -98,11 +98,11 @@ impl<D: Disk + Clone> Input<'_, D> {
             Some(source) => self.take_rules(source, &mut warnings)?,
             None => ArchiveRules::default(),
         };
+        rules = self.extend(&rules)?;
 
         let old_version = self.configuration.cluster_version;
         let mut cluster_version = old_version;
         if !self.policy.kept_patterns.is_empty() {
-            rules = self.with_kept_patterns(&rules)?;
             // In earlier versions, a shorter rule can delete events that it shares with a new rule.
             cluster_version = cluster_version.max(HISTORY_SINCE);
             let source_rules = source.as_ref().map(|source| Arc::clone(source.rules())).unwrap_or_default();
@@ -153,19 +153,22 @@ impl<D: Disk + Clone> Input<'_, D> {
         Ok(rules)
     }
 
-    /// These rules, after `tercet topic keep PATTERN --forever` for each pattern of the policy.
-    fn with_kept_patterns(&self, rules: &ArchiveRules) -> Result<ArchiveRules, NodeFailure> {
+    /// These rules as the new cluster has them: they cover its whole log, and keep each pattern of the policy for ever.
+    fn extend(&self, rules: &ArchiveRules) -> Result<ArchiveRules, NodeFailure> {
+        let mut next = rules.clone();
+        cover_log(&mut next, self.log_start);
         if self.policy.kept_patterns.is_empty() {
-            return Ok(rules.clone());
+            return Ok(next);
         }
+
         let header = &self.point.header;
         let place = Place {
             index: header.index.next(),
             log_start: self.log_start,
             next_offset: header.next_offset(),
         };
-        let history = Some(rules.history_or_worst_case());
-        let mut next = ArchiveRules { index: place.index.max(rules.index), history, ..rules.clone() };
+        next.index = place.index.max(rules.index);
+        next.history = Some(rules.history_or_worst_case());
         for pattern in &self.policy.kept_patterns {
             keep_forever(&mut next, pattern, place)
                 .map_err(|why| NodeFailure::Unusable(format!("--keep can't add a rule: {why}")))?;
@@ -256,9 +259,9 @@ impl<D: Disk + Clone> Input<'_, D> {
     fn describe_deletions(&self, newest: &ArchiveRules) -> Result<Vec<String>, NodeFailure> {
         const ADVICE: &str = "To undo that, restore into an empty directory with --rules-at-point";
         let at_point = self.rules_at_point(newest);
-        let restored = self.with_kept_patterns(newest)?;
+        let restored = self.extend(newest)?;
         let Difference { erased, not_kept } =
-            self.compare(&self.with_kept_patterns(&at_point)?, &restored, self.point.header.next_offset())?;
+            self.compare(&self.extend(&at_point)?, &restored, self.point.header.next_offset())?;
         let mut warnings = Vec::new();
         let shortened = find_shortened(&at_point, &restored);
         if !shortened.is_empty() {
@@ -354,7 +357,7 @@ impl<D: Disk + Clone> Input<'_, D> {
     ) -> Result<Vec<String>, NodeFailure> {
         let mut warnings = vec![describe_undone_rules(at_point, newest)];
         let end = self.point.header.next_offset();
-        let restored = self.with_kept_patterns(&self.rules_at_point(newest))?;
+        let restored = self.extend(&self.rules_at_point(newest))?;
         let not_kept = self.compare(newest, &restored, end)?.not_kept;
         if !not_kept.is_empty() {
             warnings.push(format!(

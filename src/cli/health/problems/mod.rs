@@ -653,8 +653,8 @@ fn explain_missing_answer(error: &Error) -> Finding {
         Error::WrongCluster { text, .. } => finding(
             format!("belongs to another cluster: {text}"),
             "If it should be a member of the others' cluster, stop it and keep its data directory. Format a new one with `tercet \
-             format --join`. If it is a second site that has taken over, stop the others instead. Otherwise correct the list of \
-             servers",
+             format --join`. If it is a second site that has taken over, stop the others instead. If you have just restored all \
+             nodes, repeat the restore with the same backup, options and list of nodes. Otherwise correct the list of servers",
             "node-lost-its-disk.md",
         ),
         Error::Refused { text, .. } => {

@@ -90,13 +90,14 @@ pub fn keep_forever(next: &mut ArchiveRules, pattern: &str, place: Place) -> Res
     if !has_rule && count_own_rules(next) >= KEEP_RULES_MAX {
         return Err(format!("there are {KEEP_RULES_MAX} rules already; use only patterns that have a rule"));
     }
-    keep(next, Keep { pattern, age_ns: FOREVER_NS, may_delete: false }, place)?;
+    keep(next, Keep { pattern, age_ns: FOREVER_NS, may_delete: false }, place)
+}
 
-    // A restored rule can be newer than the restored log, and begin after the log's start.
-    let at = find_rule(next, pattern).expect("the rule was just set");
-    let keeping = &mut next.rules[at].keeping;
-    keeping.first_offset = keeping.first_offset.min(place.log_start);
-    Ok(())
+/// Lets each rule begin at the log's start at the latest, as in a running cluster. A restored rule can be newer than the restored log.
+pub fn cover_log(next: &mut ArchiveRules, log_start: Offset) {
+    for rule in &mut next.rules {
+        rule.keeping.first_offset = rule.keeping.first_offset.min(log_start);
+    }
 }
 
 fn count_own_rules(rules: &ArchiveRules) -> usize {
@@ -230,8 +231,8 @@ mod tests {
     use proptest::prelude::{prop, proptest};
 
     use super::{
-        ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, Keep, LogIndex, Offset, Place, age, count_own_rules, keep,
-        keep_forever,
+        ArchiveRules, FOREVER_NS, KEEP_RULES_MAX, Keep, LogIndex, Offset, Place, age, count_own_rules,
+        cover_log, keep, keep_forever,
     };
     use crate::entry::{History, NEVER};
 
@@ -267,13 +268,13 @@ mod tests {
     }
 
     #[test]
-    fn restored_rule_covers_the_log_and_replaces_no_rule() {
+    fn restored_rules_cover_the_log_and_are_not_replaced() {
         let patterns = Vec::from_iter((0..KEEP_RULES_MAX).map(|number| format!("t{number:04}")));
         let mut rules = change(&Vec::from_iter(patterns.iter().map(|pattern| (pattern.as_str(), 5))));
         assert!(keep_forever(&mut rules.clone(), "*", place(2)).is_err());
-        keep_forever(&mut rules, "t0000", place(2)).unwrap();
+        cover_log(&mut rules, place(2).log_start);
         keep_forever(&mut rules, "t0002", place(2)).unwrap();
-        assert_eq!(firsts(&rules)[..4], [("t0000", 10), ("t0001", 20), ("t0002", 20), ("t0003", 40)]);
+        assert_eq!(firsts(&rules)[..4], [("t0000", 10), ("t0001", 20), ("t0002", 20), ("t0003", 20)]);
         assert_eq!(rules.effective_age_ns("t0002"), Some(FOREVER_NS));
     }
 
