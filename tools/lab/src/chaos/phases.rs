@@ -4,6 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
+use tercet::Error;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::base::prng::Prng;
 
@@ -32,7 +33,13 @@ impl<'a> Run<'a> {
     pub fn start(args: &'a Args, plan: Plan, seed: u64, interrupt: &'a Interrupt) -> LabResult<Self> {
         let plan = Plan { nodes: NODES + 1, segment_bytes: Some(SEGMENT_BYTES_MIN), ..plan };
         let mut cluster = Cluster::start(&plan, interrupt)?;
-        cluster.client()?.remove_member(NODES + 1)?;
+        // On a busy machine, the leader may not have heard from the other voters lately.
+        cluster.until("the spare node is removed", TIMEOUT, |cluster| {
+            match cluster.client()?.remove_member(NODES + 1) {
+                Err(Error::NoQuorumWithout { .. }) => Ok(None),
+                removed => Ok(Some(removed?)),
+            }
+        })?;
         cluster.kill(NODES + 1)?;
         let injector = Injector::new(Prng::new(seed), args.calm.unwrap_or(CALM_MAX));
         Ok(Self { args, spare: cluster.nodes.pop(), cluster, injector, interrupt })
