@@ -650,7 +650,7 @@ impl TestCluster {
         });
     }
 
-    /// Waits until a reader no longer gets this event. After `wait_deleted`, a node can still serve the event until its trim is finished.
+    /// Waits until a read of this event fails. After `wait_deleted`, a node can still serve the event until its trim is finished.
     pub fn wait_unreadable(&self, topic: &str, offset: u64) {
         self.wait_deleted(offset);
         let from = offset.to_string();

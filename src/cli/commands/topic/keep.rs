@@ -216,7 +216,7 @@ fn warn_of_other_rules(
     }
 }
 
-/// At the limit of the rules, a new rule replaces the narrower ones that keep their events no longer than it does.
+/// At the limit of the rules, a new rule replaces each narrower rule whose age is the same or shorter.
 fn warn_of_replaced_rules(before: &ArchiveState, after: &ArchiveState, pattern: &str) {
     let Some(new) = find_rule(after, pattern) else { return };
     let covered = before.rules.rules.iter().filter(|rule| !rule.is_remnant() && new.covers(&rule.pattern));
