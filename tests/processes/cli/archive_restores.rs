@@ -211,7 +211,7 @@ fn restore_reaches_before_the_version_of_its_rules() {
     cluster.assert_events(b"ada\n");
 }
 
-/// With a rule of the backup that is shorter, wider or narrower than the pattern of `--keep`, or without any rule.
+/// The backup has a rule with the pattern of `--keep`, a wider one, a narrower one, or no rule.
 #[test]
 fn kept_pattern_outlasts_the_rules_of_the_backup() {
     for (old_pattern, kept_pattern) in
