@@ -12,12 +12,7 @@ use serde_json::Value;
 use super::reference::TLS_OPTIONS;
 use crate::cluster::{TERCET, TestCluster, run, unused_address};
 
-const RELEASES: &[(&str, &str)] = &[
-    ("0.2.0", include_str!("releases/0.2.0.md")),
-    ("0.3.0", include_str!("releases/0.3.0.md")),
-    ("0.3.1", include_str!("releases/0.3.1.md")),
-    ("0.4.0", include_str!("releases/0.4.0.md")),
-];
+const RELEASES: &[(&str, &str)] = &[("0.5.0", include_str!("releases/0.5.0.md"))];
 const TODAY: &str = include_str!("../../../docs/REFERENCE.md");
 
 /// The part of a page between two markers.

@@ -5,9 +5,9 @@
  * - Texts: a `const char *` is UTF-8 and ends with a zero. tercet_bytes has a size, and can contain any bytes.
  * - Memory: functions copy what they get. What a function returns through a `const` pointer is valid until the next
  *   call with the same handle. Free each handle once. Freeing NULL does nothing.
- * - Threads: any number of threads can use a tercet_cluster, a tercet_shared_publisher and a tercet_lock. The other
- *   handles are for one thread at a time; only their `wake` is for any thread, and for signal handlers. The library
- *   never calls your program from a thread of its own.
+ * - Threads: any number of threads can use a tercet_cluster, a tercet_shared_publisher, a tercet_transactions and a
+ *   tercet_lock. The other handles are for one thread at a time; only their `wake` is for any thread, and for signal
+ *   handlers. The library never calls your program from a thread of its own.
  * - Time: timeouts are milliseconds, or nanoseconds in the functions that end in _ns. 0 doesn't wait, and a negative
  *   one waits for ever.
  */
@@ -23,7 +23,7 @@ extern "C" {
 #endif
 
 /* The version of this file. A program runs with this version of the library, and with later compatible ones. */
-#define TERCET_VERSION "0.4.0"
+#define TERCET_VERSION "0.5.0"
 /* The version of the library. */
 const char *tercet_version(void);
 
@@ -124,6 +124,37 @@ typedef struct tercet_timer {
   uint64_t offset; /* of the event that has set the timer */
 } tercet_timer;
 
+/* A condition of a transaction. Start with `tercet_condition condition = {0};`. */
+typedef struct tercet_condition {
+  tercet_bytes table, key;
+  uint64_t offset;      /* the key's row must have exactly this offset. 0: the key must have no row */
+  uint8_t reserved[24]; /* 0 */
+} tercet_condition;
+
+/* A write of a transaction. Start with `tercet_write write = {0};`, and set only the fields of its kind. */
+typedef struct tercet_write {
+  int kind;
+  tercet_bytes topic; /* or the table */
+  tercet_bytes key;   /* of a row; or the name of the timer to cancel */
+  tercet_bytes body;  /* or the value of a row */
+  const tercet_options *options;
+  tercet_due due;
+  uint8_t reserved[32]; /* 0 */
+} tercet_write;
+enum {
+  TERCET_WRITE_PUT = 1,    /* `topic`, `key` and `body`. With `due`, the row expires */
+  TERCET_WRITE_DELETE = 2, /* `topic` and `key` */
+  TERCET_WRITE_SEND = 3,   /* `topic`, `body`, and `options` or NULL. With `due`, the event is delayed */
+  TERCET_WRITE_CANCEL = 4  /* `topic` and `key` */
+};
+
+/* The cluster has written a transaction durably. */
+typedef struct tercet_committed {
+  uint64_t offset;      /* of the first write. The other writes follow without a gap */
+  uint8_t is_duplicate; /* 1: the id was known, so nothing was written, and `offset` is that of the original */
+  uint8_t reserved[23];
+} tercet_committed;
+
 typedef struct tercet_cluster tercet_cluster;
 typedef struct tercet_publisher tercet_publisher;
 typedef struct tercet_shared_publisher tercet_shared_publisher;
@@ -133,6 +164,7 @@ typedef struct tercet_table tercet_table;
 typedef struct tercet_watcher tercet_watcher;
 typedef struct tercet_timers tercet_timers;
 typedef struct tercet_lock tercet_lock;
+typedef struct tercet_transactions tercet_transactions;
 
 /* Cluster: where the nodes are. `servers` is a list such as "10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001". This
  * connects to nothing. Clients copy the settings when you open them, so you can free the cluster first. */
@@ -205,8 +237,11 @@ int tercet_publisher_next_sequence(tercet_publisher *publisher, uint64_t *sequen
 /* Events with a lower sequence than the cluster expects are acknowledged as duplicates, and not written. */
 int tercet_publisher_set_next_sequence(tercet_publisher *publisher, uint64_t sequence);
 /* 1: each event leaves during the call that sends it, which lowers the highest rate. 0, the default: while an earlier
- * event has no acknowledgement, an event waits a few milliseconds for others. A shared publisher keeps this option. */
+ * event has no acknowledgement, an event waits a few milliseconds for others. A shared publisher keeps this option.
+ * Bytes that don't fit into the socket or the shared memory always wait. */
 int tercet_publisher_set_no_delay(tercet_publisher *publisher, int no_delay);
+/* 1: the connection to the leader uses shared memory. 0: it uses TCP, or there is none. */
+int tercet_publisher_uses_shared_memory(tercet_publisher *publisher);
 /* For an event loop. From now on, the publisher works only during calls, and has no thread. */
 int tercet_publisher_fd(tercet_publisher *publisher);
 /* 1: poll now. 0: first wait until the descriptor is readable. Call it before each wait. */
@@ -227,6 +262,8 @@ int tercet_shared_publisher_put(tercet_shared_publisher *publisher, tercet_bytes
 int tercet_shared_publisher_delete(tercet_shared_publisher *publisher, tercet_bytes table, tercet_bytes key,
                                    uint64_t *sequence);
 int tercet_shared_publisher_flush(tercet_shared_publisher *publisher);
+/* 1: the connection to the leader uses shared memory. 0: it uses TCP, or there is none. */
+int tercet_shared_publisher_uses_shared_memory(tercet_shared_publisher *publisher);
 void tercet_shared_publisher_free(tercet_shared_publisher *publisher);
 
 /* Subscriber: reads events in order. `start` is "earliest", "latest", an offset, or a position of
@@ -251,6 +288,8 @@ int tercet_subscriber_next_ns(tercet_subscriber *subscriber, int64_t timeout_ns,
 int tercet_subscriber_offset(tercet_subscriber *subscriber, uint64_t *offset);
 /* The place of the next event, as a text that also names the cluster. Store it to continue there later. */
 int tercet_subscriber_position(tercet_subscriber *subscriber, const char **position);
+/* 1: the connection to its node uses shared memory. 0: it uses TCP, or there is none. */
+int tercet_subscriber_uses_shared_memory(tercet_subscriber *subscriber);
 int tercet_subscriber_fd(tercet_subscriber *subscriber);
 /* 1: call `next` now, with a timeout of 0. 0: first wait until the descriptor is readable. Call it before each
  * wait. */
@@ -285,8 +324,10 @@ int tercet_consumer_send(tercet_consumer *consumer, tercet_bytes topic, tercet_b
 /* During an attempt. 1: other programs may have handled events since the last one that this program has finished,
  * or before its first one. So read the state that you keep in memory again. */
 int tercet_consumer_is_takeover(tercet_consumer *consumer);
-/* The cluster writes the outputs together with the new position, or not at all. If a `send` was refused, this is
- * `fail`. */
+/* The cluster writes the outputs together with the new position, or not at all. If a call for the outputs has
+ * returned an error, call `fail` instead. If you don't, this is `fail` too, with one exception. After a bad call,
+ * it logs a warning and writes the other outputs: NULL, a name that is not UTF-8, a negative delay, a bad place, or a
+ * call while another thread uses the consumer. */
 int tercet_consumer_commit(tercet_consumer *consumer);
 /* Drops the outputs. The event comes again after 0.1, 1, 5 and 10 seconds. */
 int tercet_consumer_fail(tercet_consumer *consumer, const char *error);
@@ -319,6 +360,8 @@ int tercet_consumer_next(tercet_consumer *consumer, int64_t timeout_ms, const te
 int tercet_consumer_next_ns(tercet_consumer *consumer, int64_t timeout_ns, const tercet_stored_event **event);
 /* Marks the last event as done, and returns when the position is stored. */
 int tercet_consumer_flush(tercet_consumer *consumer);
+/* 1: the connection for its events uses shared memory. 0: it uses TCP, or there is none. */
+int tercet_consumer_uses_shared_memory(tercet_consumer *consumer);
 
 int tercet_consumer_fd(tercet_consumer *consumer);
 /* 1: call `begin` or `next` now, with a timeout of 0. 0: first wait until the descriptor is readable. Call it
@@ -372,8 +415,7 @@ int tercet_watcher_arm(tercet_watcher *watcher);
 int tercet_watcher_wake(tercet_watcher *watcher);
 void tercet_watcher_free(tercet_watcher *watcher);
 
-/* Like tercet_consumer_open_list(), for a consumer whose state is this table. Only it may write the table. It has no
- * batches. */
+/* Like tercet_consumer_open_list(), for a consumer whose state is this table. Only it may write the table. */
 int tercet_table_consumer(tercet_table *table, const char *name, const char *start, const char *const *filters,
                           size_t count, tercet_consumer **consumer);
 /* The same for a shared consumer. An event can use a row only if the row's key, up to its first '|', is the event's
@@ -416,6 +458,8 @@ int tercet_timers_open(tercet_cluster *cluster, tercet_timers **timers);
 /* The next `count_max` timers, the earliest first. `filter` is a topic, or a prefix that ends in '*'. */
 int tercet_timers_list(tercet_timers *timers, const char *filter, size_t count_max, const tercet_timer **found,
                        size_t *count);
+/* The attribute "key" of the event at this place of the last list, from 0. It returns 1, or 0 if the event has none. */
+int tercet_timers_key(tercet_timers *timers, size_t place, tercet_bytes *key);
 /* 1: its event is never published. 0: there is no such timer, for example because it has fired. */
 int tercet_timers_cancel(tercet_timers *timers, tercet_bytes topic, tercet_bytes name);
 void tercet_timers_free(tercet_timers *timers);
@@ -440,6 +484,9 @@ int tercet_watcher_expiry(tercet_watcher *watcher, tercet_due *expiry);
 int tercet_watcher_was_expiry(tercet_watcher *watcher);
 /* The same for a stored event, with the result of tercet_event_change(). */
 int tercet_event_is_expiry(tercet_bytes producer, int change);
+/* 1: the stored event only sets or ends a timer, so a subscriber of all topics should skip it. The delayed event comes
+ * later, in its own topic. `change` is the result of tercet_event_change(). */
+int tercet_event_is_timer_row(tercet_bytes topic, int change);
 
 /* Lock: a row that expires after `expiry_ms`, which is at least 100, and that a thread renews. 1: this program has it.
  * 0: another one has had it for `wait_ms`. */
@@ -454,6 +501,17 @@ int tercet_lock_wait_until_lost(tercet_lock *lock, int64_t timeout_ms);
 int tercet_lock_release(tercet_lock *lock);
 /* Releases it too. */
 void tercet_lock_free(tercet_lock *lock);
+
+/* Transactions (docs/TRANSACTIONS.md). The handle connects at its first call. Open it once, and keep it. */
+int tercet_transactions_open(tercet_cluster *cluster, tercet_transactions **transactions);
+/* Stores 1 to 64 writes together, if all of up to 16 conditions hold. Otherwise: TERCET_CONFLICT. It returns when the
+ * writes are durable. `id` has 1 to 255 bytes, or is {NULL, 0}. `committed` can be NULL.
+ * After TERCET_NOT_ACKNOWLEDGED, the transaction may be stored or not; with an id, it is safe to repeat. After other
+ * errors, this call has stored nothing. */
+int tercet_transactions_commit(tercet_transactions *transactions, tercet_bytes id, const tercet_condition *conditions,
+                               size_t condition_count, const tercet_write *writes, size_t write_count,
+                               tercet_committed *committed);
+void tercet_transactions_free(tercet_transactions *transactions);
 
 /* The next line of the library's log, or NULL. Until the first call, warnings go to standard error. */
 const char *tercet_next_log_line(void);
