@@ -9,7 +9,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use super::admin::{Admin, explain_old_node};
+use super::admin::Admin;
 use super::cluster::Cluster;
 use super::consumer::check_name;
 use super::error::Error;
@@ -18,9 +18,7 @@ use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, NodeId, Offset};
 use crate::base::limits::QUERY_BYTES_MAX;
 use crate::client::requests::question::Question;
-use crate::entry::SERVICES_SINCE;
 use crate::protocol::client::{ClientMessage, QueryOutcome, RequestErrorCode, ServerMessage};
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 
 /// Pause before the next node is asked.
 const RETRY_NS: u64 = 10 * NS_PER_MS;
@@ -209,11 +207,6 @@ impl Question for Round<'_> {
             return;
         };
         *self.server = link.server();
-        if links.credit_of(link).features & FEATURE_CLUSTER_VERSION_4 == 0 {
-            let text = explain_old_node("services", SERVICES_SINCE, links.node_of(link).unwrap_or(NodeId(0)));
-            self.refusals.push(Refusal { server: link.server(), error: Error::NeedsUpgrade { text } });
-            return;
-        }
 
         let request_id = links.next_request_id();
         let Self { name, offset, request, .. } = &*self;

@@ -74,14 +74,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A cluster that is too old for an archive has none.
-pub(in super::super) fn none_if_too_old<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
-    match answer {
-        Err(Error::NeedsUpgrade { .. }) => Ok(None),
-        answer => answer.map(Some),
-    }
-}
-
 /// A consumer that the leader creates.
 #[derive(Clone, Copy, Default)]
 pub(in super::super) struct NewConsumer<'a> {
@@ -93,15 +85,12 @@ pub(in super::super) struct NewConsumer<'a> {
 }
 
 impl Admin {
-    /// This client's permissions for the topic, at the leader. `None`: the leader is too old to say.
-    pub(in super::super) fn fetch_permissions(
-        &mut self,
-        topic: &str,
-    ) -> Result<Option<TopicPermissions>, Error> {
-        none_if_too_old(self.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
+    /// This client's permissions for the topic, at the leader.
+    pub(in super::super) fn fetch_permissions(&mut self, topic: &str) -> Result<TopicPermissions, Error> {
+        self.ask_archive(ArchiveQuestion::Permissions { topic }, |answer| match answer {
             ArchiveAnswer::Permissions { permissions } => Some(Verdict::Done(*permissions)),
             _ => None,
-        }))
+        })
     }
 
     pub(in super::super) fn ask_archive<T>(
@@ -142,35 +131,35 @@ impl Admin {
         })
     }
 
-    /// Searches for a reader's first event from a time on. `None`: the leader is too old to say.
+    /// Searches for a reader's first event from a time on.
     pub(in super::super) fn find_in_archive(
         &mut self,
         reader: Reader<'_>,
         unix_ns: u64,
-    ) -> Result<Option<ArchiveStart>, Error> {
+    ) -> Result<ArchiveStart, Error> {
         let question =
             ArchiveQuestion::Start { filter: reader.filter(), consumer: reader.consumer(), unix_ns };
-        none_if_too_old(self.ask_archive(question, |answer| match answer {
+        self.ask_archive(question, |answer| match answer {
             ArchiveAnswer::Start { offset, is_complete } => {
                 Some(Verdict::Done(ArchiveStart { offset: offset.0, is_complete: *is_complete }))
             }
             _ => None,
-        }))
+        })
     }
 
-    /// A reader's stored events from an offset or a time on. `None`: the leader is too old to say.
+    /// A reader's stored events from an offset or a time on.
     pub(in super::super) fn fetch_stored(
         &mut self,
         reader: Reader<'_>,
         offset: Offset,
         unix_ns: u64,
-    ) -> Result<Option<StoredAnswer>, Error> {
+    ) -> Result<StoredAnswer, Error> {
         let question =
             ArchiveQuestion::Stored { filter: reader.filter(), consumer: reader.consumer(), offset, unix_ns };
-        none_if_too_old(self.ask_archive(question, |answer| match answer {
+        self.ask_archive(question, |answer| match answer {
             ArchiveAnswer::Stored { answer } => Some(Verdict::Done(answer.clone())),
             _ => None,
-        }))
+        })
     }
 
     /// The missing events that a consumer may skip. For a shared consumer, `partitions` has one bit for each partition that is read.
@@ -179,12 +168,10 @@ impl Admin {
         consumer: &str,
         partitions: u64,
     ) -> Result<Passing, Error> {
-        let found =
-            self.ask_archive(ArchiveQuestion::Passing { consumer, partitions }, |answer| match answer {
-                ArchiveAnswer::Passing { passing } => Some(Verdict::Done(*passing)),
-                _ => None,
-            });
-        Ok(none_if_too_old(found)?.unwrap_or(Passing::NONE))
+        self.ask_archive(ArchiveQuestion::Passing { consumer, partitions }, |answer| match answer {
+            ArchiveAnswer::Passing { passing } => Some(Verdict::Done(*passing)),
+            _ => None,
+        })
     }
 
     /// Like `fetch_passing`, but never waits. `None`: the answer has not arrived, so call this again.
@@ -195,7 +182,7 @@ impl Admin {
         partitions: u64,
     ) -> Result<Option<Passing>, Error> {
         let question = ArchiveQuestion::Passing { consumer, partitions };
-        let found = self.poll(
+        self.poll(
             pending,
             |request_id, _| ClientMessage::AskArchive { request_id, question },
             |answer| match answer {
@@ -208,8 +195,7 @@ impl Admin {
                 }
                 _ => None,
             },
-        );
-        Ok(none_if_too_old(found)?.unwrap_or(Some(Passing::NONE)))
+        )
     }
 
     /// Gives a consumer a position from which it passes missing events. With `new`, it is created, unless it has a position.
@@ -248,14 +234,14 @@ impl Admin {
     ) -> Result<ArchivedTopics, Error> {
         let mut topics = ArchivedTopics::default();
         while !span.is_empty() {
-            let part = self.ask_archive(ArchiveQuestion::Topics { filter, span }, |answer| match answer {
-                ArchiveAnswer::Topics { next_offset, rows } if *next_offset > span.first => {
-                    ArchivedTopics::visit(rows, |_, _, _| ()).ok()?;
-                    Some(Verdict::Done((*next_offset, rows.clone())))
-                }
-                _ => None,
-            });
-            let Some((next_offset, rows)) = none_if_too_old(part)? else { break };
+            let (next_offset, rows) =
+                self.ask_archive(ArchiveQuestion::Topics { filter, span }, |answer| match answer {
+                    ArchiveAnswer::Topics { next_offset, rows } if *next_offset > span.first => {
+                        ArchivedTopics::visit(rows, |_, _, _| ()).ok()?;
+                        Some(Verdict::Done((*next_offset, rows.clone())))
+                    }
+                    _ => None,
+                })?;
             // This can't fail, because the first `visit` has parsed the same rows.
             let _ = ArchivedTopics::visit(&rows, |topic, row, bytes| topics.add(topic, row, bytes));
             span.first = next_offset;
@@ -271,15 +257,12 @@ impl Cluster {
         Admin::new(self)?.archive_state()
     }
 
-    /// The offset before which the archived events are at least this old. `None`: the leader is too old to say.
-    pub fn find_aged(&self, age_ns: u64) -> Result<Option<Offset>, Error> {
-        none_if_too_old(Admin::new(self)?.ask_archive(
-            ArchiveQuestion::Aged { age_ns },
-            |answer| match answer {
-                ArchiveAnswer::Aged { before } => Some(Verdict::Done(*before)),
-                _ => None,
-            },
-        ))
+    /// The offset before which the archived events are at least this old.
+    pub fn find_aged(&self, age_ns: u64) -> Result<Offset, Error> {
+        Admin::new(self)?.ask_archive(ArchiveQuestion::Aged { age_ns }, |answer| match answer {
+            ArchiveAnswer::Aged { before } => Some(Verdict::Done(*before)),
+            _ => None,
+        })
     }
 
     pub fn count_archived(&self, filter: &str, end: Offset) -> Result<ArchivedTopics, Error> {

@@ -9,7 +9,6 @@ use crate::client::error::Error;
 use crate::entry::{ArchiveRules, Entry};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceRequest};
 use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage};
-use crate::protocol::frame::FEATURE_STORED;
 
 /// The first attempt to copy a large checkpoint may only make the follower encode it.
 const FOLLOWER_ATTEMPTS: usize = 2;
@@ -73,12 +72,6 @@ impl LogSource {
                 () => Verdict::Done(Some(piece.clone())),
             })
         })
-    }
-
-    /// Whether a connected node is older than release 0.5.
-    pub fn has_old_node(&mut self) -> bool {
-        let links = self.admin.links();
-        links.ready().any(|link| links.credit_of(link).features & FEATURE_STORED == 0)
     }
 
     /// An encoded checkpoint of the whole state.

@@ -1,7 +1,6 @@
 //! The consumers that the cluster knows, and requests that change them.
 //!
-//! The leader has one row for each partition of a shared consumer. Users want one status for each name, so this file merges the rows. A
-//! leader of release 0.2 doesn't report how far a consumer is behind; then the client computes that from the log.
+//! The leader has one row for each partition of a shared consumer. Users want one status for each name, so this file merges the rows.
 //!
 //! Only `delete_consumer` and `open_consumer` (a reset) change the cluster. The other calls only read.
 
@@ -15,16 +14,13 @@ use crate::client::admin::{Admin, Verdict, judge_consumer_error};
 use crate::client::cluster::Cluster;
 use crate::client::consumer::check_name;
 use crate::client::error::Error;
-use crate::client::error::warn::{log_warnings, warn};
-use crate::client::subscriber::StartAt;
+use crate::client::error::warn::log_warnings;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
     ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, RequestErrorCode, SEARCHED_MAX,
     ServerMessage, Waiting, WorkerRow,
 };
 
-/// How long to wait for an event that is read only to learn when it was written.
-const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader may search for waiting events. The next call continues there.
 const SEARCH_NS: u64 = 3 * crate::base::clock::NS_PER_S;
 
@@ -51,7 +47,7 @@ pub struct ConsumerStatus {
     /// Time since the event at `position` was written. Zero: it is not behind. `None`: that event can't be read.
     pub time_behind: Option<Duration>,
     /// Time since the oldest event was written that it still has to handle: only of its own topics, and not its outputs. Zero: no
-    /// event waits. `None`: not known, for example because a program of release 0.3.0 has opened it last.
+    /// event waits. `None`: not known, for example because its filters are too long for the cluster to store.
     pub time_waiting: Option<Duration>,
     /// Number of unread events that retention has deleted, without those that the consumer passes. It stops at them until it is
     /// [reset](Cluster::reset_consumer).
@@ -132,22 +128,15 @@ impl Cluster {
     /// All consumers, sorted by name.
     ///
     /// # Errors
-    /// A node is too old for consumers, or there is no leader in time.
+    /// There is no leader in time.
     pub fn consumers(&self) -> Result<Vec<ConsumerStatus>, Error> {
         let mut admin = Admin::new(self)?;
         let mut all = Vec::new();
         let mut after = String::new();
         loop {
-            match admin.describe_consumers(&after, false) {
-                Ok(ConsumerPage { consumers, next }) => {
-                    all.extend(consumers);
-                    after = next;
-                }
-                Err(Error::OldClusterVersion) => {
-                    return self.consumers_of_old_leader(&mut admin).map(merge_partitions);
-                }
-                Err(error) => return Err(error),
-            }
+            let page = admin.describe_consumers(&after, false)?;
+            all.extend(page.consumers);
+            after = page.next;
             if after.is_empty() {
                 let mut all = merge_partitions(all);
                 return admin.add_waiting_times(&mut all).map(|()| all);
@@ -158,10 +147,10 @@ impl Cluster {
     /// One consumer, or one partition of a shared one, such as `mailer*7`.
     ///
     /// # Errors
-    /// No consumer has this name, a node is too old for consumers, or there is no leader in time.
+    /// No consumer has this name, or there is no leader in time.
     pub fn consumer_status(&self, name: &str) -> Result<ConsumerStatus, Error> {
         let mut admin = Admin::new(self)?;
-        let mut rows = self.fetch_consumer_rows(&mut admin, name)?;
+        let mut rows = admin.fetch_consumer_rows(name)?;
         if split_partition(name).is_none() {
             rows = merge_partitions(rows);
         }
@@ -169,14 +158,13 @@ impl Cluster {
         rows.pop().ok_or_else(|| Error::UnknownConsumer { name: name.to_owned(), is_deleted: false })
     }
 
-    /// The programs that use a consumer: at most 256, those with partitions first. Programs of release 0.2 are missing, and the list is
-    /// empty while a node has that release.
+    /// The programs that use a consumer: at most 256, those with partitions first.
     ///
     /// # Errors
     /// The name is not allowed, or there is no leader in time.
     pub fn consumer_workers(&self, name: &str) -> Result<Vec<WorkerStatus>, Error> {
         let mut admin = Admin::new(self)?;
-        let rows = self.fetch_consumer_rows(&mut admin, name)?;
+        let rows = admin.fetch_consumer_rows(name)?;
         let describe = |worker: &WorkerRow<'_>| {
             // `worker.partitions` has one bit for each partition of the worker.
             let is_own = |row: &&ConsumerStatus| worker.partitions & 1 << partition_of_row(row) != 0;
@@ -197,7 +185,7 @@ impl Cluster {
         let is_wanted = |worker: &&WorkerRow<'_>| {
             partition.is_none_or(|partition| worker.partitions & 1 << partition != 0)
         };
-        let found = admin.ask(
+        admin.ask(
             |request_id, _| ClientMessage::ListWorkers { request_id, name: consumer_of(name) },
             |answer| match answer {
                 ServerMessage::Workers { workers, .. } => {
@@ -205,36 +193,7 @@ impl Cluster {
                 }
                 _ => None,
             },
-        );
-        if found == Err(Error::OldClusterVersion) { Ok(Vec::new()) } else { found }
-    }
-
-    /// The status that is stored under this name. For a shared consumer, the status of each partition.
-    fn fetch_consumer_rows(&self, admin: &mut Admin, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
-        check_name(consumer_of(name))?;
-        match admin.describe_consumers(name, true) {
-            Err(Error::OldClusterVersion) => {
-                let all = self.consumers_of_old_leader(admin)?.into_iter();
-                Ok(all.filter(|row| row.name == name || consumer_of(&row.name) == name).collect())
-            }
-            Ok(page) if page.consumers.is_empty() => admin.partitions_of(name),
-            found => Ok(found?.consumers),
-        }
-    }
-
-    /// A leader of release 0.2 doesn't know the times, so this reads an event for each consumer.
-    fn consumers_of_old_leader(&self, admin: &mut Admin) -> Result<Vec<ConsumerStatus>, Error> {
-        let mut all: Vec<ConsumerStatus> = Vec::new();
-        loop {
-            let page = admin.list_consumers(all.last().map_or("", |last| &last.name))?;
-            if page.is_empty() {
-                break;
-            }
-            all.extend(page);
-        }
-        let last_offset = admin.committed()?.last_offset;
-        all.iter_mut().for_each(|consumer| self.measure_lag(consumer, last_offset));
-        Ok(all)
+        )
     }
 
     /// Checks a consumer's start: none of its events may be missing from there on. A start beyond the log's next event would
@@ -254,13 +213,11 @@ impl Cluster {
 
     /// The first offset from this one on after which none of the reader's events is missing.
     pub(in super::super) fn fetch_intact_start(&self, reader: Reader<'_>, offset: u64) -> Result<u64, Error> {
-        match Admin::new(self)?.fetch_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)? {
-            Some(answer) => Ok(answer.intact_from.0),
-            None => Ok(self.first_offset_for(reader)?.max(offset)),
-        }
+        let answer = Admin::new(self)?.fetch_stored(reader, Offset(offset.min(COUNTER_MAX)), 0)?;
+        Ok(answer.intact_from.0)
     }
 
-    /// The consumers and partitions that may read a topic, with their positions. A leader of release 0.4 returns all consumers.
+    /// The consumers and partitions that may read a topic, with their positions.
     #[cfg(feature = "cli")]
     pub(crate) fn list_consumers_of(&self, topic: &str) -> Result<Vec<ConsumerStatus>, Error> {
         let mut admin = Admin::new(self)?;
@@ -268,14 +225,10 @@ impl Cluster {
         loop {
             let after = all.last().map_or("", |last| &last.name);
             let question = crate::protocol::archive::ArchiveQuestion::Consumers { topic, after };
-            let asked = admin.ask(
+            let page = admin.ask(
                 |request_id, _| ClientMessage::AskArchive { request_id, question },
                 |answer| judge_rows(after, answer),
-            );
-            let page = match asked {
-                Err(Error::NeedsUpgrade { .. }) => admin.list_consumers(after)?,
-                page => page?,
-            };
+            )?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -308,12 +261,7 @@ impl Cluster {
         let mut admin = Admin::new(self)?;
         // The table is looked up while the consumer still exists. Without a status, this would only wait for another timeout.
         let state = if status.is_ok() { admin.find_state(name) } else { StateTable::Unknown };
-        let deleted = match admin.delete_consumer(name) {
-            Ok(true) => Ok(()),
-            // An older leader knows only the names of the partitions. A publisher can have the consumer's own name.
-            Ok(false) | Err(Error::BadName(_)) => admin.delete_each_name(name),
-            Err(error) => Err(error),
-        };
+        let deleted = admin.delete_consumer(name);
 
         match (&status, &deleted) {
             (Ok(_), Ok(())) => {}
@@ -332,32 +280,6 @@ impl Cluster {
         }
         warnings.extend(state.explain_unchanged("a new consumer would continue with its rows"));
         deleted.and(status)
-    }
-
-    fn measure_lag(&self, consumer: &mut ConsumerStatus, last_offset: Offset) {
-        let Some(position) = consumer.position else { return };
-        consumer.events_behind = (last_offset.0 + 1).saturating_sub(position);
-        if consumer.events_behind == 0 {
-            consumer.time_behind = Some(Duration::ZERO);
-            return;
-        }
-        match self.age_of_event(position) {
-            Ok(age) => consumer.time_behind = age,
-            Err(Error::Trimmed { first_offset, .. }) => {
-                consumer.deleted_unread = first_offset.saturating_sub(position);
-            }
-            // The event can't be read, so `time_behind` stays unknown. The rest of the status is still valid.
-            Err(_) => {}
-        }
-    }
-
-    /// Time since an event was written.
-    fn age_of_event(&self, offset: u64) -> Result<Option<Duration>, Error> {
-        let mut subscriber =
-            self.clone().with_timeout(EVENT_TIMEOUT).subscribe(StartAt::Offset(offset), "")?;
-        let event = subscriber.next(EVENT_TIMEOUT)?;
-        let written = event.map(|event| UNIX_EPOCH + Duration::from_nanos(event.written_unix_ns));
-        Ok(written.map(|written| SystemTime::now().duration_since(written).unwrap_or_default()))
     }
 }
 
@@ -380,7 +302,14 @@ impl Admin {
         )
     }
 
-    /// Adds how long events wait. It stays unknown with an older leader, or if the search takes too long.
+    /// The status that is stored under this name. For a shared consumer, the status of each partition.
+    fn fetch_consumer_rows(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
+        check_name(consumer_of(name))?;
+        let rows = self.describe_consumers(name, true)?.consumers;
+        if rows.is_empty() { self.partitions_of(name) } else { Ok(rows) }
+    }
+
+    /// Adds how long events wait. It stays unknown if the search takes too long.
     fn add_waiting_times(&mut self, consumers: &mut [ConsumerStatus]) -> Result<(), Error> {
         let started_ns = self.links().now_ns();
         for page in consumers.chunks_mut(SEARCHED_MAX) {
@@ -392,14 +321,10 @@ impl Admin {
                         ServerMessage::Waiting { results, .. } => Some(Verdict::Done(results.clone())),
                         answer => judge_consumer_error("", answer),
                     },
-                );
-                match found {
-                    Err(Error::OldClusterVersion) => return Ok(()),
-                    // The leader's search is not finished. The next request continues it.
-                    Ok(results)
-                        if results.contains(&Waiting::Searching)
-                            && self.links().now_ns() < started_ns + SEARCH_NS => {}
-                    found => break found?,
+                )?;
+                // If the leader's search is not finished, the next request continues it.
+                if !found.contains(&Waiting::Searching) || self.links().now_ns() >= started_ns + SEARCH_NS {
+                    break found;
                 }
             };
 
@@ -415,22 +340,11 @@ impl Admin {
         Ok(())
     }
 
-    /// Some of the consumers with names after `after`, sorted by name. Empty: there are no more.
-    fn list_consumers(&mut self, after: &str) -> Result<Vec<ConsumerStatus>, Error> {
-        self.ask(
-            |request_id, _| ClientMessage::ListConsumers { request_id, after },
-            |answer| judge_rows(after, answer),
-        )
-    }
-
     /// The partitions of a shared consumer. Empty: there is none with this name.
     pub(in super::super) fn partitions_of(&mut self, name: &str) -> Result<Vec<ConsumerStatus>, Error> {
         // The names of the partitions sort directly after this text, and fit into one page.
         let after = format!("{name}*");
-        let mut page = match self.describe_consumers(&after, false) {
-            Err(Error::OldClusterVersion) => self.list_consumers(&after)?,
-            found => found?.consumers,
-        };
+        let mut page = self.describe_consumers(&after, false)?.consumers;
         page.retain(|row| row.is_shared && consumer_of(&row.name) == name);
         Ok(page)
     }
@@ -448,39 +362,11 @@ impl Admin {
 
     /// The position that is stored under exactly this name.
     pub(in super::super) fn position_of(&mut self, name: &str) -> Result<Option<u64>, Error> {
-        match self.describe_consumers(name, true) {
-            Err(Error::OldClusterVersion) => {}
-            found => return Ok(found?.consumers.iter().find_map(|known| known.position)),
-        }
-        // Without its last character, the name is sorted before itself, so the first page can contain it.
-        let mut after = name.to_owned();
-        after.pop();
-        loop {
-            let page = self.list_consumers(&after)?;
-            match page.last() {
-                Some(last) if *last.name < *name => after.clone_from(&last.name),
-                _ => {
-                    return Ok(page.iter().find(|known| known.name == name).and_then(|known| known.position));
-                }
-            }
-        }
+        Ok(self.describe_consumers(name, true)?.consumers.iter().find_map(|known| known.position))
     }
 
-    fn delete_each_name(&mut self, consumer: &str) -> Result<(), Error> {
-        for name in &self.stored_names(consumer)? {
-            self.delete_consumer(name)?;
-        }
-        if !self.positions_of(consumer)?.is_empty() {
-            warn(format_args!(
-                "warning: a worker has opened consumer '{consumer}' during its deletion, and may have kept its old position; stop \
-                 the workers, and delete it again"
-            ));
-        }
-        Ok(())
-    }
-
-    /// Deletes this name, or all partitions of this shared consumer. False: the leader has found no such name.
-    pub(in super::super) fn delete_consumer(&mut self, name: &str) -> Result<bool, Error> {
+    /// Deletes this name, or all partitions of this shared consumer. An unknown name is no error.
+    pub(in super::super) fn delete_consumer(&mut self, name: &str) -> Result<(), Error> {
         let request = |request_id, _| ClientMessage::DeleteConsumer { request_id, name };
         let judge = |answer: &ServerMessage<'_>| match answer {
             ServerMessage::RequestError { code: RequestErrorCode::OtherKindOfName, text, .. } => {
@@ -488,7 +374,7 @@ impl Admin {
             }
             answer => judge_rows(name, answer),
         };
-        self.ask(request, judge).map(|deleted| !deleted.is_empty())
+        self.ask(request, judge).map(drop)
     }
 
     /// Lets an existing consumer continue at this position. Its program must open it again.

@@ -3,7 +3,6 @@
 //! A client that may read all topics gets the erasures with the archive's rules. Other clients don't, and must ask for each event. `tercet
 //! consumer retry` needs the answer to leave out erased dead letters.
 
-use super::archive::none_if_too_old;
 use super::{Admin, Verdict};
 use crate::base::ids::{LogIndex, Offset};
 use crate::client::cluster::Cluster;
@@ -27,7 +26,7 @@ impl HiddenErasures {
         Admin::new(cluster).map(Self)
     }
 
-    /// `None`: the client may not read this topic, or the leader runs release 0.4 and doesn't say.
+    /// `None`: the client may not read this topic.
     pub(crate) fn is_erased(
         &mut self,
         topic: &str,
@@ -42,7 +41,7 @@ impl HiddenErasures {
         });
         match answer {
             Err(Error::Refused { .. }) => Ok(None),
-            answer => none_if_too_old(answer),
+            answer => answer.map(Some),
         }
     }
 }

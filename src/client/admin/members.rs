@@ -19,7 +19,6 @@ use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::error::warn::GivenWarnings;
 use crate::client::publisher::check_name;
-use crate::entry::IDS_MAX_SINCE;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
     NodeRole, ProducerRow, RequestErrorCode, ServerMessage,
@@ -159,7 +158,7 @@ impl Cluster {
     /// continues where it stopped. For a member, it changes the addresses. A standby node stays one.
     ///
     /// # Errors
-    /// The cluster is full, or a node is too old; or the new node doesn't connect or catch up.
+    /// The cluster is full, or the new node doesn't connect or catch up.
     pub fn add_member(
         &self,
         node: u16,
@@ -242,7 +241,7 @@ impl Cluster {
     /// Removes a node. If it leads, another one takes over first. Stop the node afterwards.
     ///
     /// # Errors
-    /// Too few of the other voters are reachable, they lack archived events that it has, or a node is too old.
+    /// Too few of the other voters are reachable, or they lack archived events that it has.
     pub fn remove_member(&self, node: u16) -> Result<Members, Error> {
         self.remove_with(node, ChangeKind::Remove)
     }
@@ -250,11 +249,7 @@ impl Cluster {
     /// Like `remove_member`, even if the other voters lack archived events that this node has.
     #[cfg(feature = "cli")]
     pub(crate) fn remove_member_anyway(&self, node: u16) -> Result<Members, Error> {
-        match self.remove_with(node, ChangeKind::RemoveAnyway) {
-            // A cluster that is too old for this request has no archive, so a plain removal is enough.
-            Err(Error::NeedsUpgrade { .. }) => self.remove_member(node),
-            removed => removed,
-        }
+        self.remove_with(node, ChangeKind::RemoveAnyway)
     }
 
     fn remove_with(&self, node: u16, kind: ChangeKind) -> Result<Members, Error> {
@@ -419,7 +414,7 @@ impl Admin {
                 _ => None,
             },
         )?;
-        // The list has no place for standby nodes, because older clients read it too.
+        // The list doesn't show which learners are standby nodes, but the leader's status does.
         if members.members.iter().any(|member| !member.is_voter) {
             for (node, progress) in self.leader_status()?.standbys() {
                 for member in
@@ -616,12 +611,12 @@ impl Cluster {
     /// Lets the cluster remember the last `max` ids of events, from 1 to 1,000,000. Each needs 100 to 250 bytes on every node.
     ///
     /// # Errors
-    /// The number is out of range, the nodes are too old for this, or there is no leader in time.
+    /// The number is out of range, or there is no leader in time.
     pub fn set_ids_max(&self, max: u32) -> Result<(), Error> {
         if !(1..=IDS_MAX).contains(&max) {
             return Err(Error::BadName(format!("bad limit of ids {max}: use 1 to {IDS_MAX}")));
         }
-        let set = Admin::new(self)?.ask(
+        Admin::new(self)?.ask(
             |request_id, _| ClientMessage::SetIdsMax { request_id, ids_max: max },
             |answer| match *answer {
                 ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
@@ -630,16 +625,7 @@ impl Cluster {
                 // This change concerns no member, so the node and the incarnation are placeholders.
                 _ => judge_answer(NodeId(0), Incarnation(0), answer),
             },
-        );
-        set.map_err(|error| match error {
-            Error::OldClusterVersion => Error::NeedsUpgrade {
-                text: format!(
-                    "limits of ids need cluster version {IDS_MAX_SINCE}; upgrade all nodes, or remove cluster_version_max from \
-                     their settings"
-                ),
-            },
-            error => error,
-        })
+        )
     }
 }
 
@@ -650,9 +636,6 @@ pub(super) fn judge_answer(
 ) -> Option<Verdict<()>> {
     match answer {
         ServerMessage::ChangeMemberReply { outcome, .. } => Some(judge_change(node, incarnation, outcome)),
-        ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {
-            Some(Verdict::Failed(Error::NeedsUpgrade { text: (*text).to_owned() }))
-        }
         ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
             Some(Verdict::Retry(Some(Error::NotReady { text: (*text).to_owned() })))
         }
@@ -676,7 +659,7 @@ fn judge_change(node: NodeId, incarnation: Incarnation, outcome: &ChangeOutcome<
         },
         ChangeOutcome::StillConnected => Error::MemberWorks { node },
         ChangeOutcome::NotCaughtUp => Error::NotCaughtUp { node },
-        ChangeOutcome::OldClusterVersion => Error::OldClusterVersion,
+        ChangeOutcome::OldClusterVersion => Error::NeedsUpgrade { text: "upgrade all nodes".to_owned() },
         ChangeOutcome::TooManyMembers => Error::TooManyMembers,
         ChangeOutcome::IsVoter => Error::MemberVotes { node },
     })

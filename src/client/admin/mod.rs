@@ -4,9 +4,6 @@
 //! settles it, or the timeout ends. Each caller supplies two functions: one builds the message, and one turns an answer into a
 //! [`Verdict`]. A request can arrive twice, so it must be safe to repeat. Requests whose order matters use `requests/queue.rs` instead.
 //!
-//! An older node closes the connection at an unknown message, which would look like an outage. So the client checks the node's features
-//! first, and returns an error that asks for an upgrade.
-//!
 //! An [`Admin`] itself changes only its connections, and what it knows of the nodes. The message decides whether the cluster changes.
 
 pub(super) mod archive;
@@ -33,18 +30,10 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::client::cluster::notice::Notice;
 use crate::client::requests::question::Question;
-use crate::entry::{
-    ARCHIVE_SINCE, CONSUMERS_SINCE, HISTORY_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE,
-};
 use crate::protocol::archive::ArchiveQuestion;
 use crate::protocol::client::{
-    ChangeKind, ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer,
-    Purpose, ReadKind, RequestErrorCode, ServerMessage, TransferOutcome,
-};
-use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6,
-    FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_CLUSTER_VERSION_9,
-    FEATURE_CONSUMER_DETAILS, FEATURE_FILTERS, FEATURE_STORED, FEATURE_TOPICS, FEATURE_WORKERS,
+    ChangeOutcome, ClientHelloAccept, ClientMessage, CommitAnswer, Leader, MembersAnswer, Purpose,
+    RequestErrorCode, ServerMessage, TransferOutcome,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -224,19 +213,8 @@ where
         // Node zero means that no leader is known. Then `choose_link` allows only table reads that any node can answer.
         let leader = links.leader().unwrap_or(NodeId(0));
         let request_id = links.next_request_id();
-        let mut message = (self.request)(request_id, leader);
+        let message = (self.request)(request_id, leader);
         let Some(link) = self.choose_link(links, &message) else { return };
-        // An older node doesn't know the reads that include due times, so it gets the plain read.
-        if let ClientMessage::ReadTable { read, .. } = &mut message
-            && links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 == 0
-        {
-            read.kind = read.kind.without_times();
-        }
-        if let Err(error) = check_features(links, link, &message) {
-            self.result = Some(Err(error));
-            return;
-        }
-
         links.send(link, &message);
         links.flush(link);
         self.sent = Some(SentRequest { link, request_id });
@@ -312,6 +290,9 @@ where
                     let server = links.address_of(link);
                     let text = (*text).to_owned();
                     self.result = Some(Err(Error::Refused { server, text }));
+                }
+                ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {
+                    self.result = Some(Err(Error::NeedsUpgrade { text: (*text).to_owned() }));
                 }
                 ServerMessage::RequestError { text, .. } => links.disconnect(link, text),
                 _ => links.disconnect(link, "it sent an unexpected answer"),
@@ -411,90 +392,6 @@ where
         self.step(links);
         Ok(Flow::Next)
     }
-}
-
-fn check_features(links: &Links, link: LinkRef, message: &ClientMessage<'_>) -> Result<(), Error> {
-    let node = links.node_of(link).unwrap_or(NodeId(0));
-    // Each feature is one bit. The result is zero if the node has the required feature.
-    let missing_feature = required_feature(message) & !links.credit_of(link).features;
-    let text = match (missing_feature, message) {
-        (0, _) => return Ok(()),
-        (FEATURE_CLUSTER_VERSION_3, ClientMessage::OffsetAt { .. }) => {
-            explain_old_node("times", CONSUMERS_SINCE, node)
-        }
-        (FEATURE_CLUSTER_VERSION_3, _) => explain_old_node("consumers", CONSUMERS_SINCE, node),
-        (FEATURE_CLUSTER_VERSION_7, _) => explain_old_node("tables", TABLES_SINCE, node),
-        (FEATURE_CLUSTER_VERSION_8, ClientMessage::ReadTable { .. }) => {
-            explain_old_node("timers", TIMES_SINCE, node)
-        }
-        (
-            FEATURE_CLUSTER_VERSION_8,
-            ClientMessage::AskArchive { .. } | ClientMessage::ChangeArchive { .. },
-        ) => explain_old_node("kept topics", ARCHIVE_SINCE, node),
-        (FEATURE_CLUSTER_VERSION_8, _) => explain_old_node("standby nodes", STANDBYS_SINCE, node),
-        (FEATURE_CLUSTER_VERSION_9, ClientMessage::PlaceConsumer { passing, .. }) if passing.is_none() => {
-            explain_old_node("common starts for all workers", HISTORY_SINCE, node)
-        }
-        (FEATURE_CLUSTER_VERSION_9, _) => {
-            explain_old_node("consumers that pass missing events", HISTORY_SINCE, node)
-        }
-        (FEATURE_STORED, _) => {
-            format!("this question about the archive needs a newer release on node {node}; upgrade it")
-        }
-        (FEATURE_TOPICS, _) => format!("a list of topics needs a newer release on node {node}; upgrade it"),
-        _ => return Err(Error::OldClusterVersion),
-    };
-    Err(Error::NeedsUpgrade { text })
-}
-
-/// The feature without which a node doesn't know the request, and would close the connection. Zero: every node knows it.
-fn required_feature(message: &ClientMessage<'_>) -> u64 {
-    match message {
-        ClientMessage::AddMember { .. } | ClientMessage::Copy { .. } => FEATURE_CLUSTER_VERSION_2,
-        ClientMessage::ChangeMember { change, .. } if change.kind == ChangeKind::Remove => {
-            FEATURE_CLUSTER_VERSION_2
-        }
-        ClientMessage::OpenConsumer { .. }
-        | ClientMessage::ListConsumers { .. }
-        | ClientMessage::DeleteConsumer { .. }
-        | ClientMessage::OffsetAt { .. } => FEATURE_CLUSTER_VERSION_3,
-        ClientMessage::WindowEnd { .. } | ClientMessage::DescribeConsumers { .. } => FEATURE_CONSUMER_DETAILS,
-        ClientMessage::FindWaiting { .. } | ClientMessage::SetIdsMax { .. } => FEATURE_CLUSTER_VERSION_6,
-        ClientMessage::ReadTable { read, .. } if read.kind == ReadKind::Timers => FEATURE_CLUSTER_VERSION_8,
-        ClientMessage::ReadTable { .. } => FEATURE_CLUSTER_VERSION_7,
-        ClientMessage::PlaceConsumer { .. } => FEATURE_CLUSTER_VERSION_9,
-        ClientMessage::AskArchive {
-            question:
-                ArchiveQuestion::Stored { .. }
-                | ArchiveQuestion::Passing { .. }
-                | ArchiveQuestion::Consumers { .. }
-                | ArchiveQuestion::Erased { .. }
-                | ArchiveQuestion::Aged { .. }
-                | ArchiveQuestion::Permissions { .. }
-                | ArchiveQuestion::ClockStep { .. },
-            ..
-        } => FEATURE_STORED,
-        ClientMessage::AddStandby { .. }
-        | ClientMessage::AskArchive { .. }
-        | ClientMessage::ChangeArchive { .. } => FEATURE_CLUSTER_VERSION_8,
-        ClientMessage::ChangeMember { change, .. }
-            if matches!(change.kind, ChangeKind::EndStandby | ChangeKind::RemoveAnyway) =>
-        {
-            FEATURE_CLUSTER_VERSION_8
-        }
-        ClientMessage::ListWorkers { .. } => FEATURE_WORKERS,
-        ClientMessage::Topics { filter, .. } if filter.contains(' ') => FEATURE_FILTERS,
-        ClientMessage::Topics { .. } => FEATURE_TOPICS,
-        _ => 0,
-    }
-}
-
-/// The error text for a feature that needs a newer cluster version than this node supports.
-pub(super) fn explain_old_node(what: &str, version: u32, node: NodeId) -> String {
-    format!(
-        "{what} need cluster version {version}, which node {node} does not support; upgrade it, or remove cluster_version_max \
-         from its settings"
-    )
 }
 
 /// The request that a message answers.

@@ -52,7 +52,7 @@ impl Cluster {
     /// so use a filter if there are millions.
     ///
     /// # Errors
-    /// The filter is not valid, the nodes are too old for this, or there is no leader in time.
+    /// The filter is not valid, or there is no leader in time.
     pub fn topics(&self, filter: &str) -> Result<Vec<TopicStatus>, Error> {
         self.topics_with_warning(filter).map(|(topics, _)| topics)
     }
@@ -82,14 +82,14 @@ impl Cluster {
     }
 
     /// Whether the leader and the counting node both let this client read the whole filter. Each node has its own clients file.
-    fn may_count(&self, filter: &str) -> Result<Option<bool>, Error> {
+    fn may_count(&self, filter: &str) -> Result<bool, Error> {
         let at_leader = Admin::new(self)?.may_read(filter)?;
-        if at_leader != Some(true) || self.servers.len() > 1 {
+        if !at_leader || self.servers.len() > 1 {
             return Ok(at_leader);
         }
         // The one listed node counts. A follower answers no questions about permissions, so a subscription tests them.
         let is_refused = matches!(self.subscribe(StartAt::Latest, filter), Err(Error::Refused { .. }));
-        Ok(Some(!is_refused))
+        Ok(!is_refused)
     }
 
     /// A warning if the filter of a list names topics that this client may not read. The first such call also logs it.
@@ -98,27 +98,24 @@ impl Cluster {
     pub(in super::super) fn report_hidden_topics(
         &self,
         filter: &Filter,
-        may_read: impl FnOnce(&str) -> Result<Option<bool>, Error>,
+        may_read: impl FnOnce(&str) -> Result<bool, Error>,
     ) -> Result<Option<String>, Error> {
         if self.certificate_name.is_none() || filter.matches_all() {
             return Ok(None);
         }
         let filter = filter.text();
-        let warning = match may_read(filter)? {
-            Some(true) => return Ok(None),
-            Some(false) => format!(
-                "this client has no permission to read all of '{filter}', so the result can be incomplete; use another certificate, or \
-                 change the clients file of the nodes"
-            ),
-            None => format!(
-                "the leader is too old to say whether this client may read '{filter}'; if it may not, the result can be incomplete"
-            ),
-        };
+        if may_read(filter)? {
+            return Ok(None);
+        }
+        let warning = format!(
+            "this client has no permission to read all of '{filter}', so the result can be incomplete; use another certificate, or \
+             change the clients file of the nodes"
+        );
         HIDDEN_TOPICS_WARNINGS.warn_once(warning.clone());
         Ok(Some(warning))
     }
 
-    /// Whether this client may read all topics. False also if the leader can't say.
+    /// Whether this client may read all topics. False also if the request fails.
     #[cfg(feature = "cli")]
     pub(crate) fn may_read_all(&self) -> bool {
         Admin::new(self).is_ok_and(|mut admin| admin.may_read_all())
@@ -185,15 +182,15 @@ pub(in super::super) struct TopicPart {
 }
 
 impl Admin {
-    /// False also if the leader can't say.
+    /// False also if the request fails.
     pub(super) fn may_read_all(&mut self) -> bool {
-        self.cluster.certificate_name.is_none() || matches!(self.may_read("*"), Ok(Some(true)))
+        self.cluster.certificate_name.is_none() || matches!(self.may_read("*"), Ok(true))
     }
 
-    /// Whether the leader lets this client read all topics of the filter. `None`: the leader is too old to say.
-    pub(in super::super) fn may_read(&mut self, filter: &str) -> Result<Option<bool>, Error> {
+    /// Whether the leader lets this client read all topics of the filter.
+    pub(in super::super) fn may_read(&mut self, filter: &str) -> Result<bool, Error> {
         // The leader takes `orders.*` for a topic. Only a permission for the whole prefix matches that topic.
-        Ok(self.fetch_permissions(filter)?.map(|permissions| permissions.may_read))
+        Ok(self.fetch_permissions(filter)?.may_read)
     }
 
     /// The part begins after `offset` if the node knows nothing of that deleted event.

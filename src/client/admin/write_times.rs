@@ -4,7 +4,6 @@
 //! events can still follow: the call waits. Second, retention may have deleted events of that time: the call searches the archive, and
 //! reports what is missing. Third, a leader's clock may have gone back, so that the times are out of order: the call warns.
 
-use std::sync::Once;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::units::utc_text;
@@ -18,9 +17,6 @@ use crate::client::subscriber::filter::Filter;
 use crate::client::system::unix_ns;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion};
 use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
-
-/// With an older leader, an event can get a time that is this long ago.
-const LATE_EVENTS: Duration = Duration::from_secs(60);
 
 /// The longest wait for a check that only finds wrong clocks.
 const CLOCK_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,10 +39,10 @@ impl Cluster {
     /// cluster's [timeout](Self::with_timeout): then it returns the offset of the next event at once.
     ///
     /// If retention has deleted events of that time, this logs a warning, and returns the oldest event that is kept. For a start,
-    /// prefer [`offset_since`](Self::offset_since). It also logs a warning if a leader's clock went back over that time.
+    /// prefer [`offset_since_in`](Self::offset_since_in). It also logs a warning if a leader's clock went back over that time.
     ///
     /// # Errors
-    /// A node is too old for this, or there is no leader in time.
+    /// There is no leader in time.
     pub fn offset_at(&self, time: SystemTime) -> Result<u64, Error> {
         let offset = self.wait_for_time(time)?;
         self.warn_if_deleted(time, offset);
@@ -54,20 +50,8 @@ impl Cluster {
         Ok(offset)
     }
 
-    /// Like [`offset_at`](Self::offset_at), but a reader that starts there misses no event. It logs a warning if it has not waited for a
-    /// time in the future.
-    ///
-    /// ```no_run
-    /// # use std::time::{Duration, SystemTime};
-    /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
-    /// let offset = cluster.offset_since(SystemTime::now() - Duration::from_secs(3600))?;
-    /// let last_hour = cluster.subscribe(tercet::StartAt::Offset(offset), "orders.*")?;
-    /// # Ok::<(), tercet::Error>(())
-    /// ```
-    ///
-    /// # Errors
-    /// Also [`TimeTrimmed`](Error::TimeTrimmed): retention has deleted events of any topic from this time on, or the node can't rule that
-    /// out.
+    /// Like [`offset_since_in`](Self::offset_since_in) for all topics, but it searches only the log. The Python client needs it.
+    #[doc(hidden)]
     pub fn offset_since(&self, time: SystemTime) -> Result<u64, Error> {
         let mut warnings = Vec::new();
         let offset = self.wait_for_start(time, &mut warnings)?;
@@ -75,10 +59,20 @@ impl Cluster {
         self.check_kept(time, offset).map(|()| offset)
     }
 
-    /// Like [`offset_since`](Self::offset_since), for a reader of these filters. It also finds the events of kept topics in the archive.
+    /// Like [`offset_at`](Self::offset_at), but a reader of these filters that starts there misses no event. It also finds the events of
+    /// kept topics in the archive. It logs a warning if it has not waited for a time in the future.
+    ///
+    /// ```no_run
+    /// # use std::time::{Duration, SystemTime};
+    /// # let cluster = tercet::Cluster::new("127.0.0.1:9001")?;
+    /// let offset = cluster.offset_since_in(&["orders.*"], SystemTime::now() - Duration::from_secs(3600))?;
+    /// let last_hour = cluster.subscribe(tercet::StartAt::Offset(offset), "orders.*")?;
+    /// # Ok::<(), tercet::Error>(())
+    /// ```
     ///
     /// # Errors
-    /// [`TimeTrimmed`](Error::TimeTrimmed) has the oldest offset from which on no event of these filters is missing.
+    /// Also [`TimeTrimmed`](Error::TimeTrimmed): retention may have deleted events of these filters from this time on. The error has the
+    /// oldest offset from which on none is missing.
     pub fn offset_since_in(&self, filters: &[&str], time: SystemTime) -> Result<u64, Error> {
         self.offset_since_of(Reader::Filter(Filter::parse(filters)?.text()), time)
     }
@@ -108,47 +102,46 @@ impl Cluster {
         warnings: &mut Vec<String>,
     ) -> Result<u64, Error> {
         let offset = self.wait_for_start(time, warnings)?;
-        let first_offset = match self.check_kept(time, offset) {
-            Err(Error::TimeTrimmed { first_offset, .. }) => first_offset,
-            Ok(()) => match self.find_start_despite_earlier(reader, time, offset, warnings)? {
-                Some(log_start) => log_start,
-                None => return Ok(offset),
-            },
+        let needs_archive = match self.check_kept(time, offset) {
+            Err(Error::TimeTrimmed { .. }) => true,
+            Ok(()) => self.has_later_archived_event(reader, time, offset, warnings)?,
             Err(error) => return Err(error),
         };
+        if !needs_archive {
+            return Ok(offset);
+        }
 
         // The log doesn't have all events from this time on, but the archive may have those of this reader.
-        match Admin::new(self)?.find_in_archive(reader, unix_ns(time))? {
-            Some(start) if start.is_complete => Ok(start.offset),
-            found => Err(Error::TimeTrimmed {
-                time,
-                first_offset: found.map_or(first_offset, |start| start.offset),
-            }),
+        let start = Admin::new(self)?.find_in_archive(reader, unix_ns(time))?;
+        if start.is_complete {
+            Ok(start.offset)
+        } else {
+            Err(Error::TimeTrimmed { time, first_offset: start.offset })
         }
     }
 
-    /// Searches the archive although the log has an event from before `time`, because a wrong clock can have written that event.
-    /// Returns the log's start if the archive has an event from `time` on. `offset` is the first such event in the log.
-    fn find_start_despite_earlier(
+    /// Whether the archive has an event from `time` on, although the log has an earlier event. A wrong clock can cause that. `offset` is
+    /// the log's first event from `time` on.
+    fn has_later_archived_event(
         &self,
         reader: Reader<'_>,
         time: SystemTime,
         offset: u64,
         warnings: &mut Vec<String>,
-    ) -> Result<Option<u64>, Error> {
+    ) -> Result<bool, Error> {
         // Offsets begin at 1. If the log still starts there, retention has deleted nothing.
         let log_start = if offset > 1 { self.first_offset()? } else { 1 };
         if log_start == 1 {
-            return Ok(None);
+            return Ok(false);
         }
         let cluster = self.clone().with_timeout(CLOCK_CHECK_TIMEOUT.min(self.timeout));
         match Admin::new(&cluster)?.find_in_archive(reader, unix_ns(time)) {
             // A gap in the archive must not stop a read of the log.
             Err(error) if error.is_temporary() => {
                 warnings.push(format!("cannot search the archive for events from this time on: {error}"));
-                Ok(None)
+                Ok(false)
             }
-            found => Ok(found?.filter(|archived| archived.offset < log_start).map(|_| log_start)),
+            found => Ok(found?.offset < log_start),
         }
     }
 
@@ -176,9 +169,6 @@ impl Cluster {
             Ok(step) => step.map(|step| {
                 format!("{step}, so a read that starts or ends at {time} can lack events or have others; read by offsets")
             }),
-            Err(Error::NeedsUpgrade { .. }) => Some(format!(
-                "the leader's release cannot check that the events around {time} are in order; if a clock was ever wrong, read by offsets"
-            )),
             Err(error) => Some(format!("cannot check that the events around {time} are in order: {error}")),
         }
     }
@@ -202,7 +192,7 @@ impl Cluster {
         Ok(first_offset)
     }
 
-    /// The same as [`offset_since`](Self::offset_since) with another error, which doesn't name the time.
+    /// The same as `offset_since` with another error, which doesn't name the time.
     ///
     /// # Errors
     /// [`Trimmed`](Error::Trimmed) in place of [`TimeTrimmed`](Error::TimeTrimmed).
@@ -235,9 +225,10 @@ impl Cluster {
 
     /// The oldest event from which on none is missing for this reader.
     pub(in super::super) fn first_offset_for(&self, reader: Reader<'_>) -> Result<u64, Error> {
-        let log_start = self.first_offset()?;
-        let archived = if log_start > 1 { Admin::new(self)?.find_in_archive(reader, 0)? } else { None };
-        Ok(archived.map_or(log_start, |start| start.offset))
+        if self.first_offset()? == 1 {
+            return Ok(1);
+        }
+        Ok(Admin::new(self)?.find_in_archive(reader, 0)?.offset)
     }
 
     /// The oldest event in the leader's log. If that log has no event, the offset of the next event.
@@ -284,7 +275,7 @@ impl Cluster {
     /// Where a time window ends, as the leader knows it now.
     pub(crate) fn window_end(&self, time: SystemTime) -> Result<WindowEnd, Error> {
         let unix_ns = unix_ns(time);
-        let found = Admin::new(self)?.ask(
+        Admin::new(self)?.ask(
             |request_id, _| ClientMessage::WindowEnd { request_id, unix_ns },
             |answer| match answer {
                 ServerMessage::NotYet { wait_ns, .. } => {
@@ -292,29 +283,7 @@ impl Cluster {
                 }
                 answer => judge_offset(answer, WindowEnd::At),
             },
-        );
-        match found {
-            Err(Error::OldClusterVersion) => self.window_end_of_old_leader(time),
-            found => found,
-        }
-    }
-
-    /// An older leader doesn't report whether its clock has reached the time, so this machine's clock decides.
-    fn window_end_of_old_leader(&self, time: SystemTime) -> Result<WindowEnd, Error> {
-        static WARNING: Once = Once::new();
-        let now = SystemTime::now();
-        let offset = self.offset_now(time)?;
-        if let Ok(wait) = time.duration_since(now)
-            && !wait.is_zero()
-        {
-            return Ok(WindowEnd::In(wait));
-        }
-        if now.duration_since(time).is_ok_and(|age| age < LATE_EVENTS) {
-            WARNING.call_once(|| {
-                warn("the leader runs an older release, so a time window can lack its last events; upgrade the nodes");
-            });
-        }
-        Ok(WindowEnd::At(offset))
+        )
     }
 
     /// The first event from this time on, without waiting for the leader's clock. So events with an earlier time can still follow.

@@ -36,7 +36,7 @@ struct Known {
     /// The processes that each listed server has reported last. The latest report is at the end.
     starts: Vec<ListedStarts>,
     /// The processes that belong to the cluster of the listed servers. The latest one is the last.
-    seen_processes: Vec<Option<MemberStart>>,
+    seen_processes: Vec<MemberStart>,
     /// A listed server reports another address for itself: it is behind a NAT or a balancer, or it is a copy.
     has_foreign_address: bool,
     /// The addresses that nodes have reported for the members. The latest report is at the end.
@@ -81,13 +81,6 @@ struct NodeAddress {
 pub(in super::super) struct Starts {
     pub cluster_id: ClusterId,
     pub members: Vec<MemberStart>,
-}
-
-impl Starts {
-    /// A node before release 0.5 sends no such message. Nothing tells those nodes apart, so `None` stands for each of them.
-    fn processes(&self) -> Vec<Option<MemberStart>> {
-        if self.members.is_empty() { vec![None] } else { self.members.iter().copied().map(Some).collect() }
-    }
 }
 
 /// The last `starts` message from an address of the client's list.
@@ -145,7 +138,7 @@ impl KnownAddresses {
         if known.cluster_id(purpose).is_some_and(|before| before != cluster) {
             // A new cluster has replaced the old cluster. Only the latest `starts` stays, because this handshake has just stored it.
             let starts = Vec::from_iter(known.starts.pop());
-            let seen_processes = starts.iter().flat_map(|last| last.starts.processes()).collect();
+            let seen_processes = starts.iter().flat_map(|last| last.starts.members.clone()).collect();
             *known = Known { starts, seen_processes, first_cluster: known.first_cluster, ..Known::default() };
         }
         known.set_cluster_id(purpose, cluster);
@@ -179,9 +172,8 @@ impl KnownAddresses {
     pub(in super::super) fn note_seen_processes(&self, starts: &Starts, has_foreign_address: bool) {
         let Some(mut known) = lock_unless_forked(&self.0) else { return };
         known.has_foreign_address |= has_foreign_address;
-        let processes = starts.processes();
-        known.seen_processes.retain(|old| !processes.contains(old));
-        known.seen_processes.extend(processes);
+        known.seen_processes.retain(|old| !starts.members.contains(old));
+        known.seen_processes.extend(&starts.members);
         let excess = known.seen_processes.len().saturating_sub(REPORTS_MAX);
         known.seen_processes.drain(..excess);
     }
@@ -194,7 +186,7 @@ impl KnownAddresses {
     pub(in super::super) fn has_only_unknown_processes(&self, new: &Starts) -> bool {
         self.read(|known| {
             !known.seen_processes.is_empty()
-                && !new.processes().iter().any(|it| known.seen_processes.contains(it))
+                && !new.members.iter().any(|it| known.seen_processes.contains(it))
         })
     }
 

@@ -117,7 +117,7 @@ impl Cluster {
     ///
     /// The list can begin with the [cluster's id](crate::NodeStatus::cluster_id), as in `ID@host:port,host:port`. All clients then
     /// refuse another cluster with [`WrongCluster`](Error::WrongCluster). Use this if your program saves offsets or row versions:
-    /// a restored cluster has a new id, and gives old offsets to new events. The nodes need release 0.5.
+    /// a restored cluster has a new id, and gives old offsets to new events.
     ///
     /// # Errors
     /// The id is invalid, a port is missing or wrong, no name has an address, or the list has more than seven servers.

@@ -179,10 +179,7 @@ impl LeaderQueue {
     fn until_worker_is_due(&self) -> Duration {
         let worker = self.queue.requests.worker();
         let now_ns = self.now_ns();
-        worker
-            .until_silent(now_ns)
-            .min(worker.until_retry(now_ns))
-            .min(self.queue.requests.until_retry(now_ns))
+        worker.until_silent(now_ns).min(self.queue.requests.until_retry(now_ns))
     }
 
     /// Disconnects a silent leader once the lease has ended. Ends the consumer if the cluster has refused outputs.

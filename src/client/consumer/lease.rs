@@ -99,12 +99,6 @@ impl Lease {
         self.sent = None;
         self.can_wait = false;
     }
-
-    /// The cluster is too old to assign partitions, so this program takes these partitions without an assignment.
-    pub const fn take_unasked(&mut self, partitions: u64) {
-        self.interrupt();
-        self.assigned = partitions;
-    }
 }
 
 #[cfg(test)]

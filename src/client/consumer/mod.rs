@@ -170,7 +170,7 @@ impl Consumer {
     /// The node may still be searching the log, or this program stands by. No event is returned while there is no leader.
     ///
     /// # Errors
-    /// * The consumer was reset or deleted, or a program of an older release has opened it: this one has ended.
+    /// * The consumer was reset or deleted, or another program has opened it without standing by: this one has ended.
     /// * Events were deleted before they were read.
     /// * No node can be read, or the position can't be stored, for the cluster's timeout. Call it again, or let it
     ///   [retry forever](crate::Cluster::with_retry_forever).

@@ -19,8 +19,8 @@ use crate::client::admin::archive::{NewConsumer, Reader};
 use crate::client::cluster::Cluster;
 use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
-use crate::client::error::warn::{log_warnings, warn};
-use crate::client::read::{Read, ReadFrom, explain_skip};
+use crate::client::error::warn::warn;
+use crate::client::read::{Read, ReadFrom};
 use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
@@ -36,7 +36,7 @@ impl Cluster {
     /// of the nodes), and a publisher can't use the same name.
     ///
     /// # Errors
-    /// The name or the filter is not allowed, a node is too old for consumers, unread events were deleted, the log doesn't have the
+    /// The name or the filter is not allowed, unread events were deleted, the log doesn't have the
     /// offset where a new consumer starts, or there is no leader in time.
     pub fn consumer(&self, name: &str, start: StartAt, filter: &str) -> Result<Consumer, Error> {
         self.consumer_of(name, start, &[filter])
@@ -205,7 +205,7 @@ fn begin_new(
     if let ReadFrom::At(StartAt::Offset(offset)) = from {
         cluster.check_offset(offset, Reader::Filter(filter.text()))?;
     }
-    let mut subscriber = cluster.open_start(filter, from, wanted.read.is_strict)?.into_subscriber();
+    let subscriber = cluster.open_start(filter, from, wanted.read.is_strict)?.into_subscriber();
     let position = Offset(subscriber.position().offset);
     let passing = subscriber.passing();
     // Before that offset, the consumer gets only the kept tables. The warning comes first, because only a new consumer gives it.
@@ -225,31 +225,10 @@ fn begin_new(
         filter: stored_filter(filter.text()),
         table: wanted.table,
     };
-    match admin.place_consumer(wanted.name, position, passing, Some(new)) {
-        Ok(stored) => {
-            // This subscription must not pass events that were deleted after another program's start.
-            let is_own =
-                stored.position == position && admin.fetch_passing(wanted.name, u64::MAX)? == passing;
-            Ok(is_own.then_some(Begun { subscriber, is_stored: true }))
-        }
-        Err(Error::NeedsUpgrade { text }) => {
-            if wanted.is_shared {
-                warn(format_args!(
-                    "warning: if another worker creates consumer '{}' at the same time, some partitions get its start, and not \
-                     offset {position}: {text}",
-                    wanted.name
-                ));
-            }
-            // The cluster can't store which events a consumer passes, so the consumer starts after all missing events.
-            if !passing.is_none() {
-                log_warnings(&[explain_skip(position.0, passing, &text)]);
-                subscriber =
-                    Subscriber::open(cluster, StartAt::Offset(passing.before.0), filter.clone(), None)?;
-            }
-            Ok(Some(Begun { subscriber, is_stored: false }))
-        }
-        Err(error) => Err(error),
-    }
+    let stored = admin.place_consumer(wanted.name, position, passing, Some(new))?;
+    // This subscription must not pass events that were deleted after another program's start.
+    let is_own = stored.position == position && admin.fetch_passing(wanted.name, u64::MAX)? == passing;
+    Ok(is_own.then_some(Begun { subscriber, is_stored: true }))
 }
 
 /// Warns if a table may not agree with the consumer's position. `start` is `None` for a known consumer. `has_rows` is about the wanted

@@ -19,20 +19,17 @@ use super::outputs::Outputs;
 use super::partitions::Progress;
 use super::worker::{WORK_ID, Worker};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
-use crate::base::ids::{NodeId, Offset, ProducerId, Term};
-use crate::client::admin::{Verdict, explain_old_node, judge_consumer_error};
+use crate::base::ids::{ProducerId, Term};
+use crate::client::admin::{Verdict, judge_consumer_error};
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::subscriber::Passed;
 use crate::client::table::owners::OwnerCheck;
-use crate::entry::{PARTITIONS, TABLES_SINCE, TIMES_SINCE, partition_name, partitions_in};
+use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::protocol::client::{
     AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
-};
-use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_6, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_TERMS,
 };
 
 /// This bit is set in the id of a request that opens a partition. The low bits are the partition's number.
@@ -75,10 +72,6 @@ pub(super) struct ConsumerRequests {
     checked_term: Term,
     /// A request for the leader's terms waits for its answer.
     is_checking: bool,
-    /// An output was a row.
-    has_rows: bool,
-    /// An output had a due time.
-    has_times: bool,
     /// Warns if an output writes a table that is the state of another consumer.
     owners: OwnerCheck,
 }
@@ -121,30 +114,17 @@ impl Requests for ConsumerRequests {
                 let name = &self.name_of(partition);
                 let filter = self.worker.filter();
                 let table = self.worker.table();
-                let open = match links.credit_of(link).features & FEATURE_CLUSTER_VERSION_6 {
-                    _ if !table.is_empty() => {
-                        ClientMessage::OpenWithState { request_id, name, filter, table }
-                    }
-                    // An older leader stores no filter. Offset zero keeps the stored position.
-                    0 => ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO },
-                    _ => ClientMessage::OpenWithFilter { request_id, name, filter },
+                let open = if table.is_empty() {
+                    ClientMessage::OpenWithFilter { request_id, name, filter }
+                } else {
+                    ClientMessage::OpenWithState { request_id, name, filter, table }
                 };
                 links.send(link, &open);
             }
             self.opening_sent |= unsent;
         }
 
-        let lacks = |feature| links.credit_of(link).features & feature == 0;
-        let missing = match () {
-            () if self.has_times && lacks(FEATURE_CLUSTER_VERSION_8) => Some(("timers", TIMES_SINCE)),
-            () if self.has_rows && lacks(FEATURE_CLUSTER_VERSION_7) => Some(("tables", TABLES_SINCE)),
-            () => None,
-        };
-        if let Some((what, version)) = missing {
-            // This leader would store rows or times that don't count.
-            let text = explain_old_node(what, version, links.node_of(link).unwrap_or(NodeId(0)));
-            self.obstacle = Some(Error::NeedsUpgrade { text });
-        } else if self.storing != 0 && self.has_checked_log(links, link) {
+        if self.storing != 0 && self.has_checked_log(links, link) {
             partitions_in(self.storing)
                 .for_each(|partition| self.advances[partition].send(partition, may_retry, links, link));
         }
@@ -175,11 +155,6 @@ impl Requests for ConsumerRequests {
             }
             ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, text } => {
                 self.on_refusal(request_id, refused(text))?;
-            }
-            ServerMessage::RequestError { request_id, code: RequestErrorCode::NeedsUpgrade, text }
-                if request_id & WORK_ID != 0 =>
-            {
-                self.worker.on_refusal(text, links.now_ns());
             }
             ServerMessage::RequestError { request_id, code, text } => {
                 let obstacle = match judge_consumer_error::<()>(self.worker.name(), message) {
@@ -221,8 +196,6 @@ impl ConsumerRequests {
             passed: Passed::default(),
             checked_term: Term::ZERO,
             is_checking: false,
-            has_rows: false,
-            has_times: false,
             owners: OwnerCheck::default(),
         }
     }
@@ -335,10 +308,8 @@ impl ConsumerRequests {
     /// Adds a request for a position and its attempts, with which `done` more events are done. The outputs are written with it.
     pub fn add(&mut self, partition: usize, to: Progress, done: usize, outputs: Option<Outputs>) {
         for table in outputs.iter().flat_map(Outputs::tables) {
-            self.has_rows = true;
             self.owners.note_row(table);
         }
-        self.has_times |= outputs.as_ref().is_some_and(Outputs::has_times);
         self.advances[partition].add(to, done, outputs, &mut self.load);
         self.storing |= 1 << partition;
     }
@@ -370,8 +341,7 @@ impl ConsumerRequests {
     /// False: the leader must first show that its log has the events that the readers have passed. Only a later term can lack them.
     fn has_checked_log(&mut self, links: &mut Links, link: LinkRef) -> bool {
         let is_checked = self.passed == Passed::default()
-            || self.passed.entry.term.max(self.checked_term) >= links.leader_term()
-            || links.credit_of(link).features & FEATURE_TERMS == 0;
+            || self.passed.entry.term.max(self.checked_term) >= links.leader_term();
         if !is_checked && !self.is_checking {
             self.is_checking = true;
             links.send(link, &ClientMessage::ListTerms { request_id: 0 });
@@ -415,9 +385,7 @@ impl ConsumerRequests {
                 return Err(Error::ConsumerReset { name: name() });
             }
             // The other program has opened the name without an assignment. This program ends, or the two would fence each other for ever.
-            AdvanceOutcome::Fenced { epoch, .. }
-                if !worker.is_shared() && (was_always_allowed || worker.refusal().is_some()) =>
-            {
+            AdvanceOutcome::Fenced { epoch, .. } if !worker.is_shared() && was_always_allowed => {
                 return Err(Error::ConsumerFenced { name: name(), epoch: epoch.0 });
             }
             // Another program has taken over the partition. It repeats the events whose requests are dropped here.

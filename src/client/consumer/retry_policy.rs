@@ -277,7 +277,7 @@ mod tests {
         for max in [1, 5, 6, 7, 20] {
             assert!(crash(0, Some(max)).into_iter().eq(0..=max), "{max}");
         }
-        // An older program, or one with another maximum, may have stored any number.
+        // A program with another maximum may have stored any number.
         for stored in 0..100 {
             assert!(crash(stored, None).len() <= OUTAGE_MAX as usize);
             assert_eq!(crash(stored, Some(5)).last(), Some(&stored.max(5)));

@@ -18,22 +18,13 @@ use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
 use crate::client::system::System;
 use crate::protocol::client::{Assignment, ClientMessage, Work};
-use crate::protocol::frame::FEATURE_WORKERS;
 
 /// This bit is set in the id of each `work` request.
 pub(super) const WORK_ID: u64 = 1 << 63;
-/// After a refusal, the program asks this often whether all nodes are upgraded.
-const RETRY_NS: u64 = NS_PER_S;
 /// A worker that has found no event counts as free for this long, unless one arrives.
 const FREE_NS: u64 = 2 * NS_PER_S;
 /// After an event it still counts as free for this long, so that many short events don't hide its spare time.
 const BUSY_AFTER_NS: u64 = 20 * NS_PER_MS;
-
-/// Why the leader divides no work, and when to retry.
-struct Refusal {
-    text: String,
-    retry_ns: u64,
-}
 
 /// Another program that has partitions of this consumer.
 pub(super) struct OtherProgram {
@@ -73,8 +64,6 @@ pub(super) struct Worker {
     free_until_ns: u64,
     /// Decides for how long the worker doesn't count as slow after it has got new partitions.
     takeover: Takeover,
-    /// Set while a node is too old for `work` requests.
-    refusal: Option<Refusal>,
     /// From the last reply: the end of the log.
     last_offset: Offset,
     /// From the last reply: a number that changes when somebody resets or deletes the consumer.
@@ -106,7 +95,6 @@ impl Worker {
             offset: Offset::ZERO,
             free_until_ns: 0,
             takeover: Takeover::default(),
-            refusal: None,
             last_offset: Offset::ZERO,
             other: None,
         }
@@ -150,11 +138,6 @@ impl Worker {
     /// The end of the log at the last reply.
     pub const fn last_offset(&self) -> Offset {
         self.last_offset
-    }
-
-    /// Why the leader divides no work.
-    pub fn refusal(&self) -> Option<&str> {
-        self.refusal.as_ref().map(|refusal| refusal.text.as_str())
     }
 
     /// If this program has no partitions: the address and start of one that has.
@@ -217,8 +200,7 @@ impl Worker {
 
     /// Whether the assigned partitions belong to this program now.
     pub const fn is_allowed(&self, now_ns: u64) -> bool {
-        // An older cluster gives no lease. There a shared consumer can't work, and any other consumer works without a lease.
-        if self.refusal.is_some() { !self.is_shared } else { self.lease.is_valid(now_ns) }
+        self.lease.is_valid(now_ns)
     }
 
     /// If this changes, another program or an operator may have changed the positions.
@@ -230,19 +212,6 @@ impl Worker {
     /// the worker's fault, so it must not count as slow.
     pub fn send(&mut self, is_held: bool, links: &mut Links, link: LinkRef) {
         let now_ns = links.now_ns();
-        if self.refusal.as_ref().is_some_and(|refusal| now_ns < refusal.retry_ns) {
-            return;
-        }
-        if links.credit_of(link).features & FEATURE_WORKERS == 0 {
-            if let Some(node) = links.node_of(link) {
-                self.on_refusal(
-                    &format!("shared consumers need a newer release on node {node}; upgrade it"),
-                    now_ns,
-                );
-            }
-            return;
-        }
-
         let assigned = self.lease.assigned();
         let held = self.held | self.lease.assigned();
         let Some(WorkRequest { id, can_wait }) = self.lease.next_request(held, now_ns) else { return };
@@ -283,7 +252,6 @@ impl Worker {
                     self.name
                 ));
             }
-            self.refusal = None;
             self.last_offset = reply.last_offset;
             self.resets = reply.resets;
             self.other = (!reply.other.is_empty()).then(|| OtherProgram {
@@ -293,23 +261,9 @@ impl Worker {
         }
     }
 
-    /// Notes that a node is too old to assign partitions. A consumer that isn't shared then takes partition 0 without an assignment, and
-    /// opening it fences the previous program. A shared consumer gets no partition.
-    pub fn on_refusal(&mut self, text: &str, now_ns: u64) {
-        self.lease.take_unasked(u64::from(!self.is_shared));
-        self.refusal = Some(Refusal { text: text.to_owned(), retry_ns: now_ns + RETRY_NS });
-    }
-
     /// The time until the leader counts as silent.
     pub fn until_silent(&self, now_ns: u64) -> Duration {
         let deadline_ns = self.lease.deadline_ns();
         deadline_ns.map_or(Duration::MAX, |at_ns| Duration::from_nanos(at_ns.saturating_sub(now_ns)))
-    }
-
-    /// The time until a refused request is repeated. `Duration::MAX` if no pause is running: an overdue request waits for a connection, not
-    /// for a timer.
-    pub fn until_retry(&self, now_ns: u64) -> Duration {
-        let retry_ns = self.refusal.as_ref().map(|refusal| refusal.retry_ns).filter(|at_ns| *at_ns > now_ns);
-        retry_ns.map_or(Duration::MAX, |at_ns| Duration::from_nanos(at_ns - now_ns))
     }
 }

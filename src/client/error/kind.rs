@@ -74,8 +74,7 @@ impl Error {
             | Self::WrongPort { .. }
             | Self::Tls { .. }
             | Self::Refused { .. }
-            | Self::NeedsUpgrade { .. }
-            | Self::OldClusterVersion => ErrorKind::Refused,
+            | Self::NeedsUpgrade { .. } => ErrorKind::Refused,
             Self::Fenced { .. }
             | Self::IdentityExpired { .. }
             | Self::SequenceGap { .. }

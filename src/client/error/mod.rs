@@ -295,8 +295,8 @@ pub enum Error {
         /// The leader's reason.
         text: String,
     },
-    /// Another program has opened this consumer, and has replaced this one. It didn't stand by, because its library or a node has
-    /// release 0.2. Don't open it again while the other one runs, because that would end the other one.
+    /// Another program has opened this consumer, and has replaced this one. It didn't stand by: a Kafka gateway, for
+    /// example, opens names at once. Don't open it again while the other one runs, because that would end the other one.
     ///
     /// Or this program has taken over with [an old state](crate::Outputs::is_takeover). Then start it again.
     #[error(
@@ -485,11 +485,6 @@ pub enum Error {
         /// The reason.
         text: String,
     },
-    /// Not all nodes support changes of the members, or the settings don't allow them yet.
-    #[error(
-        "the cluster is too old for this; upgrade all nodes, and remove cluster_version_max from their settings"
-    )]
-    OldClusterVersion,
     /// A cluster has at most 7 members.
     #[error("the cluster already has 7 members, standby nodes included; remove one first")]
     TooManyMembers,
@@ -702,7 +697,6 @@ impl Error {
             | Self::TransferTimedOut { .. }
             | Self::TransferInProgress
             | Self::UnknownMember { .. }
-            | Self::OldClusterVersion
             | Self::TooManyMembers
             | Self::MemberReformatted { .. }
             | Self::UsedDirectory { .. }

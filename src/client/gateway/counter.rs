@@ -6,7 +6,6 @@
 
 use crate::base::ids::{ClusterId, Offset};
 use crate::client::admin::Admin;
-use crate::client::admin::archive::none_if_too_old;
 use crate::client::admin::write_times::judge_offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
@@ -69,12 +68,12 @@ impl TopicCounter {
 
     /// The rules of the archive that concern this client.
     pub fn read_rules(&mut self) -> Result<ArchiveRules, Error> {
-        Ok(none_if_too_old(self.control.archive_state())?.unwrap_or_default().rules)
+        Ok(self.control.archive_state()?.rules)
     }
 
     /// The kept events that the leader's archive lacks, as far as it has reported them.
     pub fn fetch_archive_gaps(&mut self) -> Result<Vec<Span>, Error> {
-        let members = none_if_too_old(self.control.archive_state())?.unwrap_or_default().members;
+        let members = self.control.archive_state()?.members;
         let leader = self.control.links().leader();
         let own = members.into_iter().find(|member| Some(member.node) == leader);
         Ok(own.map_or_else(Vec::new, |member| member.report.gaps))
@@ -104,13 +103,13 @@ impl TopicCounter {
             });
         };
         let leader = self.control.links().address_of(control);
-        if permissions.is_some_and(|it| !it.may_read) {
+        if !permissions.may_read {
             let text =
                 format!("it may not read '{topic}' at the leader; give all nodes the same clients file");
             return Err(Error::Refused { server: leader, text });
         }
         let counting = self.reader_link.map_or(leader, |link| self.reader.links().address_of(link));
-        if permissions.is_none() || counting != leader {
+        if counting != leader {
             let mut at_node = cluster.clone();
             at_node.servers = Cluster::at(&[counting])?.servers;
             // The subscription only tests the permission at the counting node, and is dropped at once.

@@ -19,7 +19,6 @@ use crate::protocol::archive::TopicPermissions;
 use crate::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Purpose, RequestErrorCode, ServerMessage,
 };
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_3, FEATURE_CLUSTER_VERSION_6};
 
 const INBOX_BYTES: usize = 32 << 10;
 /// The maximum number of changes in flight.
@@ -88,13 +87,12 @@ impl PositionStore {
         self.control.list_producers(after)
     }
 
-    /// `None`: the leader is too old to say.
-    pub fn fetch_permissions(&mut self, topic: &str) -> Result<Option<TopicPermissions>, Error> {
+    pub fn fetch_permissions(&mut self, topic: &str) -> Result<TopicPermissions, Error> {
         self.control.fetch_permissions(topic)
     }
 
     pub fn delete(&mut self, name: &str) -> Result<(), Error> {
-        self.control.delete_consumer(name).map(drop)
+        self.control.delete_consumer(name)
     }
 
     /// Waits until all are committed, and returns each consumer as it is then. `None`: another program has opened, reset or deleted
@@ -142,18 +140,12 @@ impl Requests for Changes {
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
-        let features = links.credit_of(link).features;
-        // A leader without consumers would close the connection, so the changes wait for a newer leader or the timeout.
-        if self.is_sent || features & FEATURE_CLUSTER_VERSION_3 == 0 {
+        if self.is_sent {
             return;
         }
         for (request_id, change) in (self.first_id..).zip(&self.open) {
             let message = match change {
                 None => continue,
-                Some(PositionChange::Open { name, .. }) if features & FEATURE_CLUSTER_VERSION_6 == 0 => {
-                    // Offset zero keeps the stored position.
-                    ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO }
-                }
                 Some(PositionChange::Open { name, filter }) => {
                     ClientMessage::OpenWithFilter { request_id, name, filter }
                 }

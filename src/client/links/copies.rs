@@ -93,8 +93,8 @@ impl Links {
                 return Some("it knows no leader".to_owned());
             }
             warn(format_args!(
-                "using node {} at {}, which is connected to no process that this client has met. That is normal after an outage, and \
-                 during an upgrade from 0.4. But if a copy of the data runs, stop this client: it may have changed sides",
+                "using node {} at {}, which is connected to no process that this client has met. That is normal after an outage. \
+                 But if a copy of the data runs, stop this client: it may have changed sides",
                 accept.node_id, link.address
             ));
         }

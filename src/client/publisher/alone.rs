@@ -3,8 +3,6 @@
 //! Their caller must know whether the request is stored, is not stored, or may be either. An ordinary publisher keeps its events after an
 //! error, and sends them later. So here each error ends the publisher, and becomes `UnknownResult` if a node may have the request.
 
-use std::time::Duration;
-
 use super::Publisher;
 use super::core::Mode;
 use super::engine::Engine;
@@ -54,11 +52,6 @@ impl Engine {
 
     /// Sends nothing, so no part of the transaction leaves by itself.
     fn add_transaction(&mut self, events: &[(Event<'_>, Timing<'_>)]) -> Result<(), Error> {
-        if self.queue.requests.check_leader_for_transaction().is_err() {
-            // That leader may be gone or upgraded.
-            self.turn(Duration::ZERO)?;
-            self.queue.requests.check_leader_for_transaction()?;
-        }
         let core = self.queue.for_adding();
         core.notice.restart();
         events.iter().try_for_each(|(event, timing)| core.push(event, *timing).map(drop))

@@ -67,10 +67,10 @@ impl Core {
             }
             RequestErrorCode::OtherKindOfName => Error::BadName(text.to_owned()),
             RequestErrorCode::TooManyProducers => Error::TooManyProducers { text: text.to_owned() },
+            RequestErrorCode::NeedsUpgrade => Error::NeedsUpgrade { text: text.to_owned() },
             RequestErrorCode::BadFilter
             | RequestErrorCode::WrongPurpose
             | RequestErrorCode::NotAllowed
-            | RequestErrorCode::NeedsUpgrade
             | RequestErrorCode::UnknownConsumer => {
                 Error::Refused { server: links.address_of(link), text: text.to_owned() }
             }

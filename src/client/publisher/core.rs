@@ -14,8 +14,7 @@ use std::sync::Arc;
 use super::event::{AckRange, Event};
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
-use crate::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence};
-use crate::client::admin::explain_old_node;
+use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
 use crate::client::due_time::{Timing, disarm_copy, warn_of_direct_write};
@@ -25,14 +24,8 @@ use crate::client::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
 use crate::client::table::owners::OwnerCheck;
-use crate::entry::{
-    ID_ATTRIBUTE, IDS_SINCE, RowChange, TABLES_SINCE, TIMES_SINCE, TRANSACTIONS_SINCE, check_id, check_key,
-};
+use crate::entry::{ID_ATTRIBUTE, RowChange, check_id, check_key};
 use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, ServerMessage};
-use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8,
-    FEATURE_CLUSTER_VERSION_9, FEATURE_PRODUCER_NAMES, FEATURE_USE_PRODUCER,
-};
 
 /// A write takes no more frames after this many bytes. Those that the socket doesn't accept are copied.
 const WRITE_BYTES: usize = 256 << 10;
@@ -52,10 +45,6 @@ pub(super) enum Mode {
     CompareAndSet(Offset),
     /// The outbox has one transaction.
     Transaction(Arc<[Condition]>),
-}
-
-fn knows_names(links: &Links, link: LinkRef) -> bool {
-    links.credit_of(link).features & FEATURE_PRODUCER_NAMES != 0
 }
 
 /// The publisher without its connections.
@@ -86,19 +75,9 @@ pub(super) struct Core {
     pub(super) first_sequence: Sequence,
     /// The largest encoded event that all nodes accept.
     pub(super) event_bytes_max: usize,
-    /// The last event with an id. Until it is acknowledged, the leader must support ids. The next two fields work alike.
-    last_with_id: Sequence,
-    /// The last event that is a row.
-    last_row: Sequence,
-    /// The last event with a due time.
-    last_with_time: Sequence,
     /// The id of the producer when this publisher has opened it first.
     pub(super) first_id: ProducerId,
     system: Arc<dyn System>,
-    /// The node to which requests were last sent, for error texts.
-    leader: NodeId,
-    /// One bit for each feature that the leader lacks. Such a leader would store duplicates, or rows that don't count.
-    missing_features: u64,
     pub(super) mode: Mode,
     /// Why the leader has refused an event for now, until one is acknowledged.
     pub(super) refusal: Option<Error>,
@@ -129,13 +108,8 @@ impl Core {
             acks: VecDeque::new(),
             first_sequence: Sequence(1),
             event_bytes_max: usize::MAX,
-            last_with_id: Sequence::ZERO,
-            last_row: Sequence::ZERO,
-            last_with_time: Sequence::ZERO,
             first_id: ProducerId(0),
             system: Arc::clone(&cluster.system),
-            leader: NodeId(0),
-            missing_features: 0,
             mode: Mode::Stream,
             refusal: None,
             was_refused: false,
@@ -180,55 +154,13 @@ impl Core {
         {
             return self.push_as_it_is(&event.with_attributes(&attributes), false);
         }
-        self.check_leader(id.is_some(), row.is_some(), has_time)?;
         // `Sequence(1)` is a placeholder: the outbox assigns the sequence.
         let sequence = self.outbox.push(&event.to_parts(Sequence(1)), self.event_bytes_max)?;
         warn_of_direct_write(event.topic, row.as_ref());
-        self.last_with_id = id.map_or(self.last_with_id, |_| sequence);
         if let Some(row) = row {
-            self.last_row = sequence;
-            self.last_with_time = if has_time { sequence } else { self.last_with_time };
             self.owners.note_row(row.table);
         }
         Ok(sequence)
-    }
-
-    fn check_leader(&self, has_id: bool, has_row: bool, has_time: bool) -> Result<(), Error> {
-        let node = self.leader;
-        let missing = self.missing_features;
-        let text = match () {
-            () if has_id && missing & FEATURE_CLUSTER_VERSION_5 != 0 => {
-                explain_old_node("event ids", IDS_SINCE, node)
-            }
-            () if has_time && missing & FEATURE_CLUSTER_VERSION_8 != 0 => {
-                explain_old_node("timers", TIMES_SINCE, node)
-            }
-            () if has_row && missing & FEATURE_CLUSTER_VERSION_7 != 0 => {
-                explain_old_node("tables", TABLES_SINCE, node)
-            }
-            () => return Ok(()),
-        };
-        Err(Error::NeedsUpgrade { text })
-    }
-
-    pub(super) fn check_leader_for_transaction(&self) -> Result<(), Error> {
-        if self.missing_features & FEATURE_CLUSTER_VERSION_9 == 0 {
-            return Ok(());
-        }
-        Err(Error::NeedsUpgrade { text: explain_old_node("transactions", TRANSACTIONS_SINCE, self.leader) })
-    }
-
-    /// An error if the events must wait for a newer leader.
-    fn check_leader_for_outbox(&self) -> Result<(), Error> {
-        if matches!(self.mode, Mode::Transaction(_)) {
-            return self.check_leader_for_transaction();
-        }
-        let is_waiting = |last: Sequence| last >= self.outbox.first() && !self.outbox.is_empty();
-        self.check_leader(
-            is_waiting(self.last_with_id),
-            is_waiting(self.last_row),
-            is_waiting(self.last_with_time),
-        )
     }
 
     /// Whether a copy of an unacknowledged event may be in the log, or on its way.
@@ -239,8 +171,14 @@ impl Core {
     fn open_producer(&mut self, links: &mut Links, link: LinkRef) {
         if self.open_request.is_none() {
             let request_id = links.next_request_id();
-            let is_anonymous = self.is_anonymous && knows_names(links, link);
-            links.send(link, &ClientMessage::OpenProducer { request_id, name: &self.name, is_anonymous });
+            links.send(
+                link,
+                &ClientMessage::OpenProducer {
+                    request_id,
+                    name: &self.name,
+                    is_anonymous: self.is_anonymous,
+                },
+            );
             links.flush(link);
             self.open_request = Some(SentRequest { link, request_id });
         }
@@ -248,11 +186,7 @@ impl Core {
 
     /// Deletes an anonymous producer. If this message is lost, the cluster deletes it when it needs the space.
     pub(super) fn release(&mut self, links: &mut Links, link: LinkRef) {
-        if self.is_anonymous
-            && !self.outlives_publisher
-            && self.identity.is_some()
-            && knows_names(links, link)
-        {
+        if self.is_anonymous && !self.outlives_publisher && self.identity.is_some() {
             let request_id = links.next_request_id();
             links.send(link, &ClientMessage::DeleteProducer { request_id, name: &self.name });
             links.flush(link);
@@ -375,11 +309,7 @@ impl Requests for Core {
     }
 
     fn send(&mut self, links: &mut Links, link: LinkRef) {
-        self.leader = links.node_of(link).unwrap_or(NodeId(0));
-        self.missing_features = !links.credit_of(link).features;
         match self.identity {
-            // The events wait for a newer leader. At a timeout, `refusal` gives the reason.
-            Some(_) if self.check_leader_for_outbox().is_err() => {}
             Some(identity) => self.send_events(links, link, identity),
             None => self.open_producer(links, link),
         }
@@ -390,20 +320,19 @@ impl Requests for Core {
         self.may_reopen &= self.outbox.awaiting_ack() == 0;
         self.was_interrupted = self.may_have_written();
         self.open_request = None;
-        self.missing_features = 0;
         self.outbox.rewind();
         self.owners.rewind(self.outbox.tables());
     }
 
     fn refusal(&self) -> Option<Error> {
-        self.refusal.clone().or_else(|| self.check_leader_for_outbox().err())
+        self.refusal.clone()
     }
 
     fn on_connected(&mut self, links: &mut Links, link: LinkRef) {
         // Before the flush: if that ends the connection, its limits are gone.
         self.event_bytes_max = self.event_bytes_max.min(links.credit_of(link).event_bytes_max);
         // Each node learns that the anonymous producer is in use, because any node can become the leader while this publisher is idle.
-        if self.is_anonymous && links.credit_of(link).features & FEATURE_USE_PRODUCER != 0 {
+        if self.is_anonymous {
             links.send(link, &ClientMessage::UseProducer { name: &self.name });
             links.flush(link);
         }

@@ -117,14 +117,7 @@ impl Engine {
         if core.outbox.is_empty() {
             core.notice.restart();
         }
-        let sequence = match core.push(event, timing) {
-            // The leader that lacked the feature may be gone or upgraded, so receive once and retry.
-            Err(Error::NeedsUpgrade { .. }) => {
-                self.turn(Duration::ZERO)?;
-                self.queue.for_adding().push(event, timing)?
-            }
-            pushed => pushed?,
-        };
+        let sequence = core.push(event, timing)?;
         self.queue.requests.note_pending();
         let has_sent_full_frame = self.send_if_worthwhile();
         // The calls are sending by themselves, so the thread can pause, unless another caller waits for it.

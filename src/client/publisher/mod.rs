@@ -206,7 +206,7 @@ impl Publisher {
     /// The event keeps its timestamp, and loses its id: that only makes sure that it is delayed once.
     ///
     /// # Errors
-    /// The event is a row, its topic has over 242 bytes, the time is over 100 years ahead, a node is too old, the tables stay
+    /// The event is a row, its topic has over 242 bytes, the time is over 100 years ahead, the tables stay
     /// [full](Error::TablesFull), and those of `publish`.
     pub fn publish_later(&mut self, event: Event<'_>, due: Due) -> Result<Ack, Error> {
         self.publish_timed(event, Timing::Later(&due))

@@ -12,8 +12,7 @@ mod start;
 
 use std::time::SystemTime;
 
-use self::start::Start;
-pub(super) use self::start::explain_skip;
+use self::start::{Start, explain_earliest_start};
 use super::admin::archive::Reader;
 use super::cluster::Cluster;
 use super::end::End;
@@ -143,7 +142,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// As for `subscribe`. A node of release 0.3.0 sends all events, so there the client must be allowed to read all topics.
+    /// As for `subscribe`.
     pub fn subscribe_to(&self, from: StartAt, filters: &[&str]) -> Result<Subscriber, Error> {
         Ok(self.open_read(&Read::new(filters, ReadFrom::At(from)))?.into_subscriber())
     }
@@ -203,7 +202,7 @@ impl Cluster {
             ReadFrom::At(start) => {
                 let subscriber = open(start, None)?;
                 let warning = match start {
-                    StartAt::Earliest => self.explain_earliest_start(&subscriber),
+                    StartAt::Earliest => explain_earliest_start(&subscriber),
                     StartAt::Latest => explain_stale_latest(&subscriber),
                     StartAt::Offset(_) | StartAt::Position(_) => None,
                 };

@@ -95,15 +95,13 @@ impl Cluster {
         });
         let mut lowest = u64::MAX;
         for NamedPosition { name, offset } in moves {
-            let position = move_consumer(&mut admin, &name, offset, &mut start)?;
+            let position = move_consumer(&mut admin, &name, Offset(offset), start.passing)?;
             lowest = lowest.min(position);
         }
         if !start.passing.is_none() {
             start.warnings.push(format!(
-                "consumer '{name}' passes the events before offset {0} that are not stored. A program with the library of release \
-                 0.4 or earlier can't do that; upgrade it, or skip the stored ones too with a reset to offset {1}",
-                start.passing.before,
-                start.deleted_before.unwrap_or(start.passing.before.0)
+                "consumer '{name}' passes the events before offset {} that are not stored",
+                start.passing.before
             ));
         }
         let effect = "it lacks any skipped events, and counts any repeated ones twice";
@@ -136,10 +134,10 @@ impl Cluster {
     fn plan_reset_to_earliest(&self, admin: &mut Admin, names: &[String]) -> Result<Reset, Error> {
         let reader = Reader::Consumer(&names[0]);
         // Offset zero and time zero ask for all stored events.
-        let answer = admin.fetch_stored(reader, Offset::ZERO, 0)?;
-        let Some(StoredAnswer { stored, can_pass: true, .. }) = answer else {
-            return self.plan_reset_without_passing(admin, names, answer.map(|answer| answer.stored));
-        };
+        let StoredAnswer { stored, can_pass, .. } = admin.fetch_stored(reader, Offset::ZERO, 0)?;
+        if !can_pass {
+            return self.plan_reset_without_passing(admin, names, &stored);
+        }
         let is_archived = stored.first.0 < self.first_offset()?;
         let stopped = find_stopped(admin, names, stored.passing.before.max(stored.first))?;
         let lowest = stopped.iter().map(|position| position.offset).min().unwrap_or(0);
@@ -165,19 +163,15 @@ impl Cluster {
         &self,
         admin: &mut Admin,
         names: &[String],
-        stored: Option<Stored>,
+        stored: &Stored,
     ) -> Result<Reset, Error> {
         let mut start = Start::complete(self.first_offset_for(Reader::Consumer(&names[0]))?);
-        if let Some(stored) = stored {
-            start.warnings.extend(explain_unfiltered(start.offset, &stored));
-            if stored.first.0 < start.offset {
-                start.warnings.push(format!(
-                    "a reset also treats a consumer like that if its topics have more than {STORED_FILTER_BYTES_MAX} bytes; delete such \
-                     a consumer, and create it again with its offset"
-                ));
-            }
-        } else {
-            start.warnings.extend(self.explain_old_start("", start.offset));
+        start.warnings.extend(explain_unfiltered(start.offset, stored));
+        if stored.first.0 < start.offset {
+            start.warnings.push(format!(
+                "a reset also treats a consumer like that if its topics have more than {STORED_FILTER_BYTES_MAX} bytes; delete such a \
+                 consumer, and create it again with its offset"
+            ));
         }
         let stopped = find_stopped(admin, names, Offset(start.offset))?;
         let is_partly_stopped = (1..names.len()).contains(&stopped.len());
@@ -202,18 +196,14 @@ impl Cluster {
         offset: u64,
     ) -> Result<Start, Error> {
         let answer = admin.fetch_stored(reader, Offset(offset), 0)?;
-        let Some(StoredAnswer { stored, has_deleted: true, can_pass: true, .. }) = answer else {
+        let StoredAnswer { stored, has_deleted: true, can_pass: true, .. } = answer else {
             return self.check_offset(offset, reader).map(Start::complete);
         };
         if stored.first.0 > offset.max(1) {
             return Err(Error::Trimmed { asked: offset.max(1), first_offset: stored.first.0 });
         }
         let before = stored.lost.iter().map(|lost| lost.first).fold(stored.passing.before, Offset::min);
-        Ok(Start {
-            passing: Passing { before, ..stored.passing },
-            deleted_before: Some(stored.passing.before.0),
-            ..Start::complete(stored.first.0)
-        })
+        Ok(Start { passing: Passing { before, ..stored.passing }, ..Start::complete(stored.first.0) })
     }
 }
 
@@ -246,13 +236,12 @@ fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<
     Ok(stopped)
 }
 
-/// Resets one name, and returns its position. If the cluster is too old for passing, this moves `start` behind the missing events.
-fn move_consumer(admin: &mut Admin, name: &str, offset: u64, start: &mut Start) -> Result<u64, Error> {
-    if !start.passing.is_none() {
-        match admin.place_consumer(name, Offset(offset), start.passing, None) {
-            Err(Error::NeedsUpgrade { text }) => start.skip_to_complete(&text),
-            placed => return placed.map(|opened| opened.position.0),
-        }
-    }
-    admin.open_consumer(name, Offset(offset.max(start.offset))).map(|opened| opened.position.0)
+/// Resets one name, and returns its position.
+fn move_consumer(admin: &mut Admin, name: &str, offset: Offset, passing: Passing) -> Result<u64, Error> {
+    let opened = if passing.is_none() {
+        admin.open_consumer(name, offset)?
+    } else {
+        admin.place_consumer(name, offset, passing, None)?
+    };
+    Ok(opened.position.0)
 }

@@ -5,7 +5,7 @@
 //!
 //! *Lost* spans are parts of the archive that no node had, and that an operator has *given up*.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::base::ids::Offset;
 use crate::base::units::counted;
@@ -18,9 +18,6 @@ use crate::client::subscriber::Subscriber;
 use crate::client::system::unix_ns;
 use crate::entry::{Passing, Span, Stored};
 use crate::protocol::archive::StoredAnswer;
-
-/// A subscriber needs no leader, so it waits only this long for the archive's rules, which only decide a warning.
-const RULES_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Start {
     pub offset: u64,
@@ -36,17 +33,6 @@ impl Start {
     pub const fn complete(offset: u64) -> Self {
         Self { offset, passing: Passing::NONE, deleted_before: None, first_lost: None, warnings: Vec::new() }
     }
-
-    /// The cluster can't store what a consumer passes, for this reason. So the consumer starts after all missing events.
-    pub fn skip_to_complete(&mut self, reason: &str) {
-        self.warnings.push(explain_skip(self.offset, self.passing, reason));
-        self.offset = self.passing.before.0;
-        self.passing = Passing::NONE;
-    }
-}
-
-pub(in super::super) fn explain_skip(first: u64, passing: Passing, reason: &str) -> String {
-    format!("the consumer skips the stored events from offset {first} to {}: {reason}", passing.before.prev())
 }
 
 pub(super) fn explain_losses(lost: &[Span]) -> Option<String> {
@@ -74,35 +60,17 @@ pub(super) fn explain_unfiltered(start: u64, stored: &Stored) -> Option<String> 
     ))
 }
 
+/// What the user should know about a subscriber that has just started at the earliest event.
+pub(super) fn explain_earliest_start(subscriber: &Subscriber) -> Option<String> {
+    let stored = subscriber.stored()?;
+    if subscriber.filter().matches_all() {
+        explain_unfiltered(subscriber.position().offset, stored)
+    } else {
+        explain_losses(&stored.lost)
+    }
+}
+
 impl Cluster {
-    /// What the user should know about a subscriber that has just started at the earliest event.
-    pub(super) fn explain_earliest_start(&self, subscriber: &Subscriber) -> Option<String> {
-        let start = subscriber.position().offset;
-        let filter = subscriber.filter();
-        match subscriber.stored() {
-            Some(stored) if filter.matches_all() => explain_unfiltered(start, stored),
-            Some(stored) => explain_losses(&stored.lost),
-            None if start == 1 || !subscriber.may_have_archive() => None,
-            None => self.explain_old_start(filter.text(), start),
-        }
-    }
-
-    /// A node of release 0.4 lets a reader start after all missing events. `None`: that skips no kept event of this filter.
-    pub(super) fn explain_old_start(&self, filter: &str, start: u64) -> Option<String> {
-        let may_skip = match self.clone().with_timeout(RULES_TIMEOUT).archive_state() {
-            Ok(state) => state.rules.keeps_any_from(filter).0 < start,
-            // A cluster that is too old for an archive keeps no topics.
-            Err(Error::NeedsUpgrade { .. }) => false,
-            // Without the rules, the reader is warned whenever it starts after the first offset.
-            Err(_) => start > 1,
-        };
-        may_skip.then(|| {
-            format!(
-                "the node runs release 0.4, so this reader starts at offset {start}, and can skip kept events; upgrade the nodes"
-            )
-        })
-    }
-
     /// Where a reader of this topic starts for a time. A subscriber's position can already be beyond the events of other topics.
     #[cfg(feature = "cli")]
     pub(crate) fn find_start_offset(&self, topic: &str, time: SystemTime) -> Result<u64, Error> {
@@ -123,26 +91,20 @@ impl Cluster {
         };
 
         let mut start = Start { deleted_before: Some(complete_from), ..Start::complete(complete_from) };
-        let mut has_deleted = true;
         // With offset zero, only the time limits the search.
-        if let Some(answer) = Admin::new(self)?.fetch_stored(reader, Offset::ZERO, unix_ns(time))? {
-            let StoredAnswer { stored, .. } = &answer;
-            if answer.can_pass {
-                start.offset = stored.first.0;
-                start.passing = stored.passing;
-                start.first_lost = stored.lost.first().map(|lost| lost.first.0);
-                start.warnings.extend(explain_losses(&stored.lost));
-                has_deleted = answer.has_deleted;
-            } else {
-                start.warnings.extend(explain_unfiltered(complete_from, stored));
-            }
+        let StoredAnswer { stored, can_pass, has_deleted, .. } =
+            Admin::new(self)?.fetch_stored(reader, Offset::ZERO, unix_ns(time))?;
+        if can_pass {
+            start.offset = stored.first.0;
+            start.passing = stored.passing;
+            start.first_lost = stored.lost.first().map(|lost| lost.first.0);
+            start.warnings.extend(explain_losses(&stored.lost));
         } else {
-            let filter = if let Reader::Filter(filter) = reader { filter } else { "" };
-            start.warnings.extend(self.explain_old_start(filter, complete_from));
+            start.warnings.extend(explain_unfiltered(complete_from, &stored));
         }
 
         // `UNIX_EPOCH` only asks for the oldest stored event, so it needs no warning.
-        if time != UNIX_EPOCH && (has_deleted || start.warnings.is_empty()) {
+        if time != UNIX_EPOCH && (has_deleted || !can_pass || start.warnings.is_empty()) {
             let exception = if start.offset < complete_from { ", except those that are kept" } else { "" };
             start.warnings.insert(0, explain_deleted_time(time, complete_from) + exception);
         }

@@ -25,7 +25,7 @@ pub(in super::super) trait Question: Handler + Sized {
         links: &mut Links,
         time_left: impl Fn() -> Duration,
     ) -> Result<Option<Self::Answer>, Error> {
-        // The nodes may have been upgraded since the last call, and the old connections would still show their old features.
+        // Nodes may have restarted since the last call, so closed connections are noticed before one is chosen.
         if links.was_left_alone() && !time_left().is_zero() {
             links.run_once(self, Duration::ZERO)?;
         }

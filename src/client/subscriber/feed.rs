@@ -27,9 +27,6 @@ use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode,
 };
-use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_8, FEATURE_FILTERS, FEATURE_KEY_PREFIX, FEATURE_STORED, FEATURE_TERMS,
-};
 
 /// Entry bytes that the node can send before the caller takes them.
 const CREDIT_BYTES: u32 = 4 << 20;
@@ -277,27 +274,20 @@ impl Feed {
         if self.position.is_none() {
             self.stored = None;
         }
-        if links.credit_of(link).features & FEATURE_TERMS != 0 {
-            links.send(link, &ClientMessage::ListTerms { request_id: 0 });
-        }
+        links.send(link, &ClientMessage::ListTerms { request_id: 0 });
 
         let request = Subscribe {
             subscription: self.subscription,
             from: self.position.map_or(self.from, SubscribeFrom::Offset),
             credit_bytes: self.credit_bytes,
-            filter: if self.filters_alone(links, link) { "" } else { self.filter.text() },
+            filter: self.filter.text(),
         };
-        let has_feature = |feature: u64| links.credit_of(link).features & feature != 0;
         let asks_for_stored = request.from == SubscribeFrom::Earliest && self.passing.is_none();
         let passing = self.passing();
-        // With this message, a node since release 0.5 also stops a watcher at erased changes.
-        let needs_keys = |prefix: &&[u8]| !prefix.is_empty() || has_feature(FEATURE_STORED);
-        let prefix = self.filter.key_prefix.as_deref().filter(needs_keys);
-        // An older node passes nothing, so it reports a missing event. Then the next node is tried.
-        let message = if let Some(prefix) = prefix.filter(|_| has_feature(FEATURE_KEY_PREFIX)) {
+        // An empty prefix is sent too, because this message also makes the node stop a watcher at erased changes.
+        let message = if let Some(prefix) = &self.filter.key_prefix {
             ClientMessage::SubscribeKeys { subscribe: request, prefix }
-        } else if (asks_for_stored || !passing.is_none() || self.passes_timers) && has_feature(FEATURE_STORED)
-        {
+        } else if asks_for_stored || !passing.is_none() || self.passes_timers {
             ClientMessage::SubscribeStored { subscribe: request, passing, passes_timers: self.passes_timers }
         } else {
             ClientMessage::Subscribe(request)
@@ -306,12 +296,10 @@ impl Feed {
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
     }
 
-    /// Continues at another offset, on the same connection. False: there is none, or its node is too old.
+    /// Continues at another offset, on the same connection. False: there is none.
     #[cfg(feature = "cli")]
     pub(super) fn jump(&mut self, links: &mut Links, offset: Offset) -> bool {
-        use crate::protocol::frame::FEATURE_UNSUBSCRIBE;
-        let Some(link) = self.link.filter(|link| links.credit_of(*link).features & FEATURE_UNSUBSCRIBE != 0)
-        else {
+        let Some(link) = self.link else {
             return false;
         };
         links.send(link, &ClientMessage::Unsubscribe { subscription: self.subscription });
@@ -322,11 +310,6 @@ impl Feed {
         self.subscribe(links, link);
         links.flush(link);
         true
-    }
-
-    /// Whether the node can't apply the filter, and must send all events.
-    fn filters_alone(&self, links: &Links, link: LinkRef) -> bool {
-        self.filter.is_list() && links.credit_of(link).features & FEATURE_FILTERS == 0
     }
 
     /// The connection is closed, and the next one may begin anywhere.
@@ -546,13 +529,11 @@ impl Feed {
 
     /// The node has examined everything up to this entry and its `last_offset`, and has sent what matches.
     fn on_progress(&mut self, links: &Links, link: LinkRef, index: LogIndex, last_offset: Offset) {
-        let has_archive = links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 != 0;
         // While a node reads old entries, it has committed more than it reports here.
         self.last_offset = self.last_offset.max(last_offset);
         let next = last_offset.next();
-        // Even a reader of all topics gets no event that the archive has erased.
-        let may_skip = has_archive || !self.filter.matches_all();
-        let has_moved = self.position.is_some_and(|position| position < next) && may_skip;
+        // This also moves a reader of all topics, because it gets no event that the archive has erased.
+        let has_moved = self.position.is_some_and(|position| position < next);
         if has_moved {
             self.position = Some(next);
             self.passed.note_index(&self.terms, index, last_offset);
@@ -573,7 +554,6 @@ impl Feed {
         let requested = if let SubscribeFrom::Offset(offset) = self.from { Some(offset) } else { None };
         let offset = self.position.or(requested).unwrap_or(Offset(1)).0;
         let server = links.address_of(link);
-        let filters_alone = self.filters_alone(links, link);
         links.disconnect(link, error.text);
         match error.code {
             SubscriptionErrorCode::BelowLogStart { first_offset } => {
@@ -591,13 +571,6 @@ impl Feed {
             SubscriptionErrorCode::ReadFailed => {
                 let text = error.text.to_owned();
                 self.note_unable(links, link, Error::ReadFailed { server, offset, text });
-            }
-            SubscriptionErrorCode::NotAllowed if filters_alone => {
-                let text = format!(
-                    "several filters need a newer release on {server}, because this client may not read all topics; upgrade it, \
-                     or use one filter"
-                );
-                self.note_unable(links, link, Error::NeedsUpgrade { text });
             }
             SubscriptionErrorCode::NotAllowed => {
                 return Err(Error::Refused { server, text: error.text.to_owned() });

@@ -18,7 +18,7 @@ pub(crate) struct Filter {
     given: Vec<String>,
     /// The filters joined by spaces, as in a request. No topic contains a space.
     text: String,
-    /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this. Those of release 0.3.1 send them.
+    /// Only for the watcher of a table. Nodes can leave out events whose keys don't begin with this.
     pub key_prefix: Option<Vec<u8>>,
 }
 
@@ -61,11 +61,6 @@ impl Filter {
 
     pub fn text(&self) -> &str {
         &self.text
-    }
-
-    /// Older nodes know only single filters.
-    pub const fn is_list(&self) -> bool {
-        self.parts.len() > 1
     }
 
     pub fn matches_all(&self) -> bool {

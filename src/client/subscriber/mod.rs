@@ -43,7 +43,6 @@ use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::position::Position;
 use crate::entry::{Passing, Stored};
 use crate::protocol::client::{Purpose, SubscribeFrom};
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
 
 /// Space for a few frames of entries.
 const INBOX_BYTES: usize = 512 << 10;
@@ -191,16 +190,9 @@ impl Subscriber {
         !self.is_paused && !self.feed.is_subscribed
     }
 
-    /// What the node has said of the stored events. `None`: it didn't start at the earliest event, or the node is too old.
+    /// What the node has said of the stored events. `None`: it didn't start at the earliest event.
     pub(crate) const fn stored(&self) -> Option<&Stored> {
         self.feed.stored.as_ref()
-    }
-
-    /// Whether its node is new enough for an archive.
-    pub(super) fn may_have_archive(&self) -> bool {
-        self.feed
-            .link
-            .is_some_and(|link| self.links.credit_of(link).features & FEATURE_CLUSTER_VERSION_8 != 0)
     }
 
     /// The missing events that it still passes.
@@ -413,7 +405,7 @@ impl Subscriber {
 
     /// Waits for the network once, passes the messages to the feed, and chooses the next server after a failure.
     fn turn(&mut self, timeout: Duration) -> Result<(), Error> {
-        // A loss of events is final, because the next node may be too old to show it.
+        // A loss of events is final, because the next node may lack the terms that show it.
         self.feed.loss.clone().map_or(Ok(()), Err)?;
         let is_connected =
             self.feed.is_subscribed && self.feed.link.is_some_and(|link| self.links.is_live(link));

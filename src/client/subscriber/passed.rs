@@ -31,7 +31,7 @@ impl Passed {
         }
     }
 
-    /// Like `note`, but finds the entry's term in `terms`. An older node sends no `terms`.
+    /// Like `note`, but finds the entry's term in `terms`.
     pub fn note_index(&mut self, terms: &[EntryId], index: LogIndex, offset: Offset) {
         if let Some(first) = terms[..count_begun(terms, index)].last() {
             self.note(EntryId::new(first.term, index), offset);

@@ -142,7 +142,7 @@ impl Cluster {
     /// All tables that have rows and that this client may read, ordered by name.
     ///
     /// # Errors
-    /// There is no leader in time, or the cluster has no tables yet because a node is too old.
+    /// There is no leader in time.
     pub fn tables(&self) -> Result<Vec<TableStatus>, Error> {
         let sizes = RowReader::new(self)?.list_tables()?.into_iter();
         Ok(sizes.map(|size| TableStatus { name: size.name, rows: size.rows, bytes: size.bytes }).collect())
@@ -238,7 +238,7 @@ impl Table {
     /// time, or removes it. Reads return the row until its delete is in the log.
     ///
     /// # Errors
-    /// The time is over 100 years ahead, the table is the state of a consumer, a node is too old, and those of `put`.
+    /// The time is over 100 years ahead, the table is the state of a consumer, and those of `put`.
     pub fn put_expiring(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -382,7 +382,7 @@ impl Publisher {
     /// Like [`put`](Self::put), for a row that [expires](Table::put_expiring).
     ///
     /// # Errors
-    /// The time is over 100 years ahead, a node is too old, and those of `put`. The publisher ends if the table is the state of a
+    /// The time is over 100 years ahead, and those of `put`. The publisher ends if the table is the state of a
     /// consumer.
     pub fn put_expiring(
         &mut self,

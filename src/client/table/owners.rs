@@ -11,7 +11,6 @@ use crate::client::error::warn::warn;
 use crate::client::links::{LinkRef, Links};
 use crate::entry::target_topic;
 use crate::protocol::client::{ClientMessage, ListPage, Owner, QueryOutcome, ReadKind, TableRead};
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_7, FEATURE_STATE_WRITERS};
 
 /// After this time, a program that still writes a table asks again.
 const INTERVAL_NS: u64 = 2 * NS_PER_S;
@@ -19,8 +18,6 @@ const INTERVAL_NS: u64 = 2 * NS_PER_S;
 const TABLES_MAX: usize = 100;
 const MANY_TABLES_WARNING: &str = "too many tables were written at once to check them all; make sure that none is the state of \
      a running consumer, which can overwrite your changes";
-const OLD_LEADER_WARNING: &str = "the leader is too old to report whether a table is the state of a consumer, which can overwrite \
-     your changes; upgrade the nodes";
 
 /// Asks the leader on the connection that carries the rows, so no write waits for the answer.
 #[derive(Default)]
@@ -35,8 +32,6 @@ pub(in super::super) struct OwnerCheck {
     warnings: BTreeMap<String, String>,
     /// Each warning is logged once.
     given: BTreeSet<String>,
-    /// The leader that got the last rows has tables, but lacks `FEATURE_STATE_WRITERS`.
-    is_leader_too_old: bool,
     /// `send` has taken tables out of `written` since the last rewind.
     has_checked: bool,
 }
@@ -54,8 +49,7 @@ impl OwnerCheck {
         }
     }
 
-    /// Call this when the connection is lost, with the tables of all unacknowledged rows. Their answers may be lost too, and the next
-    /// leader can be of another release.
+    /// Call this when the connection is lost, with the tables of all unacknowledged rows. Their answers may be lost too.
     pub fn rewind<'a>(&mut self, tables: impl Iterator<Item = &'a str>) {
         // An outage causes many rewinds, and one search of the waiting events is enough.
         if std::mem::take(&mut self.has_checked) {
@@ -74,16 +68,10 @@ impl OwnerCheck {
             self.asked = BTreeSet::new();
             self.until_ns = links.now_ns() + INTERVAL_NS;
         }
-        let features = links.credit_of(link).features;
-        let is_answered = features & FEATURE_STATE_WRITERS != 0;
-        self.is_leader_too_old = features & FEATURE_CLUSTER_VERSION_7 != 0 && !is_answered;
-        if self.is_leader_too_old {
-            self.warn_once(OLD_LEADER_WARNING);
-        }
         for table in std::mem::take(&mut self.written) {
             if self.is_over_limit(&table) {
                 self.warn_once(MANY_TABLES_WARNING);
-            } else if is_answered && !self.asked.contains(&table) {
+            } else if !self.asked.contains(&table) {
                 // The answer names its table, so the request needs no id. A warning needs no current answer, so any offset will do.
                 let request_id = 0;
                 let read = TableRead::new(ReadKind::Owners, &table, &[]);
@@ -128,9 +116,6 @@ impl OwnerCheck {
     }
 
     pub fn warning(&self, table: &str) -> Option<String> {
-        if self.is_leader_too_old {
-            return Some(OLD_LEADER_WARNING.to_owned());
-        }
         let unchecked = || self.is_over_limit(table).then(|| MANY_TABLES_WARNING.to_owned());
         self.warnings.get(table).cloned().or_else(unchecked)
     }

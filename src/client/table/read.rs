@@ -28,18 +28,6 @@ pub(super) struct OtherWrite {
     pub written: Offset,
     /// The last committed event.
     pub committed: Offset,
-    /// The leader doesn't watch for such writes.
-    pub is_leader_too_old: bool,
-}
-
-impl OtherWrite {
-    /// `reported` is `None` if the table is not this consumer's state, and zero if the leader lacks `FEATURE_STATE_WRITERS`.
-    fn new(reported: Option<Offset>, committed: Offset) -> Self {
-        let is_leader_too_old = reported == Some(Offset::ZERO);
-        // If the leader doesn't watch the table, each event can be such a write.
-        let written = reported.filter(|_| !is_leader_too_old).unwrap_or(committed);
-        Self { written, committed, is_leader_too_old }
-    }
 }
 
 /// The rows of one or more answers.
@@ -123,8 +111,9 @@ impl RowReader {
 
     pub fn fetch_other_write(&mut self, table: &str, consumer: &str) -> Result<OtherWrite, Error> {
         let (owners, applied) = self.list_owners(table, consumer)?;
-        let reported = owners.items.first().map(|owner| owner.other_write);
-        Ok(OtherWrite::new(reported, applied))
+        // The leader watches the table only if it is this consumer's state. Otherwise each event can be such a write.
+        let written = owners.items.first().map_or(applied, |owner| owner.other_write);
+        Ok(OtherWrite { written, committed: applied })
     }
 
     /// Also returns the last event that the answer includes. An empty argument stands for any.
@@ -187,24 +176,14 @@ impl Admin {
     pub(in super::super) fn find_state_table(&mut self, consumer: &str) -> Result<Option<String>, Error> {
         let read = TableRead::new(ReadKind::Owners, "", consumer.as_bytes());
         let offset = Offset::ZERO;
-        let found = self.ask(
+        let decode: Decode<Option<String>> = |answer, _| {
+            let mut owners: ListPage<Owner> = ListPage::decode(answer)?;
+            Some(owners.items.pop().map(|owner| owner.table))
+        };
+        self.ask(
             |request_id, _| ClientMessage::ReadTable { request_id, is_current: true, offset, read },
-            |answer| match answer {
-                // The cluster version can't store a state yet, because a node is down.
-                ServerMessage::RequestError { code: RequestErrorCode::NotReady, .. } => {
-                    Some(Verdict::Done(None))
-                }
-                answer => judge(answer, offset, |answer, _| {
-                    let mut owners: ListPage<Owner> = ListPage::decode(answer)?;
-                    Some(owners.items.pop().map(|owner| owner.table))
-                }),
-            },
-        );
-        match found {
-            // Older nodes have no states.
-            Err(Error::NeedsUpgrade { .. } | Error::OldClusterVersion) => Ok(None),
-            found => found,
-        }
+            |answer| judge(answer, offset, decode),
+        )
     }
 }
 
@@ -224,36 +203,6 @@ fn judge<T>(answer: &ServerMessage<'_>, wanted: Offset, decode: Decode<T>) -> Op
         ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {
             not_ready(text.to_owned())
         }
-        ServerMessage::RequestError { code: RequestErrorCode::NeedsUpgrade, text, .. } => {
-            Verdict::Failed(Error::NeedsUpgrade { text: text.to_owned() })
-        }
         _ => return None,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::OtherWrite;
-    use crate::base::ids::Offset;
-
-    #[test]
-    fn reported_write_is_trusted() {
-        let other_write = OtherWrite::new(Some(Offset(5)), Offset(9));
-        assert_eq!(other_write.written, Offset(5));
-        assert!(!other_write.is_leader_too_old);
-    }
-
-    #[test]
-    fn old_leader_may_hide_any_write() {
-        let other_write = OtherWrite::new(Some(Offset::ZERO), Offset(9));
-        assert_eq!(other_write.written, Offset(9));
-        assert!(other_write.is_leader_too_old);
-    }
-
-    #[test]
-    fn missing_owner_means_no_old_leader() {
-        let other_write = OtherWrite::new(None, Offset(9));
-        assert_eq!(other_write.written, Offset(9));
-        assert!(!other_write.is_leader_too_old);
-    }
 }

@@ -81,7 +81,6 @@ struct Rows {
     /// The last event that this count includes.
     checked_until: Offset,
     next_check_ns: u64,
-    has_warned_of_old_leader: bool,
     /// The last event of the current attempt that has used the state.
     place: PlaceInAttempt,
     /// The puts of that attempt that later events must see.
@@ -110,7 +109,7 @@ impl State {
         table: &str,
     ) -> Result<OpenedState, Error> {
         let mut reader = RowReader::new(cluster)?;
-        // This read also fails early if the client may not read the table, or if a node is too old.
+        // This read also fails early if the client may not read the table.
         let has_rows = reader.has_rows(table)?;
         let owners = cluster.list_state_owners("", table)?;
         if let Some(other) =
@@ -131,7 +130,6 @@ impl State {
             other_writes: 0,
             checked_until: Offset::ZERO,
             next_check_ns: 0,
-            has_warned_of_old_leader: false,
             place: PlaceInAttempt::default(),
             pending: HashMap::new(),
         });
@@ -214,14 +212,6 @@ impl Rows {
         let now_ns = state.system.now_ns();
         if now_ns >= self.next_check_ns {
             let other_write = self.reader.fetch_other_write(&state.table, &state.consumer)?;
-            if other_write.is_leader_too_old && !self.has_warned_of_old_leader {
-                self.has_warned_of_old_leader = true;
-                warn(format_args!(
-                    "warning: the leader is too old to tell the consumer '{}' of other programs that write its state. So the consumer \
-                     discards its cached rows twice a second, and can be much slower; upgrade the nodes",
-                    state.consumer
-                ));
-            }
             if other_write.written > self.checked_until {
                 // All cached rows now count as outdated, and the next read asks the leader.
                 self.other_writes += 1;

@@ -65,7 +65,7 @@ impl Timers {
     /// A long list is read in parts, so it can lack a timer that is moved meanwhile.
     ///
     /// # Errors
-    /// The filter is not valid, a node is too old, or there is no leader in time.
+    /// The filter is not valid, or there is no leader in time.
     pub fn list(&self, filter: &str, count_max: usize) -> Result<Vec<Timer>, Error> {
         self.list_with_warning(filter, count_max).map(|(timers, _)| timers)
     }

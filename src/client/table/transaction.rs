@@ -294,7 +294,7 @@ impl Transactions {
     /// [id](Transaction::id), or read a row that it writes. Through this [`Cluster`], both first make sure that it can't arrive later.
     ///
     /// After any other error, this call has stored nothing: a [`Conflict`](Error::Conflict), bad input, a missing permission,
-    /// [full](Error::TablesFull) tables, a node that is [too old](Error::NeedsUpgrade), or no leader in time.
+    /// [full](Error::TablesFull) tables, or no leader in time.
     pub fn commit(&self, transaction: &Transaction) -> Result<Committed, Error> {
         self.commit_with_warnings(transaction).map(|(committed, _)| committed)
     }

@@ -3,11 +3,9 @@
 use super::fake::FakeCluster;
 use super::wait_for_end;
 use crate::client::Error;
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_2;
 
 fn read_checkpoint(sent: &'static [u8]) -> Result<Vec<u8>, Error> {
     let cluster = FakeCluster::start(2);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_2;
     cluster.state().checkpoint = sent;
     // The client learns the leader's address from the follower, so it is connected to both.
     let client = crate::client::Cluster::at(&cluster.addresses[1..])?.with_timeout(super::FOREVER);

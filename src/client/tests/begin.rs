@@ -10,7 +10,6 @@ use super::consumer::{TIMEOUT, open, start, stored};
 use super::fake::FakeCluster;
 use super::subscriber::{fill, fill_with_topics};
 use crate::client::{Client, Consumer, Error, ErrorKind, Event, Outputs, Reject, StartAt, arm, wait};
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_3;
 
 /// The offset of the next event, and its outputs.
 fn begin(consumer: &mut Consumer) -> (u64, Outputs) {
@@ -50,7 +49,6 @@ fn dead_letter_gets_another_only_if_the_filter_names_it() {
     for (filter, letters) in [("", 0), ("scores.*", 0), ("scores.dead-letter", 1)] {
         let cluster = FakeCluster::start(1);
         fill_with_topics(&cluster, 1, 2, |_| "scores.dead-letter");
-        cluster.state().features = FEATURE_CLUSTER_VERSION_3;
         let mut consumer = cluster.client().consumer("mailer", StartAt::Earliest, filter).unwrap();
         assert_eq!(begin(&mut consumer).0, 1);
         consumer.fail(Reject::new("bad order")).unwrap();
@@ -163,7 +161,6 @@ fn repeat<T>(mut call: impl FnMut() -> Option<T>) -> T {
 fn zero_timeout_never_waits_for_the_leader() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 30, 60);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_3;
     let (mut consumer, never_waits) = impatient(&cluster);
     cluster.state().consumer.answer_limit = 1;
     never_waits.store(true, Ordering::Relaxed);
@@ -223,7 +220,6 @@ fn count_wakes(consumer: &mut Consumer, mut wait: impl FnMut(&mut Consumer)) -> 
 fn program_sleeps_until_the_next_attempt() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 30, 60);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_3;
     let mut consumer = open(&cluster).unwrap();
     let mut most = 0;
     for _ in 0..3 {

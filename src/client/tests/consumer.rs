@@ -7,7 +7,6 @@ use super::fake::{FakeCluster, Step};
 use super::subscriber::fill;
 use crate::client::{Cluster, Consumer, Error, Event, Reject, StartAt};
 use crate::protocol::client::RequestErrorCode;
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_3;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -15,7 +14,6 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn start(nodes: u16) -> FakeCluster {
     let cluster = FakeCluster::start(nodes);
     fill(&cluster, 10, 7);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_3;
     cluster
 }
 
@@ -94,7 +92,6 @@ fn second_consumer_replaces_the_first() {
 fn consumer_waits_after_1000_events_without_stored_position() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 30, 60);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_3;
     let client = cluster.client().with_timeout(Duration::from_millis(300));
     let mut consumer = client.consumer("mailer", StartAt::Earliest, "").unwrap();
     cluster.state().consumer.answer_limit = 1;
@@ -161,7 +158,6 @@ fn outputs_are_written_once_across_changes_of_leader() {
 fn outputs_of_several_events_share_a_request() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 10, 60);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_3;
     let mut consumer = open(&cluster).unwrap().with_attempts(0);
     let waker = consumer.waker();
     let mut locked = None;
@@ -351,12 +347,6 @@ fn refusals_are_explained() {
     refuse(RequestErrorCode::NotReady, "node 3 is not connected");
     let error = open(&client);
     assert_eq!((error.to_string().as_str(), error.exit_code()), ("node 3 is not connected", 3));
-    cluster.state().features = 0;
-    assert_eq!(
-        open(&client).to_string(),
-        "consumers need cluster version 3, which node 1 does not support; upgrade it, or remove cluster_version_max from its \
-         settings"
-    );
     for name in ["", "two words", "a*", &"x".repeat(244)] {
         let error = client.consumer(name, StartAt::Earliest, "").unwrap_err();
         assert!(matches!(error, Error::BadName(_)), "{error}");

@@ -1,6 +1,7 @@
 //! Nodes that speak the client protocol and share one log, with a setting for each failure.
 
 mod consumers;
+mod retention;
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -16,19 +17,21 @@ use crate::base::ids::{
 use crate::client::Cluster;
 use crate::entry::Durability;
 use crate::protocol::client::{
-    AckKind, AckRun, ChangeKind, ChangeOutcome, ClientHelloAccept, ClientHelloReply, ClientMessage,
-    CommitAnswer, Entries, Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow,
-    MembersAnswer, NodeRole, ProducerOpened, Publish, PublishAck, PublishError, PublishErrorCode,
-    RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom, SubscriptionError,
-    SubscriptionErrorCode, TransferOutcome,
+    AckKind, AckRun, Assignment, ChangeKind, ChangeOutcome, ClientHelloAccept, ClientHelloReply,
+    ClientMessage, CommitAnswer, EMPTY_PAGE, Entries, Leader, LeaderMembers, List, MemberAddress,
+    MemberChange, MemberRow, MembersAnswer, NodeRole, ProducerOpened, Publish, PublishAck, PublishError,
+    PublishErrorCode, QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom,
+    SubscriptionError, SubscriptionErrorCode, TransferOutcome, Work,
 };
-use crate::protocol::frame::{FEATURE_STATE_WRITERS, ProtocolOffer, split_frame};
+use crate::protocol::frame::{FEATURES_KNOWN, ProtocolOffer, split_frame};
 
 const GROUP: GroupId = GroupId(0);
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
 pub(super) const PRODUCER: ProducerId = ProducerId(9);
 /// The size that the nodes announce for a checkpoint.
 const CHECKPOINT_BYTES: u64 = 3;
+/// The delay of the reply to a `work` request that can wait.
+const WORK_DELAY: Duration = Duration::from_millis(200);
 
 /// What the nodes share, and settings.
 pub(super) struct State {
@@ -74,7 +77,7 @@ pub(super) struct State {
     /// The number and connection of each subscription.
     subscribers: Vec<(u32, TcpStream)>,
     pub credits: u64,
-    /// The number of table reads. None gets an answer.
+    /// The number of table reads. Each gets an empty answer.
     pub table_reads: usize,
     /// These nodes cannot read their logs.
     pub unreadable: Vec<u16>,
@@ -92,8 +95,6 @@ pub(super) struct State {
     pub delete_script: Vec<RequestErrorCode>,
     /// Requested changes, with the node that received them.
     pub changes: Vec<(u16, MemberChange)>,
-    /// The features in hellos.
-    pub features: u64,
     /// The answer to the next change is lost with its connection.
     pub lose_change: bool,
     /// The node of each accepted connection, in order.
@@ -173,7 +174,6 @@ impl FakeCluster {
             change_script: Vec::new(),
             delete_script: Vec::new(),
             changes: Vec::new(),
-            features: 0,
             lose_change: false,
             accepted: Vec::new(),
             left: Vec::new(),
@@ -335,14 +335,17 @@ fn send_ack(stream: &mut TcpStream, runs: &[AckRun]) {
 }
 
 /// One connection, until it ends.
-fn serve(node: u16, state: &Mutex<State>, mut stream: TcpStream) {
+fn serve(node: u16, shared: &Arc<Mutex<State>>, mut stream: TcpStream) {
     stream.set_nodelay(true).unwrap();
     let mut bytes = Vec::new();
     let mut buffer = vec![0; 64 << 10];
     loop {
         while let Some((frame, consumed)) = split_frame(&bytes).expect("a client sends complete frames") {
             let message = ClientMessage::decode(frame).expect("a client sends valid messages");
-            let mut state = state.lock().unwrap();
+            if let ClientMessage::Work(Work { request_id, can_wait: true, .. }) = message {
+                assign_later(node, shared, &stream, request_id);
+            }
+            let mut state = shared.lock().unwrap();
             if !state.frozen.contains(&node) {
                 answer(node, &mut state, &mut stream, &message);
             }
@@ -356,13 +359,42 @@ fn serve(node: u16, state: &Mutex<State>, mut stream: TcpStream) {
     }
 }
 
+/// Each worker gets the consumer, as if the leader knew no other.
+fn assign(state: &State, stream: &mut TcpStream, request_id: u64) {
+    let assignment = Assignment {
+        request_id,
+        partitions: 1,
+        last_offset: Offset(state.offsets.last().map_or(0, |(_, next)| next - 1)),
+        resets: 0,
+        filters_differ: false,
+        other: "".into(),
+        other_started_unix_ns: 0,
+    };
+    send(stream, &ServerMessage::Assignment(assignment));
+}
+
+fn assign_later(node: u16, shared: &Arc<Mutex<State>>, stream: &TcpStream, request_id: u64) {
+    let shared = Arc::clone(shared);
+    let mut stream = stream.try_clone().unwrap();
+    std::thread::spawn(move || {
+        std::thread::sleep(WORK_DELAY);
+        let state = shared.lock().unwrap();
+        if state.leader == Some(node) && !state.frozen.contains(&node) {
+            assign(&state, &mut stream, request_id);
+        }
+    });
+}
+
 fn close(stream: &TcpStream) {
     let _ = stream.shutdown(Shutdown::Both);
 }
 
 const fn needs_leader(message: &ClientMessage<'_>) -> bool {
-    use ClientMessage::{Advance, OpenConsumer, OpenProducer, Publish};
-    matches!(message, OpenProducer { .. } | Publish(_) | OpenConsumer { .. } | Advance(_))
+    use ClientMessage::{Advance, OpenConsumer, OpenProducer, OpenWithFilter, Publish, Work};
+    matches!(
+        message,
+        OpenProducer { .. } | Publish(_) | OpenConsumer { .. } | OpenWithFilter { .. } | Advance(_) | Work(_)
+    )
 }
 
 fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &ClientMessage<'_>) {
@@ -374,11 +406,22 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         ClientMessage::Ping { request_id } => send(stream, &ServerMessage::Pong { request_id: *request_id }),
         _ if !leads && needs_leader(message) => send(stream, &ServerMessage::Redirect(leader)),
         ClientMessage::OpenConsumer { .. }
-        | ClientMessage::ListConsumers { .. }
+        | ClientMessage::OpenWithFilter { .. }
+        | ClientMessage::DescribeConsumers { .. }
         | ClientMessage::Advance(_) => {
             state.consumer.answer(message).iter().for_each(|answer| send(stream, answer));
         }
-        ClientMessage::OffsetAt { request_id, .. } => {
+        ClientMessage::Work(work) if !work.can_wait => assign(state, stream, work.request_id),
+        // `serve` delays the reply to this `work` request, and the other message has no reply.
+        ClientMessage::Work(_) | ClientMessage::UseProducer { .. } => {}
+        ClientMessage::ListTerms { request_id } => {
+            send(stream, &ServerMessage::Terms { request_id: *request_id, terms: Vec::new() });
+        }
+        ClientMessage::AskArchive { request_id, question } => {
+            let answer = Box::new(retention::answer(Offset(state.first_offset), question));
+            send(stream, &ServerMessage::ArchiveReply { request_id: *request_id, answer });
+        }
+        ClientMessage::WindowEnd { request_id, .. } => {
             let offset = Offset(state.first_offset);
             send(stream, &ServerMessage::OffsetFound { request_id: *request_id, offset });
         }
@@ -401,8 +444,11 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
             };
             send(stream, &ServerMessage::CommitReply { request_id: *request_id, answer });
         }
-        ClientMessage::Subscribe(_) if state.hanging.contains(&node) => {}
-        ClientMessage::Subscribe(request) => take_subscribe(node, state, stream, request),
+        ClientMessage::Subscribe(subscribe) | ClientMessage::SubscribeStored { subscribe, .. } => {
+            if !state.hanging.contains(&node) {
+                take_subscribe(node, state, stream, subscribe);
+            }
+        }
         ClientMessage::SubscribeCredit { bytes, .. } => state.credits += u64::from(*bytes),
         ClientMessage::DeleteProducer { request_id, .. } => refuse_deletion(state, stream, *request_id),
         ClientMessage::ListMembers { request_id } => {
@@ -428,10 +474,11 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
             send(stream, &ServerMessage::TransferReply { request_id: *request_id, outcome });
         }
         ClientMessage::Copy { request_id, from, .. } => send_copy(node, state, stream, *request_id, *from),
-        ClientMessage::ReadTable { .. } if state.features & FEATURE_STATE_WRITERS != 0 => {
-            state.table_reads += 1
+        ClientMessage::ReadTable { request_id, .. } => {
+            state.table_reads += 1;
+            let outcome = QueryOutcome::Answered { offset: Offset::ZERO, answer: EMPTY_PAGE };
+            send(stream, &ServerMessage::QueryReply { request_id: *request_id, outcome });
         }
-        // An older node, as the features in its hello say.
         _ => close(stream),
     }
 }
@@ -465,10 +512,10 @@ fn transfer(node: u16, state: &mut State, to: NodeId) -> TransferOutcome<'static
     }
 }
 
-/// Answers by the script. Without one it behaves like an older node.
+/// Answers by the script. Without one, the request gets no answer.
 fn refuse_deletion(state: &mut State, stream: &mut TcpStream, request_id: u64) {
     if state.delete_script.is_empty() {
-        return close(stream);
+        return;
     }
     let code = state.delete_script.remove(0);
     send(stream, &ServerMessage::RequestError { request_id, code, text: "refused" });
@@ -518,7 +565,7 @@ fn accept(node: u16, state: &mut State, stream: &mut TcpStream) {
     let texts: Vec<(u16, String)> = state.members.iter().map(|(id, at)| (*id, at.to_string())).collect();
     let accept = ClientHelloAccept {
         protocol: ProtocolOffer::OURS.protocol_max,
-        features: state.features,
+        features: FEATURES_KNOWN,
         cluster_id: state.cluster_id,
         node_id: NodeId(node),
         leader_id: leader.map(NodeId),

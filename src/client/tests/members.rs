@@ -6,7 +6,6 @@ use super::fake::{FakeCluster, dead_address};
 use crate::base::ids::{Incarnation, LogIndex, NodeId};
 use crate::client::{Cluster, Error, MemberStep};
 use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode};
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_2;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_secs(1);
@@ -54,9 +53,6 @@ fn member_is_added_and_the_leader_removed() {
         let added = client(&cluster, TIMEOUT).add_member(4, client_address, "node-4:9101", on_step);
         added.map(|members| (members.member(4).is_some_and(|member| member.is_voter), steps))
     };
-    assert_eq!(add("node-4:9001").unwrap_err(), Error::OldClusterVersion, "an older node");
-    assert_eq!(client(&cluster, TIMEOUT).remove_member(1).unwrap_err(), Error::OldClusterVersion);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_2;
     assert!(matches!(add("node-4"), Err(Error::BadAddress { .. })));
     assert!(matches!(add("0.0.0.0:9001"), Err(Error::BadAddress { .. })), "nobody can connect to it");
     let (is_voter, steps) = add("node-4:9001").unwrap();

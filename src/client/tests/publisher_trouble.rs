@@ -6,7 +6,6 @@ use super::fake::{FakeCluster, dead_address};
 use super::publisher::{TIMEOUT, assert_covers, assert_log, flush, publish_range};
 use crate::client::{Ack, Cluster, Error, Event, Publisher};
 use crate::protocol::client::PublishErrorCode;
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_7, FEATURE_STATE_WRITERS};
 
 /// How many events were sent again.
 pub(super) fn count_resent(cluster: &FakeCluster) -> usize {
@@ -293,36 +292,8 @@ fn refused_events_may_be_written_if_they_were_sent_before() {
 }
 
 #[test]
-fn rows_are_accepted_after_an_upgrade_of_the_leader() {
+fn resent_row_asks_for_its_owner_again() {
     let cluster = FakeCluster::start(1);
-    let mut publisher = cluster.client().publisher("p").unwrap();
-    assert!(matches!(publisher.put("t", "k", "v"), Err(Error::NeedsUpgrade { .. })));
-    cluster.state().features = FEATURE_CLUSTER_VERSION_7;
-    cluster.cut(1);
-    let started = Instant::now();
-    while publisher.put("t", "k", "v").is_err() {
-        assert!(started.elapsed() < TIMEOUT);
-    }
-    flush(&mut publisher);
-    assert_eq!(cluster.state().log.len(), 1);
-}
-
-#[test]
-fn writer_of_rows_warns_of_old_leader() {
-    let cluster = FakeCluster::start(1);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_7;
-    let mut publisher = cluster.client().publisher("p").unwrap();
-    publisher.send(Event::new("t", "no row")).unwrap();
-    flush(&mut publisher);
-    assert_eq!(publisher.owner_warning("t"), None);
-    publisher.put("t", "k", "v").unwrap();
-    flush(&mut publisher);
-    assert!(publisher.owner_warning("t").unwrap().contains("the leader is too old"));
-}
-
-/// Loses the connection while a row waits for its acknowledgement. The next leader has these features.
-fn resend_row(cluster: &FakeCluster, next_features: u64) -> Publisher {
-    cluster.state().features = FEATURE_CLUSTER_VERSION_7 | FEATURE_STATE_WRITERS;
     cluster.state().ack_limit = 0;
     let mut publisher = cluster.client().publisher("p").unwrap();
     publisher.put("t", "k", "v").unwrap();
@@ -332,31 +303,15 @@ fn resend_row(cluster: &FakeCluster, next_features: u64) -> Publisher {
         publisher.poll(Duration::from_millis(1)).unwrap().count();
     }
     assert_eq!(publisher.owner_warning("t"), None);
-    cluster.state().features = next_features;
     cluster.cut(1);
     cluster.release();
     flush(&mut publisher);
-    publisher
-}
-
-#[test]
-fn resent_row_warns_of_old_leader() {
-    let cluster = FakeCluster::start(1);
-    let publisher = resend_row(&cluster, FEATURE_CLUSTER_VERSION_7);
-    assert!(publisher.owner_warning("t").unwrap().contains("the leader is too old"));
-}
-
-#[test]
-fn resent_row_asks_for_its_owner_again() {
-    let cluster = FakeCluster::start(1);
-    resend_row(&cluster, FEATURE_CLUSTER_VERSION_7 | FEATURE_STATE_WRITERS);
     assert!(cluster.state().table_reads >= 2);
 }
 
 #[test]
 fn writer_warns_of_an_unchecked_table() {
     let cluster = FakeCluster::start(1);
-    cluster.state().features = FEATURE_CLUSTER_VERSION_7 | FEATURE_STATE_WRITERS;
     let mut publisher = cluster.client().publisher("p").unwrap();
     let started = Instant::now();
     // A pause of this thread can begin a new interval, with a new limit.

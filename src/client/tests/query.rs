@@ -65,7 +65,7 @@ fn nodes_of_other_clusters_are_errors() {
     assert!(answers[1].1.is_ok() && answers[3].1.is_ok());
 }
 
-/// Like a node of release 0.4, the fake doesn't name the whole id on a control connection.
+/// Like a node before its first election, the fake doesn't name the whole id on a control connection.
 #[test]
 fn unconfirmed_cluster_id_is_not_accepted() {
     let cluster = FakeCluster::start(1);

@@ -7,7 +7,7 @@ use crate::base::ids::{ClusterId, Epoch, GroupId, LogIndex, Offset, ProducerId, 
 use crate::client::{Cluster, Error, Position, StartAt, Subscriber};
 use crate::entry::{BatchAccumulator, BatchLimits, EventParts, ProducerRef, SealContext, encode_event};
 use crate::protocol::client::{ClientHelloReply, ServerMessage};
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_3, RefuseCode};
+use crate::protocol::frame::RefuseCode;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -420,7 +420,6 @@ fn new_client_needs_only_one_node_that_accepts_it() {
     let client = Cluster::at(&[refusing[0], refusing[1], accepting]).unwrap();
     client.subscribe(StartAt::Latest, "").unwrap();
     client.publisher("billing").unwrap();
-    cluster.state().features = FEATURE_CLUSTER_VERSION_3;
     client.consumer("billing", StartAt::Latest, "").unwrap();
 
     cluster.state().members.push((2, refusing[0]));

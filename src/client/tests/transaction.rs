@@ -4,12 +4,10 @@ use super::fake::{FakeCluster, PRODUCER};
 use crate::base::ids::{Offset, Sequence};
 use crate::client::{Cluster, Committed, Error, Event, Transaction};
 use crate::protocol::client::{AckKind, AckRun};
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_9;
 
 /// Commits two events, which get these acknowledgements. `offset` is that of the first, or zero.
 fn commit(kinds: [AckKind; 2], offset: u64) -> Result<Committed, Error> {
     let cluster = FakeCluster::start(1);
-    cluster.state().features |= FEATURE_CLUSTER_VERSION_9;
     let mut write = Transaction::new();
     for (kind, at) in kinds.into_iter().zip(0..) {
         let first_offset = Offset(if offset == 0 { 0 } else { offset + at });

@@ -309,11 +309,7 @@ impl Engine {
         let unwanted =
             partitions.all_in(State::Open) & !partitions.running() & !assigned | requests.unwanted_opens();
         let unopened = assigned & !held;
-        is_answered
-            || unwanted | unopened != 0
-            || worker.held() != held
-            || worker.changes() != self.changes
-            || (worker.is_shared() && worker.refusal().is_some())
+        is_answered || unwanted | unopened != 0 || worker.held() != held || worker.changes() != self.changes
     }
 
     fn close_lost_partitions(&mut self) {
@@ -329,9 +325,6 @@ impl Engine {
     }
 
     fn take_answers(&mut self) -> Result<(), Error> {
-        if let Some(text) = self.worker().refusal().filter(|_| self.worker().is_shared()).map(str::to_owned) {
-            return Err(self.leader.end(Error::NeedsUpgrade { text }));
-        }
         self.close_lost_partitions();
         let changes = self.worker().changes();
         if self.changes != changes {
@@ -368,10 +361,9 @@ impl Engine {
     fn on_opened(&mut self, partition: usize, opened: &ConsumerOpened) {
         let position = self.start.filter(|_| opened.position == Offset::ZERO).unwrap_or(opened.position);
         self.reports.on_takeover(self.leader.requests().worker().name(), position);
-        // An event after the log's current end can't have killed an earlier program. A leader that refuses heartbeats reports no end, so
-        // then each event may have.
-        let last = self.worker().refusal().map_or(self.worker().last_offset(), |_| Offset(u64::MAX));
-        let crash_window = CrashWindow { until_ns: self.leader.now_ns() + COUNTED_NS, last_offset: last };
+        // An event after the log's current end can't have killed an earlier program.
+        let last_offset = self.worker().last_offset();
+        let crash_window = CrashWindow { until_ns: self.leader.now_ns() + COUNTED_NS, last_offset };
         self.partitions.open(partition, opened, position, crash_window);
 
         // The program may reload its state from its own outputs, so the next event waits until all requests are answered.

@@ -3,7 +3,7 @@
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::EventView;
 use crate::protocol::client::{
-    Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, ConsumerRow, RequestErrorCode, ServerMessage,
+    Advance, AdvanceOutcome, ClientMessage, ConsumerDetails, ConsumerOpened, RequestErrorCode, ServerMessage,
 };
 
 const CONSUMER: ProducerId = ProducerId(12);
@@ -57,7 +57,12 @@ impl StoredConsumer {
             ClientMessage::OpenConsumer { request_id, reset_to, .. } => {
                 Some(self.open(*request_id, *reset_to))
             }
-            ClientMessage::ListConsumers { request_id, after } => Some(self.list(*request_id, after)),
+            ClientMessage::OpenWithFilter { request_id, .. } => Some(self.open(*request_id, Offset::ZERO)),
+            ClientMessage::DescribeConsumers { request_id, is_single, name } => {
+                let is_wanted = if *is_single { *name == NAME } else { *name < NAME };
+                let consumers = self.describe().filter(|_| is_wanted).into_iter().collect();
+                Some(ServerMessage::ConsumerDetails { request_id: *request_id, next: "".into(), consumers })
+            }
             ClientMessage::Advance(advance) if advance.event_count > 0 && !self.allows_outputs => {
                 let code = RequestErrorCode::NotAllowed;
                 Some(ServerMessage::RequestError {
@@ -91,16 +96,17 @@ impl StoredConsumer {
         })
     }
 
-    fn list(&self, request_id: u64, after: &str) -> ServerMessage<'static> {
-        let row = self.steps.last().filter(|_| after < NAME).map(|last| ConsumerRow {
+    fn describe(&self) -> Option<ConsumerDetails<'static>> {
+        self.steps.last().map(|last| ConsumerDetails {
             name: NAME.into(),
-            producer_id: CONSUMER,
             epoch: Epoch(self.epoch),
             position: Offset(last.position),
             attempts: last.attempts,
             idle_ns: 0,
-        });
-        ServerMessage::Consumers { request_id, consumers: row.into_iter().collect() }
+            events_behind: 0,
+            time_behind_ns: 0,
+            deleted_unread: 0,
+        })
     }
 
     fn advance(&mut self, advance: &Advance<'_>) -> Option<ServerMessage<'static>> {

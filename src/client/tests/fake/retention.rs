@@ -1,0 +1,20 @@
+//! What the fake cluster says about deleted events. It has no archive, so no event before the log's start is stored.
+
+use crate::base::ids::Offset;
+use crate::entry::{Passing, Stored};
+use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, StoredAnswer};
+
+pub(super) fn answer(log_start: Offset, question: &ArchiveQuestion<'_>) -> ArchiveAnswer {
+    match *question {
+        ArchiveQuestion::Stored { offset, .. } => ArchiveAnswer::Stored {
+            answer: StoredAnswer {
+                stored: Stored { first: offset.max(log_start), ..Stored::default() },
+                intact_from: offset.max(log_start),
+                has_deleted: offset < log_start,
+                can_pass: false,
+            },
+        },
+        ArchiveQuestion::Passing { .. } => ArchiveAnswer::Passing { passing: Passing::NONE },
+        _ => panic!("the fake has no answer to {question:?}"),
+    }
+}
