@@ -46,7 +46,7 @@ pub struct KafkaOptions {
     /// Keep a created topic as long as its retention.ms says, and a compacted one for ever, as `tercet topic keep` does
     #[arg(long, requires = "allow_publish")]
     pub allow_keep: bool,
-    /// Let administrators delete topics. Upgrade all gateways first: those of release 0.4 still serve the deleted records
+    /// Let administrators delete topics
     #[arg(long, requires = "allow_publish")]
     pub allow_delete: bool,
     /// As in Kafka, a topic without events is unknown until a client creates it. Use this with --allow-keep

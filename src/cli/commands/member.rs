@@ -158,7 +158,7 @@ fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOpt
 }
 
 /// Warns if the leader lacks topic lists that a consumer needs to pass deleted events. That can follow a change of the members, because
-/// nodes of release 0.4 neither send nor copy topic lists.
+/// a node that has joined under release 0.4 has not stored the earlier lists.
 fn warn_of_missing_lists(cluster: &Cluster, members: &Members) {
     match find_consumer_without_lists(cluster, members) {
         Ok(None) => {}
@@ -233,11 +233,7 @@ fn wait_for_archive(cluster: &Cluster, options: &MemberPromoteOptions) -> Result
     let mut last_missing = None;
     let mut last_progress = Instant::now();
     loop {
-        let state = match cluster.archive_state() {
-            // A cluster that is too old for this request has no archive.
-            Err(Error::NeedsUpgrade { .. }) => return Ok(()),
-            state => state?,
-        };
+        let state = cluster.archive_state()?;
         let member = state.members.iter().find(|member| member.node.0 == node);
         // `None` means that the node has not reported its archive yet.
         let missing = member.and_then(|member| count_missing(&member.report));

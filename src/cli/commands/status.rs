@@ -171,7 +171,7 @@ fn list_nodes<'a, 't>(
     nodes_by_text.iter().map(describe).collect::<Vec<_>>().join("; ")
 }
 
-/// For example `versions: 0.2.0 on nodes 1, 3; 0.3.0 on node 2`. `None` if all nodes have the same.
+/// For example `versions: 0.5.0 on nodes 1, 3; 0.6.0 on node 2`. `None` if all nodes have the same.
 fn describe_versions(rows: &[Row]) -> Option<String> {
     let nodes = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
     let first = nodes().next()?;
@@ -262,10 +262,10 @@ mod tests {
             };
             describe_versions(&(1..).zip(versions).map(row).collect::<Vec<_>>())
         };
-        assert_eq!(describe(["0.3.0"; 3]), None);
+        assert_eq!(describe(["0.6.0"; 3]), None);
         assert_eq!(
-            describe(["0.2.0", "0.3.0", "0.2.0"]).unwrap(),
-            "versions: 0.2.0 on nodes 1, 3; 0.3.0 on node 2"
+            describe(["0.5.0", "0.6.0", "0.5.0"]).unwrap(),
+            "versions: 0.5.0 on nodes 1, 3; 0.6.0 on node 2"
         );
     }
 }

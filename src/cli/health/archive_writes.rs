@@ -18,7 +18,7 @@ pub(super) fn check_archive_writes(
     answers: &[&NodeStatus],
     voter_count: usize,
 ) -> Option<Finding> {
-    // The numbers are those of `DiskErrorKind`. Nodes of release 0.4 don't have this counter.
+    // The numbers are those of `DiskErrorKind`.
     let cause = match counter(status, names::ARCHIVE_FAILURE) {
         1 => "Its disk is full",
         2 => "It has too many open files",

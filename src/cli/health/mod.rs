@@ -1,7 +1,7 @@
 //! What the nodes report, and what is wrong: for `status`, `top`, `web` and the lists.
 //!
-//! A node answers with its status and a list of named counters. A missing counter counts as zero, so the same code reads the answers of
-//! older releases. This module only asks the nodes, and changes nothing in the cluster.
+//! A node answers with its status and a list of named counters. A missing counter counts as zero.
+//! This module only asks the nodes, and changes nothing in the cluster.
 
 pub mod archive;
 mod archive_writes;

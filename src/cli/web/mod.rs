@@ -286,8 +286,7 @@ impl Web {
         }
     }
 
-    /// Refuses a request whose `cluster_id` names another cluster, because its offsets and `ETag`s mean other events here. It is a
-    /// parameter, because an older gateway refuses unknown parameters, but would ignore a header.
+    /// Refuses a request whose `cluster_id` names another cluster, because its offsets and `ETag`s mean other events here.
     fn check_cluster_id(&self, request: &mut Request) -> Result<(), WebError> {
         let Some(text) = request.take_bytes("cluster_id").map_err(WebError::bad_input)? else {
             return Ok(());

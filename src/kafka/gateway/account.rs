@@ -22,7 +22,7 @@ use super::facts::KnownFacts;
 use super::reset_guard::ResetGuard;
 use super::warnings::warn;
 use crate::base::checksum::hash64;
-use crate::client::{Cluster, Error, PositionStore, TopicPermissions};
+use crate::client::{Cluster, Error, PositionStore};
 use crate::kafka::wire::Code;
 
 /// How long a batch can wait for its commit.
@@ -109,14 +109,13 @@ impl Account {
         self.with_store("", |store| store.list_producers("", false)).map(drop)
     }
 
-    /// Asks the leader whether this account may use the topic. `None`: the leader's release can't report permissions.
-    pub fn is_allowed(&self, topic: &str, needs: Needs) -> Result<Option<bool>, Error> {
+    /// Asks the leader whether this account may use the topic.
+    pub fn is_allowed(&self, topic: &str, needs: Needs) -> Result<bool, Error> {
         if self.cluster.certificate_name.is_none() {
-            return Ok(Some(true));
+            return Ok(true);
         }
-        let is_enough =
-            |it: TopicPermissions| it.may_publish || (it.may_read && needs == Needs::ReadOrPublish);
-        Ok(self.with_store(topic, |store| store.fetch_permissions(topic))?.map(is_enough))
+        let permissions = self.with_store(topic, |store| store.fetch_permissions(topic))?;
+        Ok(permissions.may_publish || (permissions.may_read && needs == Needs::ReadOrPublish))
     }
 
     /// Runs `work` with this account. If the nodes refuse that, and the login may use the topic, runs it with the gateway's account.
@@ -127,22 +126,14 @@ impl Account {
         work: impl Fn(&Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
         match (work(self), self.of_gateway()) {
-            (Err(Error::Refused { server, text }), Some(gateway)) => match self.is_allowed(topic, needs)? {
-                Some(true) => work(gateway),
-                Some(false) => Err(Error::Refused { server, text }),
-                None => Err(Error::Refused {
-                    server,
-                    text: format!("{text}, or upgrade them, so that the gateway can act for it"),
-                }),
-            },
+            (Err(Error::Refused { .. }), Some(gateway)) if self.is_allowed(topic, needs)? => work(gateway),
             (result, _) => result,
         }
     }
 
     /// Neither account may read this topic, so an answer about it is unverified. That matters only if the login may publish it.
     pub fn warn_of_unreadable(&self, topic: &str, consequence: &str) -> Result<(), Error> {
-        let may_publish =
-            unless_refused(self.is_allowed(topic, Needs::Publish))?.is_some_and(|it| it != Some(false));
+        let may_publish = unless_refused(self.is_allowed(topic, Needs::Publish))? == Some(true);
         if may_publish {
             warn(format_args!(
                 "this gateway may not read the topic '{topic}', so {consequence}; give it a --tls-cert that may read all topics"

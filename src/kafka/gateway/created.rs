@@ -73,23 +73,13 @@ pub fn is_state(topic: &str) -> bool {
     is_changelog(topic) || topic.starts_with("changelog__")
 }
 
-/// Whether the cluster version is too old for tables, so that no row can exist. The version can't rise while a node is down, and
-/// released nodes show that case only in their text.
-pub fn has_no_tables(error: &Error) -> bool {
-    match error {
-        Error::NeedsUpgrade { .. } => true,
-        Error::NotReady { text } => text.starts_with("tables need") && text.contains("needs all nodes once"),
-        _ => false,
-    }
-}
-
 /// Whether a table fails until an operator changes something.
 pub fn is_lasting(error: &Error) -> bool {
     match error {
         Error::Refused { .. } | Error::TablesFull { .. } => true,
         // A put repeats while the tables are full, and its timeout can come before the answer to the last attempt.
         Error::UnknownResult { reason } => matches!(**reason, Error::TablesFull { .. }),
-        _ => has_no_tables(error),
+        _ => false,
     }
 }
 

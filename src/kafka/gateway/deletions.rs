@@ -7,7 +7,6 @@
 
 use std::collections::HashMap;
 
-use super::created::has_no_tables;
 use super::warnings::{shown, warn};
 use crate::client::{Cluster, Error, Row};
 
@@ -46,10 +45,7 @@ impl Deletion {
 
 impl Deletions {
     pub fn read(cluster: &Cluster) -> Result<Self, Error> {
-        let rows = match cluster.table(TABLE)?.list("") {
-            Err(error) if has_no_tables(&error) => Vec::new(),
-            rows => rows?,
-        };
+        let rows = cluster.table(TABLE)?.list("")?;
         let mut all = HashMap::new();
         for row in rows {
             let topic = String::from_utf8_lossy(&row.key).into_owned();

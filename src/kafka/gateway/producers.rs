@@ -120,11 +120,7 @@ impl Producer {
         partition: &PartitionId,
     ) -> Result<Result<Self, Refusal>, Error> {
         let names = Names { account, prefix: format!("{}{}.", account.prefix, stamp.id), partition };
-        let opened = match names.open_chosen(stamp, &gateway.producers) {
-            // Nodes of release 0.3 list producers only for administrators.
-            Err(Error::Refused { .. }) => Ok(names.open_without_list(stamp)?),
-            opened => opened?,
-        };
+        let opened = names.open_chosen(stamp, &gateway.producers)?;
         Ok(opened.inspect(|producer| {
             if producer.next_sequence > 1 {
                 return;
@@ -208,19 +204,6 @@ impl Names<'_> {
                 producer.recent = Recent::reopen(&producers.closed, own.id, producer.next_sequence);
             }
             return Ok(Ok(producer));
-        }
-    }
-
-    /// Opens the name with base 0. If that name has no events, the batch's sequence becomes the base. This fences no earlier epoch.
-    fn open_without_list(
-        &self,
-        ProducerStamp { epoch, sequence, .. }: ProducerStamp,
-    ) -> Result<Producer, Error> {
-        let first = self.open(Start { epoch, base: 0 })?;
-        if first.next_sequence > 1 || sequence == 0 {
-            Ok(first)
-        } else {
-            self.open(Start { epoch, base: sequence })
         }
     }
 

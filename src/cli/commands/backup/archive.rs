@@ -13,7 +13,7 @@ use std::time::Instant;
 use super::history::HistoryCheck;
 use super::{Destination, PROGRESS_INTERVAL};
 use crate::Cluster;
-use crate::archive::{Marks, describe_unrecorded_origin};
+use crate::archive::Marks;
 use crate::base::ids::{COUNTER_MAX, LogIndex};
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::interrupt::Interrupt;
@@ -59,8 +59,6 @@ pub(super) fn copy(
     }
 
     let mut bytes = 0;
-    // A node of an older release doesn't record the origin of its archive files, so its events get a warning.
-    let mut has_old_source = false;
     let mut reported = Instant::now();
     fill_archive(&mut archive, end, |archive, request| {
         interrupt.check()?;
@@ -72,7 +70,6 @@ pub(super) fn copy(
             ));
         }
         let piece = source.read_archive(request)?;
-        has_old_source |= source.has_old_node();
         match &piece {
             Some(piece) => bytes += piece.runs.len() as u64,
             // The cluster's rules have changed, so the copy continues under the new rules.
@@ -83,10 +80,6 @@ pub(super) fn copy(
     write_backup_rules(&RealDisk, dir, archive.rules())?;
     marks.add_rules().map_err(explain)?;
 
-    if has_old_source {
-        let warning = describe_unrecorded_origin("the archive of a node");
-        output::print_stderr(format_args!("warning: {warning}"));
-    }
     if archive.rules().erasures.iter().any(|erasure| erasure.before > needs.first_stored) {
         output::print_stderr(
             "note: the log of this backup can have erased events. Update it when `tercet topic erase` reports that they are gone",

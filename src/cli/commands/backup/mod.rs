@@ -285,7 +285,7 @@ fn warn_of_missing_lists(cluster: &Cluster, first_known: Offset) {
 /// after a restore. Errors are ignored, because `warn_of_missing_lists` reports their effect.
 fn read_deleted_topics(cluster: &Cluster, end: Offset) -> Vec<(Offset, Vec<u8>)> {
     let start = |parts: &[(Offset, Vec<u8>)]| parts.first().map_or(end, |(offset, _)| *offset);
-    // A node that has joined later, or runs an older release, lacks older lists. So the answer that begins earliest is used.
+    // A node that has joined later can lack older lists. So the answer that begins earliest is used.
     let single = cluster.servers.iter().map(|server| {
         let mut single = cluster.clone().with_timeout(LISTS_TIMEOUT);
         single.servers = vec![server.clone()];
@@ -432,7 +432,7 @@ fn print_restored(restored: &Restored, settings: &Settings, is_json: bool) -> Ou
                 restored.last.exact_time_text()
             ),
         };
-        // Scripts of release 0.4 expect one line, with this beginning and this last sentence.
+        // Scripts expect one line, with this beginning and this last sentence.
         output::print_stdout(format_args!(
             "{} for node {} of the new cluster {}. {end}. Caution: {CAUTION}. Both clusters have the events up to offset {offset}\n",
             if restored.was_restored {

@@ -28,7 +28,7 @@ EVENTS BEHIND  events from there to the end of the log, of all topics\n\
 TIME BEHIND    time since the first of them was written; `deleted` if some of them were deleted, of any topic\n\
 IDLE           time since the position was stored, or the consumer was opened\n\
 ATTEMPTS       how often the consumer's next event was started and not finished\n\
-WAITING        age of the oldest event of its own topics that it has not handled; `unknown` for programs of release 0.3.0, or over 800 bytes of filters\n\n\
+WAITING        age of the oldest event of its own topics that it has not handled; `unknown` if its filters aren't stored, as with over 800 bytes\n\n\
 A program that runs also passes events of other topics. One that is stopped does not, so it can be behind while nothing waits.\n\
 A shared consumer shows its worst partition, but the lowest IDLE. `show` and `reset` also take one partition, such as 'mailer*7'.";
 

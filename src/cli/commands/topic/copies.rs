@@ -18,17 +18,13 @@ use crate::archive::Erased;
 use crate::base::ids::Offset;
 use crate::base::limits::ATTRIBUTES_BYTES_MAX;
 use crate::base::units::{counted, utc_text};
-use crate::cli::health::counter;
 use crate::cli::terminal::output::print_stderr;
-use crate::client::ArchiveState;
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, HISTORY_SINCE, INCOMPLETE_LETTER,
-    KEY_ATTRIBUTE, LATER_PREFIX, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, NEVER, RowChange, Span,
-    TIMERS_PRODUCER, check_key, consumer_of, key_of_timer, partition_of, split_partition, target_topic,
-    validate_topic,
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, EXPIRED_ATTRIBUTE, INCOMPLETE_LETTER, KEY_ATTRIBUTE,
+    LATER_PREFIX, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE, NEVER, RowChange, Span, TIMERS_PRODUCER,
+    check_key, consumer_of, key_of_timer, partition_of, split_partition, target_topic, validate_topic,
 };
-use crate::metrics::names;
-use crate::{Cluster, Error, LogEnd, NodeStatus, Read, ReadFrom, StartAt, StoredEvent, Until};
+use crate::{Cluster, Error, LogEnd, Read, ReadFrom, StartAt, StoredEvent, Until};
 
 /// A line names this many things, and counts the others.
 const NAMES_MAX: usize = 10;
@@ -43,13 +39,6 @@ pub fn list_names(names: impl ExactSizeIterator<Item = String>) -> String {
 /// Lists offsets without a limit. No later command can find them, because the erasure hides the link to them.
 pub fn list_all(offsets: &[u64]) -> String {
     Vec::from_iter(offsets.iter().map(u64::to_string)).join(", ")
-}
-
-/// Whether the cluster version may be below 9, so that a member may still run release 0.4. Rules with a history show version 9. Otherwise
-/// the leader is asked, and an error counts as an old cluster.
-pub fn is_cluster_old(cluster: &Cluster, state: &ArchiveState) -> bool {
-    let is_new = |status: &NodeStatus| counter(status, names::CLUSTER_VERSION) >= HISTORY_SINCE.into();
-    state.rules.history.is_none() && !cluster.leader_status().as_ref().is_ok_and(is_new)
 }
 
 /// The nodes leave out the topics and consumers that a client may not see.

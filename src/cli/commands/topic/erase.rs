@@ -20,8 +20,8 @@ use clap::Args;
 use serde_json::json;
 
 use super::copies::{
-    EventsToErase, Retried, Target, find_consumers_before, is_cluster_old, list_all, list_names,
-    warn_if_limited, warn_if_undecided,
+    EventsToErase, Retried, Target, find_consumers_before, list_all, list_names, warn_if_limited,
+    warn_if_undecided,
 };
 use crate::archive::{Erased, incomplete};
 use crate::base::ids::Offset;
@@ -377,12 +377,6 @@ pub fn run(cluster: &Cluster, options: &EraseOptions) -> Result<(), Failure> {
         ));
     }
     affected.warn();
-    if is_cluster_old(cluster, &state) {
-        output::print_stderr(
-            "warning: a node of release 0.4 keeps erased events in recycled files, in snapshots and in the rows of timers, and \
-             doesn't report that; upgrade all nodes to cluster version 9",
-        );
-    }
 
     // Files can have copies that no reader gets, such as a snapshot with a timer that is cancelled by now.
     let may_have_copies = earlier.is_some() || !list_nodes_with_copies(&state, None).is_empty();
@@ -440,9 +434,8 @@ fn is_incomplete(cluster: &Cluster, state: &ArchiveState, erasure: &Erasure) -> 
     if incomplete::is_incomplete(&state.rules, erasure) {
         return Ok(true);
     }
-    // Release 0.4 stores no note; `unchecked` is the index of its last erasure. An old cluster doesn't record that index, and `run`
-    // prints a separate warning for it.
-    if erasure.since > state.rules.history_or_worst_case().unchecked || is_cluster_old(cluster, state) {
+    // Release 0.4 has stored no note. `unchecked` is the index of its last erasure.
+    if erasure.since > state.rules.history_or_worst_case().unchecked {
         return Ok(false);
     }
     // Without a note, any finished or running snapshot of the tables may have an erased event.

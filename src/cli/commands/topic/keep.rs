@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::copies::{is_cluster_old, warn_if_limited, warn_if_undecided};
+use super::copies::{warn_if_limited, warn_if_undecided};
 use super::shortening::{Deleted, to_filter};
 use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::last_argument;
@@ -151,7 +151,7 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     }
 
     let after = cluster.archive_state()?;
-    warn_of_other_rules(counting, &state, &after, pattern, age_ns);
+    warn_of_other_rules(&state, &after, pattern, age_ns);
     let topics = (!options.stop).then(|| count_topics(counting, pattern)).flatten();
     let first_offset = find_rule(&after, pattern).map(|rule| rule.keeping.first_offset.0);
     if options.cluster.json {
@@ -199,19 +199,11 @@ fn warn_of_kafka_topics(cluster: &Cluster, state: &ArchiveState, old: &KeepRule,
 }
 
 /// After a change: warns if other rules, or the log's retention, give the change an unexpected effect.
-fn warn_of_other_rules(
-    cluster: &Cluster,
-    before: &ArchiveState,
-    after: &ArchiveState,
-    pattern: &str,
-    age_ns: u64,
-) {
+fn warn_of_other_rules(before: &ArchiveState, after: &ArchiveState, pattern: &str, age_ns: u64) {
     warn_of_replaced_rules(before, after, pattern);
     let old = find_rule(before, pattern);
     let is_shortened = old.is_some_and(|old| age_ns < old.keeping.age_ns);
-    let old_version = explain_old_version(after, pattern, old).filter(|_| is_cluster_old(cluster, after));
-    let explain_longer = || explain_longer_retention(after, pattern, age_ns, is_shortened);
-    if let Some(warning) = old_version.or_else(explain_longer) {
+    if let Some(warning) = explain_longer_retention(after, pattern, age_ns, is_shortened) {
         output::print_stderr(format_args!("warning: {warning}"));
     }
 }
@@ -261,23 +253,6 @@ fn describe_change(pattern: &str, age_ns: u64, first_offset: Option<u64>, topics
 /// The active rule with exactly this pattern. A remnant doesn't count, because it was stopped.
 fn find_rule<'a>(state: &'a ArchiveState, pattern: &str) -> Option<&'a KeepRule> {
     state.rules.rules.iter().find(|rule| rule.pattern == pattern && !rule.is_remnant())
-}
-
-/// Before cluster version 9, a longer rule may not take over the earlier events of a shorter one. `old` is the rule before the change.
-fn explain_old_version(state: &ArchiveState, pattern: &str, old: Option<&KeepRule>) -> Option<String> {
-    // A stopped rule is compared as one with the age zero. The changed rule can be the longer or the shorter one of a pair.
-    let stopped = old.map(|old| KeepRule { keeping: Keeping { age_ns: 0, ..old.keeping }, ..old.clone() });
-    let changed = find_rule(state, pattern).or(stopped.as_ref())?;
-    let others = state.rules.rules.iter().filter(|other| !other.is_remnant() && other.overlaps(pattern));
-    let (longer, shorter) =
-        others.flat_map(|other| [(changed, other), (other, changed)]).find(|(longer, shorter)| {
-            longer.keeping.age_ns > shorter.keeping.age_ns
-                && longer.keeping.first_offset > shorter.keeping.first_offset
-        })?;
-    Some(format!(
-        "before cluster version 9, the rule '{}' may not keep the events of '{}' from before offset {}; upgrade all nodes",
-        longer.pattern, shorter.pattern, longer.keeping.first_offset
-    ))
 }
 
 /// The number of topics with events that a pattern matches.

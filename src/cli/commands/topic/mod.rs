@@ -17,8 +17,7 @@ use crate::cli::health::lists::{topic_idle, topics_json};
 use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
-use crate::client::ArchiveState;
-use crate::{Cluster, Error, TopicStatus};
+use crate::{Cluster, TopicStatus};
 
 #[derive(Subcommand)]
 pub enum TopicCommand {
@@ -39,9 +38,6 @@ pub struct TopicListOptions {
     /// A topic, or a prefix that ends in *. Put it in quotes, such as 'orders.*'
     #[arg(default_value = "*")]
     pub filter: String,
-    /// The same, as for other commands
-    #[arg(long, conflicts_with = "filter", hide = true)]
-    pub topic: Option<String>,
     #[command(flatten)]
     pub cluster: ClusterOptions,
 }
@@ -59,19 +55,15 @@ pub fn run(command: &TopicCommand) -> Outcome {
 
 fn list(
     cluster: &Cluster,
-    TopicListOptions { filter, topic, cluster: options }: &TopicListOptions,
+    TopicListOptions { filter, cluster: options }: &TopicListOptions,
 ) -> Result<(), Failure> {
-    let topics = cluster.topics(topic.as_ref().unwrap_or(filter))?;
+    let topics = cluster.topics(filter)?;
     if options.json {
         return Ok(output::print_json(&topics_json(topics.iter()))?);
     }
     let head = ["TOPIC", "EVENTS", "FIRST OFFSET", "LAST OFFSET", "IDLE"].map(str::to_owned).to_vec();
     let mut rows: Vec<Vec<String>> = std::iter::once(head).chain(topics.iter().map(to_cells)).collect();
-    let state = match cluster.archive_state() {
-        // A cluster that is too old for this request has no kept topics.
-        Err(Error::NeedsUpgrade { .. }) => ArchiveState::default(),
-        state => state?,
-    };
+    let state = cluster.archive_state()?;
     if !state.rules.rules.is_empty() {
         rows[0].extend(["KEPT FOR", "ARCHIVED"].map(str::to_owned));
         for (row, topic) in rows[1..].iter_mut().zip(&topics) {

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::copies::{is_cluster_old, list_names, to_time, visit_events};
+use super::copies::{list_names, to_time, visit_events};
 use crate::base::ids::Offset;
 use crate::base::units::{counted, utc_text};
 use crate::client::ArchiveState;
@@ -24,8 +24,6 @@ pub struct Deleted {
     topics: BTreeMap<String, TopicRow>,
     /// When the oldest event was written, if that is known.
     first_unix_ns: Option<u64>,
-    /// Other rules may take over some of the events.
-    may_be_fewer: bool,
     /// The number of given-up offsets, or `None` for a shorter rule. The topics' counts can include events outside of these offsets.
     offset_count: Option<u64>,
     /// The number of stored events that have not reached their shorter age yet.
@@ -58,17 +56,13 @@ fn find_end_of_aged(
     state: &ArchiveState,
 ) -> Result<Offset, Error> {
     let log_start = state.log_start;
-    // `None` means that the leader's release can't answer. Then this machine's clock decides for the archive too.
     let in_archive = cluster.find_aged(age_ns)?;
-    if let Some(end) = in_archive.filter(|end| (*end).max(state.rules.first_offset()) < log_start) {
-        return Ok(end);
+    if in_archive.max(state.rules.first_offset()) < log_start {
+        return Ok(in_archive);
     }
     let time = SystemTime::now().checked_sub(Duration::from_nanos(age_ns)).unwrap_or(SystemTime::UNIX_EPOCH);
     let by_clock = Offset(cluster.find_start_offset(topic, time.max(SystemTime::UNIX_EPOCH))?);
-    Ok(match in_archive {
-        Some(_) => by_clock.max(log_start),
-        None => by_clock,
-    })
+    Ok(by_clock.max(log_start))
 }
 
 /// The stored events before `end`. The log's topic lists can't stop at an offset, so this reads that part of the log.
@@ -103,16 +97,11 @@ impl Deleted {
         rule: &KeepRule,
         age_ns: u64,
     ) -> Result<Self, Error> {
-        // Before cluster version 9, a rule may not take over the events from before its own start.
-        let takes_over = !is_cluster_old(cluster, state);
-        let has_events =
-            |other: &&KeepRule| takes_over || other.keeping.first_offset <= rule.keeping.first_offset;
         // After the change, a topic has the longest age of all rules that match it.
         let new_age_ns_of = |topic: &str| {
             let others =
                 state.rules.rules.iter().filter(|other| other.pattern != rule.pattern && !other.is_remnant());
             others
-                .filter(has_events)
                 .filter(|other| other.matches(topic))
                 .map(|other| other.keeping.age_ns)
                 .fold(age_ns, u64::max)
@@ -129,7 +118,6 @@ impl Deleted {
         let mut deleted = Self {
             topics: by_age.remove(&0).unwrap_or_default(),
             first_unix_ns: None,
-            may_be_fewer: !takes_over,
             offset_count: None,
             younger_count: 0,
         };
@@ -197,13 +185,12 @@ impl Deleted {
         let from = self
             .first_unix_ns
             .map_or_else(String::new, |first| format!(" the first written at {},", utc_text(to_time(first))));
-        let limit = if self.may_be_fewer { "up to " } else { "" };
         let until = utc_text(to_time(last_unix_ns));
         if self.offset_count.is_some() {
             // The topic lists can include later events.
             return format!("{events} of {}, written at {until} or earlier", list_names(topics));
         }
-        format!("{limit}{events} of {},{from} the last written at {until}", list_names(topics))
+        format!("{events} of {},{from} the last written at {until}", list_names(topics))
     }
 
     pub fn to_json(&self) -> Value {

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use super::erasures::read_rules;
 use super::letters::Letters;
 use super::{attribute, read};
 use crate::base::ids::LogIndex;
@@ -73,7 +72,7 @@ pub(super) fn search(
         Ok(())
     })?;
     // The rules are read last, so they have each erasure that has hidden a copy from the search.
-    let rules = read_rules(cluster)?;
+    let rules = cluster.archive_state()?.rules;
     copies.complete_from =
         first_kept.max(erased_copies_bound(&rules, letters, cluster.may_hide_erasures(&rules)));
     Ok(copies)

@@ -11,16 +11,7 @@ use std::collections::BTreeMap;
 use crate::archive::list_selectors;
 use crate::base::ids::Offset;
 use crate::client::HiddenErasures;
-use crate::entry::ArchiveRules;
 use crate::{Cluster, Error};
-
-/// A cluster that is too old for an archive has no rules.
-pub(super) fn read_rules(cluster: &Cluster) -> Result<ArchiveRules, Error> {
-    match cluster.archive_state() {
-        Err(Error::NeedsUpgrade { .. }) => Ok(ArchiveRules::default()),
-        state => Ok(state?.rules),
-    }
-}
 
 pub(super) struct ErasureCheck {
     /// For the selector of each erasure: the offset before which it applies.
@@ -31,7 +22,7 @@ pub(super) struct ErasureCheck {
 
 impl ErasureCheck {
     pub(super) fn open(cluster: &Cluster) -> Result<Self, Error> {
-        let rules = read_rules(cluster)?;
+        let rules = cluster.archive_state()?.rules;
         Ok(Self {
             known: rules.erasures.iter().map(|erasure| (erasure.selector, erasure.before)).collect(),
             hidden: cluster.may_hide_erasures(&rules).then(|| HiddenErasures::open(cluster)).transpose()?,

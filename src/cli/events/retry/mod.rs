@@ -139,8 +139,7 @@ fn publish_missing(
     let mut timestamps = Timestamps::read(cluster, &missing);
     retried.warn(timestamps.warning.take());
     if missing.iter().any(|letter| letter.may_be_erased) {
-        let warning = "this may publish erased events again. To check that, the client must be allowed to read their topics, and the \
-                       leader needs release 0.5";
+        let warning = "this may publish erased events again. To check that, the client must be allowed to read their topics";
         retried.warn([warning.to_owned()]);
     }
 

@@ -326,7 +326,7 @@ impl<'a> Record<'a> {
 
         match self.replace(&facts) {
             Ok(()) => self.facts = facts,
-            // The retry continues without a record. An older leader refuses a client with few permissions, or the name doesn't fit.
+            // The retry continues without a record. The client lacks a permission, or the name doesn't fit.
             Err(error @ (Error::Refused { .. } | Error::BadName(_) | Error::TooManyProducers { .. })) => {
                 self.refuse(error.to_string());
             }

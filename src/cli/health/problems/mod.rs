@@ -220,7 +220,9 @@ impl<'a> ClusterView<'a> {
         let age = names::RETENTION_AGE_NS;
         found.extend(self.check_retention(status, "log.retention_bytes", bytes, size_text));
         let other_age = self.check_retention(status, "log.retention_age", age, duration_text);
-        found.extend(other_age.or_else(|| self.check_slack_age(status)));
+        let slack = names::RETENTION_SLACK_AGE_NS;
+        let check_slack = || self.check_retention(status, "log.retention_slack_age", slack, duration_text);
+        found.extend(other_age.or_else(check_slack));
         found.extend(self.check_log(status));
         found
     }
@@ -382,8 +384,7 @@ impl<'a> ClusterView<'a> {
         cut.collect()
     }
 
-    /// Warns if a retention setting is lower than on a voter, because the cluster uses the largest value of all voters. Zero means that an
-    /// older release doesn't report the setting.
+    /// Warns if a retention setting is lower than on a voter, because the cluster uses the largest value of all voters.
     fn check_retention(
         &self,
         status: &NodeStatus,
@@ -395,28 +396,12 @@ impl<'a> ClusterView<'a> {
         let other = voters.max_by_key(|other| counter(other, counter_name))?;
         let own = counter(status, counter_name);
         let largest = counter(other, counter_name);
-        (0 < own && own < largest).then(|| {
+        (own < largest).then(|| {
             // A node without this limit reports `u64::MAX`.
             let largest = if largest == u64::MAX { "not set".to_owned() } else { show(largest) };
             let note = format!("{setting} is {} here, but {largest} on node {}", show(own), other.node_id);
             let advice = "The log keeps what the larger value says, until that node is down for 30 s. Use the same settings on all nodes";
             finding(note, advice, "disk-full.md")
-        })
-    }
-
-    /// Compares `log.retention_slack_age`. A node before release 0.5 doesn't report the setting, and uses its retention age as the slack.
-    /// That is a problem only if such a node can lead, and another node has more slack than retention age.
-    fn check_slack_age(&self, status: &NodeStatus) -> Option<Finding> {
-        let slack = names::RETENTION_SLACK_AGE_NS;
-        if counter(status, slack) > 0 {
-            return self.check_retention(status, "log.retention_slack_age", slack, duration_text);
-        }
-        let has_more_slack =
-            |other: &&NodeStatus| counter(other, slack) > counter(other, names::RETENTION_AGE_NS);
-        let can_lead = !is_standby(status) && counter(status, names::RETENTION_AGE_NS) > 0;
-        (can_lead && self.answers.iter().any(has_more_slack)).then(|| {
-            let advice = "While it leads, it deletes events sooner. Upgrade it";
-            finding("its release ignores log.retention_slack_age", advice, "upgrade.md")
         })
     }
 

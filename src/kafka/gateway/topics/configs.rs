@@ -112,7 +112,7 @@ fn alter_topic(
         return Err(Code::PolicyViolation
             .because("this tercet kafka changes no settings; start it with --allow-keep"));
     }
-    if account.is_allowed(topic, Needs::Publish)? != Some(true) {
+    if !account.is_allowed(topic, Needs::Publish)? {
         account.check_administrator()?;
     }
 

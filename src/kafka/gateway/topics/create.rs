@@ -10,7 +10,7 @@
 use super::Answers;
 use super::configs::warn_of_unmet_settings;
 use super::lookup::Lookup;
-use super::retention::{Retention, is_repartition, read_state};
+use super::retention::{Retention, is_repartition};
 use super::rules::Keep;
 use super::settings;
 use crate::client::Error;
@@ -65,7 +65,7 @@ fn create_one(
         return Err(exists());
     }
     // By default each name works without a creation, so a creation gives a login nothing new, and needs no permission.
-    if gateway.has_unknown_topics() && !may_create(account, topic)? {
+    if gateway.has_unknown_topics() && !account.is_allowed(topic, Needs::Publish)? {
         return Err(Code::TopicAuthorizationFailed
             .because("this login may not publish it; change the clients file of the nodes"));
     }
@@ -106,18 +106,13 @@ fn create_one(
     added
 }
 
-/// Whether the login may publish the topic. True if the leader is too old to say: then the write to the table of topics decides.
-pub(super) fn may_create(account: &Account, topic: &str) -> Result<bool, Error> {
-    Ok(account.is_allowed(topic, Needs::Publish)? != Some(false))
-}
-
 /// A topic has one partition, and a replica on each node.
 fn warn_of_layout(account: &Account, new: &NewTopic<'_>) -> Result<(), Error> {
     let topic = new.name;
     if new.partitions > 1 {
         warn(format_args!("the new topic '{topic}' has one partition, although a client wants more"));
     }
-    if new.replicas > 1 && read_state(account)?.is_none_or(|state| state.members.len() < new.replicas) {
+    if new.replicas > 1 && account.cluster.archive_state()?.members.len() < new.replicas {
         warn(format_args!(
             "the new topic '{topic}' has one replica on each node, although a client wants {}",
             new.replicas

@@ -101,7 +101,7 @@ impl<'a> Lookup<'a> {
         };
         let mut allowed = BTreeSet::new();
         for topic in all.into_keys() {
-            if self.account.is_allowed(&topic, Needs::ReadOrPublish)? == Some(true) {
+            if self.account.is_allowed(&topic, Needs::ReadOrPublish)? {
                 allowed.insert(topic);
             }
         }

@@ -26,6 +26,7 @@ use self::lookup::Lookup;
 pub use self::rules::disown_rule;
 pub use self::unkept::{read_wanted_ages, warn_of_unkept_topics};
 use super::Gateway;
+use super::account::Needs;
 use super::account::{Account, TIMEOUT};
 use super::created::{is_changelog, is_state};
 use super::warnings::{shown, warn};
@@ -158,7 +159,7 @@ fn check_names(
                 Err(Code::RequestTimedOut.because("the request has too many new topics; repeat it"))
             }
             (true, true) if look_up()?.read_created(topic)?.is_some() => Ok(()),
-            (true, true) if create::may_create(account, topic)? => {
+            (true, true) if account.is_allowed(topic, Needs::Publish)? => {
                 create::add_automatically(account, look_up()?, topic)
             }
             (true, false) => Ok(create::add_to_list(account, topic)?),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::settings;
 use crate::base::clock::NS_PER_MS;
-use crate::client::{ArchiveState, Error};
+use crate::client::Error;
 use crate::entry::{ArchiveRules, FOREVER_NS};
 use crate::kafka::gateway::account::{Account, Needs, unless_refused};
 use crate::kafka::gateway::created::TopicSettings;
@@ -51,14 +51,14 @@ impl Retention {
         let facts = account.facts.get_current(FACTS_AGE_MAX)?;
         let state = unless_refused(account.with_rights(topic, Needs::Publish, |acting| {
             acting.ends.check_readable(topic)?;
-            read_state(acting)
+            acting.cluster.archive_state()
         }))?;
         let mut retention = Self::new(facts, None);
         retention.is_known = state.is_some() || facts.keeps_everything();
         if !retention.is_known {
             account.warn_of_unreadable(topic, "it can't check whether a rule keeps that topic")?;
         }
-        if let Some(state) = state.flatten() {
+        if let Some(state) = state {
             retention.rule_ns = state.rules.effective_age_ns(topic);
             retention.log_now = LogLimits {
                 age_ns: state.retention_age_ns.unwrap_or(FOREVER_NS),
@@ -123,14 +123,6 @@ pub fn is_repartition(topic: &str) -> bool {
     topic.ends_with("-repartition")
 }
 
-/// `None`: the cluster is too old for rules.
-pub fn read_state(account: &Account) -> Result<Option<ArchiveState>, Error> {
-    match account.cluster.archive_state() {
-        Err(Error::NeedsUpgrade { .. }) => Ok(None),
-        state => state.map(Some),
-    }
-}
-
 pub fn read_rules(account: &Account) -> Result<ArchiveRules, Error> {
-    Ok(read_state(account)?.unwrap_or_default().rules)
+    Ok(account.cluster.archive_state()?.rules)
 }

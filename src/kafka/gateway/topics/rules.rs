@@ -2,7 +2,7 @@
 //! a Kafka client has made (an *own* rule), and never an operator's.
 //!
 //! A rule doesn't say who has made it. So a table has a row for each rule of CreateTopics, and `tercet topic keep` deletes that row.
-//! The command of release 0.4 doesn't, and a restore can bring the row back. So the row has the rule's first index and its age. A rule
+//! But release 0.4 has left such rows, and a restore can bring one back. So the row has the rule's first index and its age. A rule
 //! that differs may be an operator's, and stays.
 //!
 //! `Keep::apply` and `stop_own_rule` change the cluster's rules and the table. `disown_rule` only deletes a row.

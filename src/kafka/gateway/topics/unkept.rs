@@ -13,7 +13,7 @@ use crate::client::{Cluster, Error};
 use crate::entry::FOREVER_NS;
 use crate::kafka::gateway::Gateway;
 use crate::kafka::gateway::account::{Account, unless_refused};
-use crate::kafka::gateway::created::{CreatedTopics, TopicSettings, has_no_tables, is_lasting, is_state};
+use crate::kafka::gateway::created::{CreatedTopics, TopicSettings, is_lasting, is_state};
 use crate::kafka::gateway::deletions::Deletions;
 use crate::kafka::gateway::facts::{Facts, SETTINGS_AGE_MAX};
 use crate::kafka::gateway::warnings::warn;
@@ -64,10 +64,7 @@ pub fn warn_of_unkept_topics(gateway: &Gateway, account: &Account) -> Result<(),
 
 /// The age for which clients want each created topic to be kept, if its settings name one.
 pub fn read_wanted_ages(cluster: &Cluster) -> Result<BTreeMap<String, u64>, Error> {
-    let created = match CreatedTopics::new(cluster).list() {
-        Err(error) if has_no_tables(&error) => BTreeMap::new(),
-        listed => listed?,
-    };
+    let created = CreatedTopics::new(cluster).list()?;
     let needs_rule = created.into_iter().filter(|(topic, _)| !is_repartition(topic));
     Ok(needs_rule.filter_map(|(topic, it)| Some((topic, settings::wanted_age_ns(&it)?))).collect())
 }
