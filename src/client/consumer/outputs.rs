@@ -64,8 +64,6 @@ pub struct Outputs {
     was_asked: AtomicBool,
     /// An output puts or deletes a row.
     has_rows: bool,
-    /// An output has a due time.
-    has_times: bool,
     /// The cache of the consumer's table, if it has a table as its state.
     state: Option<StateOfEvent>,
 }
@@ -122,7 +120,6 @@ impl Outputs {
             is_takeover: false,
             was_asked: AtomicBool::new(false),
             has_rows: false,
-            has_times: false,
             state: None,
         }
     }
@@ -272,10 +269,6 @@ impl Outputs {
         checked_events(bytes).filter_map(|event| event.row()).map(|row| row.table)
     }
 
-    pub(super) const fn has_times(&self) -> bool {
-        self.has_times
-    }
-
     fn add(&mut self, event: Event<'_>, has_time: bool) -> Result<(), Error> {
         let exceeded = Error::TooManyOutputs { offset: self.event.0, is_of_service: self.position.is_none() };
         if usize::from(self.count) == BATCH_EVENTS_MAX {
@@ -300,7 +293,6 @@ impl Outputs {
             // `put` checks the key, and shows the row to the later events of this batch.
             state.map_or(Ok(()), |own| own.put(row))?;
             self.has_rows = true;
-            self.has_times = self.has_times || has_time;
         }
 
         // Only the last output carries the position, so the attribute moves to the new output.
