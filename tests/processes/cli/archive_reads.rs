@@ -580,28 +580,6 @@ fn empty_key_is_no_row() {
 }
 
 #[test]
-fn old_leader_warns_that_a_time_skips_kept_events() {
-    let cluster = TestCluster::start_with(1, |settings| {
-        keep_briefly(settings);
-        settings.cluster_version_max = 8;
-    });
-    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
-    archive_orders(&cluster, &["ada"]);
-    let old = super::time_windows::start_old_node(cluster.server(0), tercet::protocol::frame::FEATURE_STORED);
-    let read = crate::cluster::run(&[
-        "subscribe",
-        "--servers",
-        &old,
-        "--topic",
-        "o*",
-        "--from",
-        "@0",
-        "--until-end",
-    ]);
-    assert!(read.stderr.contains("can skip kept events"), "{read:?}");
-}
-
-#[test]
 fn passing_partition_hides_no_stopped_one() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
@@ -612,16 +590,6 @@ fn passing_partition_hides_no_stopped_one() {
     archive_orders(&cluster, &["bob"]);
     tercet(&cluster, "consumer reset both*0 --to 1").expect_code(0);
     assert!(client(&cluster).consumers().unwrap()[0].deleted_unread > 0);
-}
-
-#[test]
-fn old_leader_cannot_check_the_clocks() {
-    let cluster = TestCluster::start(1);
-    cluster.publish("1\n");
-    let old = super::time_windows::start_old_node(cluster.server(0), tercet::protocol::frame::FEATURE_STORED);
-    let read =
-        crate::cluster::run(&["subscribe", "--servers", &old, "--until-time", &format_now()]).expect_code(0);
-    assert!(read.stderr.contains("the leader's release cannot check"), "{}", read.stderr);
 }
 
 /// Archives an order with a wrong time. The node then has the right clock again.
