@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::panic::AssertUnwindSafe;
 use std::process::{Command, Stdio};
 
-use tercet::base::ids::{ClusterId, GroupId, Offset};
+use tercet::base::ids::{ClusterId, GroupId};
 use tercet::protocol::client::{ClientHello, ClientMessage, Purpose};
 use tercet::protocol::frame::ProtocolOffer;
 use tercet::{Cluster, Consumer, Error, Event, StartAt};
@@ -47,14 +47,14 @@ pub fn open(client: &Cluster) -> Consumer {
     client.consumer("worker", StartAt::Earliest, "jobs").expect("a leader")
 }
 
-/// Opens the name without asking for work, as release 0.2 does. It stores nothing.
+/// Opens the name without asking for work, as a Kafka gateway does. It stores no filter and no position.
 pub fn replace(cluster: &TestCluster) {
     let offer = ProtocolOffer::OURS;
     let purpose = Purpose::Publisher;
     let mut frames = Vec::new();
-    ClientMessage::Hello(ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "old" })
+    ClientMessage::Hello(ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "other" })
         .encode(GroupId(0), &mut frames);
-    ClientMessage::OpenConsumer { request_id: 1, name: "worker", reset_to: Offset::ZERO }
+    ClientMessage::OpenWithFilter { request_id: 1, name: "worker", filter: "" }
         .encode(GroupId(0), &mut frames);
     let epoch = || client(cluster).consumer_status("worker").expect("a leader").epoch;
     let before = epoch();

@@ -33,7 +33,7 @@ fn only_events_of_its_topics_wait() {
     }
     drop(client.consumer("worker", StartAt::Earliest, "nothing").expect("a leader"));
     assert_eq!(has_waiting(&client), Some(false));
-    // An older program may have another filter.
+    // A program whose filter is unknown may read other topics.
     replace(&cluster);
     wait_for("the end of the stored filter", || has_waiting(&client).is_none().then_some(()));
 }

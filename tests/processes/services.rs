@@ -547,19 +547,3 @@ fn name_belongs_to_the_service_until_deleted() {
     delete().expect_code(0);
     nodes.wait_for_service(0, "running");
 }
-
-#[test]
-fn service_waits_for_its_cluster_version() {
-    let mut nodes = Nodes::new(1, "cluster_version_max = 3");
-    nodes.start_as(0, Some("sum"));
-    nodes.publish(&["1"]);
-    let problem =
-        wait_for("a reason", || Some(nodes.wait_for_service(0, "waiting")).filter(|it| !it.is_empty()));
-    let text = "services need cluster version 4, which node 1 does not support; upgrade it, or remove \
-                cluster_version_max from its settings";
-    assert_eq!(problem, text);
-    let settings = fs::read_to_string(nodes.config(0)).unwrap();
-    fs::write(nodes.config(0), settings.replace("cluster_version_max = 3", "")).unwrap();
-    nodes.start_as(0, Some("sum"));
-    assert_eq!(nodes.read_outputs(1, 1), ["1 out 1"]);
-}

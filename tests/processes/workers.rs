@@ -258,27 +258,6 @@ fn workers_that_start_together_agree_on_the_start() {
 }
 
 #[test]
-fn leader_warns_of_a_worker_that_stores_its_own_start() {
-    for (cluster_version, expected) in [(8, 1), (9, 0)] {
-        let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = cluster_version);
-        let client = Cluster::new(&cluster.servers()).expect("addresses").with_timeout(LIMIT);
-        publish(&client, 0..3);
-        client.consumer("plain", StartAt::Earliest, "jobs").expect("a leader").flush().expect("a leader");
-        let mut worker = client.shared_consumer("mailer", StartAt::Offset(2), "jobs").expect("a leader");
-        assert!(worker.next(LIMIT).expect("a leader").is_some());
-        worker.flush().expect("a leader");
-        drop(worker);
-        // This warning follows all others in the log.
-        client.shared_consumer("mailer", StartAt::Earliest, "mails").expect("a leader");
-        cluster.nodes[0].wait_log("with the topics 'mails'");
-
-        let log = cluster.nodes[0].stderr();
-        assert_eq!(log.matches("a worker starts its partitions").count(), expected, "{log}");
-        assert_eq!(log.matches("consumer 'mailer' at offset 2, because").count(), expected, "{log}");
-    }
-}
-
-#[test]
 fn deleted_consumer_stays_deleted() {
     let (_cluster, client) = start(1);
     let kinds = [Cluster::consumer, Cluster::shared_consumer];

@@ -91,19 +91,6 @@ fn client_cannot_suppress_the_events_of_another() {
 }
 
 #[test]
-fn ids_need_their_cluster_version() {
-    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 4);
-    let refused = publish_lines(&cluster, "{\"id\":1}\n").expect_code(1);
-    assert!(
-        refused
-            .stderr
-            .contains("event ids need cluster version 5, which node 1 does not support; upgrade it"),
-        "{refused:?}"
-    );
-    cluster.assert_events(b"");
-}
-
-#[test]
 fn publish_compares_lines_with_known_ids() {
     let cluster = TestCluster::start(1);
     let [one, two] = ["{\"id\":\"evt_1\"}\n", "{\"id\":2}\n"];
@@ -371,11 +358,6 @@ fn limit_of_ids_can_be_changed() {
     ids(&cluster, &["--max", "1000"]);
     assert_eq!([count_duplicates(&cluster, 500..2000), count_duplicates(&cluster, [499])], [1500, 0]);
     run(&["ids", "--max", "1000001", "--servers", &cluster.servers()]).expect_code(2);
-
-    let old = TestCluster::start_with(1, |settings| settings.cluster_version_max = 5);
-    run(&["ids", "--max", "5", "--servers", &old.servers()])
-        .expect_code(1)
-        .expect_line("need cluster version 6");
 }
 
 #[test]

@@ -310,7 +310,7 @@ fn copy_of_a_transaction_gets_a_warning() {
         client(&cluster).transactions().commit(&write).expect("a leader");
     }
     let exported = export(&mut cluster, &["--from", "4"]);
-    assert_eq!(exported.stderr, "", "scripts of 0.4 expect no message");
+    assert_eq!(exported.stderr, "", "scripts expect no message");
     publish_json(&cluster, &exported.stdout).expect_line("copied one by one");
 }
 

@@ -193,7 +193,7 @@ fn greet_as_node(server: SocketAddr, file: PathBuf, from: u16) -> String {
         start: StartId { count: 1, nonce: 1 },
         group: GroupId(0),
         durability: Durability::Disk,
-        cluster_version: 2,
+        cluster_version: tercet::base::limits::CLUSTER_VERSION_MAX,
         configuration_index: LogIndex(1),
     };
     let mut bytes = Vec::new();

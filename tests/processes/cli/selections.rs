@@ -1,8 +1,5 @@
 //! Which events `subscribe` prints: several filters, an end, and a time whose events are deleted.
 
-use tercet::protocol::frame::FEATURE_FILTERS;
-
-use super::time_windows::start_old_node;
 use crate::cluster::{TestCluster, run, run_with};
 
 /// Publishes each name to the topic with this name.
@@ -22,14 +19,13 @@ pub fn start_trimmed() -> (TestCluster, String) {
 }
 
 #[test]
-fn several_topics_are_read_also_from_an_old_node() {
+fn several_topics_are_read_in_order() {
     let cluster = TestCluster::start(1);
     publish_names(&cluster, &["b.1", "c", "a", "b.2"]);
-    for server in [cluster.server(0), start_old_node(cluster.server(0), FEATURE_FILTERS)] {
-        let command =
-            ["subscribe", "--servers", &server, "--topic", "a", "--topic", "b.*", "--until-offset", "4"];
-        assert_eq!(run(&command).expect_code(0).text(), "b.1\na\n");
-    }
+    let server = cluster.server(0);
+    let command =
+        ["subscribe", "--servers", &server, "--topic", "a", "--topic", "b.*", "--until-offset", "4"];
+    assert_eq!(run(&command).expect_code(0).text(), "b.1\na\n");
 }
 
 #[test]

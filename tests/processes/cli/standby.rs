@@ -133,12 +133,6 @@ fn impossible_standby_node_changes_nothing() {
     let count = |cluster: &TestCluster| {
         member(cluster, &["list", "--json"]).json()["members"].as_array().map(Vec::len)
     };
-    let old = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
-    add(&old, 2, "30s")
-        .expect_code(1)
-        .expect_line("standby nodes need cluster version 8, which node 1 does not support");
-    assert_eq!(count(&old), Some(1));
-
     let full = TestCluster::start(1);
     for id in 2..=7 {
         // These nodes don't run.

@@ -228,22 +228,6 @@ fn consumer_without_its_state_gets_a_warning() {
     assert_eq!(log.matches(addition).count(), 1, "a new consumer gets no warning: {log}");
 }
 
-/// The cluster version can't rise while a node is down, so the leader refuses each question about states.
-#[test]
-fn consumer_needs_no_version_with_tables() {
-    let mut cluster = TestCluster::start_with(3, |settings| settings.cluster_version_max = 6);
-    cluster.publish("a\n");
-    cluster.wait_in_sync();
-    cluster.nodes.iter_mut().for_each(|node| node.kill());
-    for node in &mut cluster.nodes[..2] {
-        let settings = std::fs::read_to_string(node.config()).expect("a file");
-        std::fs::write(node.config(), settings.replace("cluster_version_max = 6", "")).expect("a file");
-        node.start();
-    }
-    let subscribe = ["subscribe", "--consumer", "c", "--count", "1", "--servers", &cluster.servers()];
-    assert_eq!(run(&subscribe).expect_code(0).text(), "a\n");
-}
-
 #[test]
 fn commands_warn_of_a_consumers_state() {
     let cluster = TestCluster::start(1);
@@ -326,25 +310,6 @@ fn text_like_the_help_option_is_refused() {
     run(&["table", "put", "--servers", &cluster.servers(), "--", "t", "-h", "-host db1"]).expect_code(0);
     table(&cluster, "put t dash - --literal").expect_code(0);
     assert_eq!(printed(&cluster, "list t"), "-h\t-host db1\t1\ndash\t-\t2\n");
-}
-
-#[test]
-fn table_works_after_an_upgrade() {
-    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 6);
-    for words in ["get t k", "put t k v --if-absent", "delete t k --if-offset 1"] {
-        table(&cluster, words).expect_code(2).expect_line("tables need cluster version 7");
-    }
-    let mut rows = client(&cluster).table("t").expect("a name");
-    assert!(matches!(rows.get("k"), Err(Error::NeedsUpgrade { .. })));
-    assert!(matches!(rows.put("k", "v"), Err(Error::NeedsUpgrade { .. })));
-    cluster.nodes[0].stop();
-    let config = cluster.nodes[0].config();
-    let settings = std::fs::read_to_string(config).expect("a file");
-    std::fs::write(config, settings.replace("cluster_version_max = 6", "")).expect("a file");
-    cluster.nodes[0].start();
-    wait_for("the new version", || (table(&cluster, "get t k").code == Some(1)).then_some(()));
-    rows.put("k", "v").expect("a new leader");
-    assert_eq!(rows.get("k").expect("a new leader").expect("the row").value, b"v");
 }
 
 #[test]

@@ -128,19 +128,6 @@ fn bad_times_store_nothing() {
 }
 
 #[test]
-fn old_cluster_refuses_times() {
-    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
-    for words in ["publish --topic t --after 1s", "table put t k v --expire 1s"] {
-        let output = command(&cluster, words, "a\n");
-        assert_ne!(output.code, Some(0), "{words}");
-        output.expect_line("timers need cluster version 8");
-    }
-    cluster.assert_events(b"");
-    printed(&cluster, "put t k v");
-    assert_eq!(printed(&cluster, "list t"), "k\tv\t1\n");
-}
-
-#[test]
 fn full_tables_fire_timers_and_renew_locks() {
     let cluster = TestCluster::start_with(1, |settings| settings.tables.bytes_max = 4000);
     let mut rows = client(&cluster).table("t").expect("a name");

@@ -1,13 +1,11 @@
 //! Consecutive time windows: each event is in exactly one of them.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process};
-use tercet::protocol::frame::FEATURE_CONSUMER_DETAILS;
 use tercet::{Cluster, Event};
 
 use crate::cluster::{TestCluster, run, tercet};
@@ -97,71 +95,6 @@ fn future_start_is_awaited() {
     run(&["subscribe", "--servers", &servers, "--consumer", "known", "--count", "1"]).expect_code(0);
     let next = run(&[&later[..], &["known", "--count", "1"]].concat()).expect_code(0);
     assert_eq!(next.text(), "1\n");
-}
-
-/// Forwards connections to a node, which seems to lack a feature.
-pub fn start_old_node(node: String, feature: u64) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = listener.local_addr().expect("an address").to_string();
-    let forward = move |client: TcpStream| -> io::Result<()> {
-        let server = TcpStream::connect(&node)?;
-        let mut requests = client.try_clone()?;
-        let mut to_server = server.try_clone()?;
-        std::thread::spawn(move || {
-            let _ = io::copy(&mut requests, &mut to_server);
-            to_server.shutdown(Shutdown::Both)
-        });
-        let mut answers = server;
-        let mut to_client = client;
-        // An old node doesn't send the message `starts`.
-        read_frame(&mut answers)?;
-        let mut hello = read_frame(&mut answers)?;
-        // The common features.
-        hello[19..].iter_mut().zip(feature.to_le_bytes()).for_each(|(byte, bits)| *byte &= !bits);
-        hello[12..16].fill(0);
-        let checksum = crc32(&hello);
-        hello[12..16].copy_from_slice(&checksum.to_le_bytes());
-        to_client.write_all(&hello)?;
-        io::copy(&mut answers, &mut to_client)?;
-        to_client.shutdown(Shutdown::Both)
-    };
-    std::thread::spawn(move || {
-        for client in listener.incoming().map_while(Result::ok) {
-            let forward = forward.clone();
-            std::thread::spawn(move || forward(client));
-        }
-    });
-    address
-}
-
-fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut length = [0; 4];
-    stream.read_exact(&mut length)?;
-    let mut frame = length.to_vec();
-    frame.resize(u32::from_le_bytes(length) as usize, 0);
-    stream.read_exact(&mut frame[4..])?;
-    Ok(frame)
-}
-
-fn crc32(bytes: &[u8]) -> u32 {
-    let add_bit = |crc: u32, _| (crc >> 1) ^ (0xedb8_8320 * (crc & 1));
-    !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), add_bit))
-}
-
-#[test]
-fn leader_of_an_older_release_is_reported_once() {
-    let cluster = TestCluster::start(1);
-    cluster.publish("1\n2\n");
-    let old = start_old_node(cluster.server(0), FEATURE_CONSUMER_DETAILS);
-    let subscribe = |from: SystemTime, to: SystemTime| {
-        run(&["subscribe", "--servers", &old, "--from", &text(from), "--until-time", &text(to)])
-            .expect_code(0)
-    };
-    let recent = subscribe(clock(-50.0), clock(0.0));
-    assert_eq!(recent.stdout, b"1\n2\n");
-    assert_eq!(recent.stderr.matches("upgrade the nodes").count(), 1, "{}", recent.stderr);
-    assert_eq!(subscribe(clock(-7200.0), clock(-3600.0)).stderr, "", "its events are all there");
-    assert_eq!(subscribe(clock(0.5), clock(0.6)).stdout, b"", "it waits for the start");
 }
 
 #[test]

@@ -103,9 +103,7 @@ fn every_node_lists_what_a_subscriber_counts() {
     let expected =
         "TOPIC      EVENTS  FIRST OFFSET  LAST OFFSET  IDLE\norders.eu  2       1             132 ";
     assert!(table.starts_with(expected) && table.lines().count() == 3, "{table}");
-    run(&["topic", "list", "--topic", "a*b", "--servers", &cluster.servers()])
-        .expect_code(2)
-        .expect_line("bad filter");
+    run(&["topic", "list", "a*b", "--servers", &cluster.servers()]).expect_code(2).expect_line("bad filter");
 
     fill(&cluster, 2);
     cluster.wait_deleted(old);

@@ -565,8 +565,8 @@ fn lists_warn_of_topics_that_the_client_may_not_read() {
     for kind in ["timer", "topic"] {
         for filter in readable.iter().chain(&hidden) {
             let answer = web.get_json(&format!("/v1/{kind}s?topic={filter}"));
-            let output =
-                run(&[kind, "list", "--topic", filter, "--servers", &servers, "--tls-cert", &certificate]);
+            let list: &[&str] = if kind == "timer" { &[kind, "list", "--topic"] } else { &[kind, "list"] };
+            let output = run(&[list, &[filter, "--servers", &servers, "--tls-cert", &certificate]].concat());
             assert_eq!(output.code, Some(0));
             for text in [&answer["warning"].to_string(), &output.stderr] {
                 assert_eq!(

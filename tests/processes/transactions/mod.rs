@@ -361,29 +361,6 @@ fn each_part_needs_its_permission() {
 }
 
 #[test]
-fn old_node_stops_only_transactions() {
-    let cluster = TestCluster::start_with(2, |settings| {
-        if settings.node_id.0 == 2 {
-            settings.cluster_version_max = 8;
-        }
-    });
-    let client = connect(&cluster);
-    let mut rows = open(&client, "t");
-    // The client sees that the leader is old. Only the leader sees that a follower is.
-    for leader in ["1", "2"] {
-        wait_for("the transfer", || client.transfer_leadership(leader.parse().expect("a number")).ok());
-        let refused = commit(&connect(&cluster), |write| write.send(Event::new("orders", "")));
-        let error =
-            assert_error(refused, "transactions need cluster version 9, which node 2 does not support");
-        assert!(matches!(error, Error::NeedsUpgrade { .. }), "{error:?}");
-        let version = rows.put_if(leader, "", None).expect("a compare-and-set");
-        rows.delete_if(leader, version).expect("a compare-and-set");
-        rows.lock("lock", HOUR, LIMIT).expect("a leader").expect("a free lock").release().expect("a leader");
-    }
-    assert!(read_log(&client).iter().all(|event| event.topic == "t"));
-}
-
-#[test]
 fn each_state_of_a_consumer_gets_a_warning() {
     let cluster = TestCluster::start(1);
     let client = connect(&cluster);

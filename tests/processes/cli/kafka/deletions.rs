@@ -62,7 +62,7 @@ fn deletion_stops_only_its_own_rule() {
     let topics = ["earlier", "later", "lengthened", "own", "replaced", "same"];
     assert_eq!(topics.map(|topic| admin.create_with(topic, ["retention.ms", "60000"], false)), [Ok(()); 6]);
     assert_eq!(admin.alter("lengthened", 0, ["retention.ms", "-1"]), Ok(()));
-    // The command of release 0.4 stops a rule like this, and leaves its row.
+    // Release 0.4 has stopped rules like this, and left their rows.
     client(&cluster)
         .change_archive(ArchiveChange::Keep { pattern: "replaced", age_ns: 0, may_delete: true })
         .unwrap();

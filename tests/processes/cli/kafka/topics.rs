@@ -331,22 +331,6 @@ fn unmet_settings_get_warnings() {
 }
 
 #[test]
-fn readers_need_no_tables_while_an_old_node_is_down() {
-    let mut cluster = TestCluster::start_with(3, |settings| {
-        if settings.node_id.0 == 3 {
-            settings.cluster_version_max = 6;
-        }
-    });
-    cluster.nodes[2].kill();
-    cluster.publish("first\n");
-    let gateway = Gateway::start(&cluster);
-    let mut client = gateway.connect();
-    assert_eq!(wait_for("the high watermark", || client.list_offset("t", -1).ok()), 2);
-    assert_eq!(client.read("t", 1, 1), [(1, "first".to_owned())]);
-    assert_eq!(client.list_topics(), ["t"]);
-}
-
-#[test]
 fn stop_of_a_rule_names_the_topics_that_rely_on_it() {
     let cluster = TestCluster::start_with(1, keep_briefly);
     tercet(&cluster, "topic keep * --forever").expect_code(0);
