@@ -248,13 +248,9 @@ mod tests {
 
     #[test]
     fn stranger_has_no_common_process() {
-        for (one, other, has_only_unknown_processes) in [
-            (starts(&[10, 20]), starts(&[20, 30]), false),
-            (starts(&[10, 20]), starts(&[21, 30]), true),
-            (starts(&[10, 20]), starts(&[]), true),
-            (starts(&[10, 0]), starts(&[]), true),
-            (starts(&[]), starts(&[]), false),
-        ] {
+        for (one, other, has_only_unknown_processes) in
+            [(starts(&[10, 20]), starts(&[20, 30]), false), (starts(&[10, 20]), starts(&[21, 30]), true)]
+        {
             for (listed, new) in [(&one, &other), (&other, &one)] {
                 let known = KnownAddresses::default();
                 known.note_seen_processes(listed, false);

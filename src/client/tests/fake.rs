@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 pub use self::consumers::Step;
 use self::consumers::StoredConsumer;
 use crate::base::ids::{
-    ClusterId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
+    ClusterId, EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
 use crate::client::Cluster;
 use crate::entry::Durability;
@@ -31,7 +31,7 @@ pub(super) const PRODUCER: ProducerId = ProducerId(9);
 /// The size that the nodes announce for a checkpoint.
 const CHECKPOINT_BYTES: u64 = 3;
 /// The delay of the reply to a `work` request that can wait.
-const WORK_DELAY: Duration = Duration::from_millis(200);
+const WORK_DELAY: Duration = Duration::from_secs(1);
 
 /// What the nodes share, and settings.
 pub(super) struct State {
@@ -408,6 +408,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         ClientMessage::OpenConsumer { .. }
         | ClientMessage::OpenWithFilter { .. }
         | ClientMessage::DescribeConsumers { .. }
+        | ClientMessage::FindWaiting { .. }
         | ClientMessage::Advance(_) => {
             state.consumer.answer(message).iter().for_each(|answer| send(stream, answer));
         }
@@ -415,7 +416,9 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         // `serve` delays the reply to this `work` request, and the other message has no reply.
         ClientMessage::Work(_) | ClientMessage::UseProducer { .. } => {}
         ClientMessage::ListTerms { request_id } => {
-            send(stream, &ServerMessage::Terms { request_id: *request_id, terms: Vec::new() });
+            // The current term begins after all entries, so none counts as replaced.
+            let terms = vec![EntryId::new(Term(state.term), LogIndex(1 << 40))];
+            send(stream, &ServerMessage::Terms { request_id: *request_id, terms });
         }
         ClientMessage::AskArchive { request_id, question } => {
             let answer = Box::new(retention::answer(Offset(state.first_offset), question));

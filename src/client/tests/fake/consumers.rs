@@ -4,6 +4,7 @@ use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::EventView;
 use crate::protocol::client::{
     Advance, AdvanceOutcome, ClientMessage, ConsumerDetails, ConsumerOpened, RequestErrorCode, ServerMessage,
+    Waiting,
 };
 
 const CONSUMER: ProducerId = ProducerId(12);
@@ -62,6 +63,9 @@ impl StoredConsumer {
                 let is_wanted = if *is_single { *name == NAME } else { *name < NAME };
                 let consumers = self.describe().filter(|_| is_wanted).into_iter().collect();
                 Some(ServerMessage::ConsumerDetails { request_id: *request_id, next: "".into(), consumers })
+            }
+            ClientMessage::FindWaiting { request_id, .. } => {
+                Some(ServerMessage::Waiting { request_id: *request_id, results: vec![Waiting::Unknown] })
             }
             ClientMessage::Advance(advance) if advance.event_count > 0 && !self.allows_outputs => {
                 let code = RequestErrorCode::NotAllowed;
