@@ -52,9 +52,7 @@ pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
         newest
     });
 
-    // Older nodes report no limit for ids. They apply the limit for producer names to ids too.
-    let shown = [names::IDS_MAX, names::PRODUCERS_NAMES_MAX].map(|name| counter(newest, name));
-    let max = max.map(u64::from).or(shown.into_iter().find(|max| *max > 0)).unwrap_or(0);
+    let max = max.map_or_else(|| counter(newest, names::IDS_MAX), u64::from);
     let times = answers().map(|status| counter(status, names::IDS_REMEMBERED_MS));
     let ids = counter(newest, names::IDS);
     // A node reports zero if it has forgotten no id since its start. So the shortest time of any node counts.

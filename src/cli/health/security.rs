@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use super::{Finding, counter, finding};
 use crate::NodeStatus;
-use crate::base::tls::{ClientRefusal, Validity};
+use crate::base::tls::ClientRefusal;
 use crate::base::units::age_text;
 use crate::metrics::{join_text, names};
 
@@ -60,9 +60,7 @@ fn check_certificate(status: &NodeStatus) -> Option<Finding> {
         seconds => SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds)),
     };
     let end = time(names::CERTIFICATE_END)?;
-    // Older nodes send only the expiry. The start 1970 treats the certificate as long-lived, as most are.
-    let renewal = time(names::CERTIFICATE_RENEWAL)
-        .unwrap_or_else(|| Validity { start: SystemTime::UNIX_EPOCH, end }.renewal());
+    let renewal = time(names::CERTIFICATE_RENEWAL)?;
     let now = SystemTime::now();
     (now >= renewal).then(|| {
         let note = match end.duration_since(now) {

@@ -86,7 +86,7 @@ fn is_refused(status: &NodeStatus) -> bool {
     counter(status, names::REFUSED_BY) > 0
 }
 
-/// Whether other nodes refuse this node because it is no member of their cluster. Older nodes don't report that.
+/// Whether other nodes refuse this node because it is no member of their cluster.
 fn is_unknown(status: &NodeStatus) -> bool {
     counter(status, names::UNKNOWN_TO) > 0
 }
@@ -445,7 +445,7 @@ fn check_disk(status: &NodeStatus) -> Option<Finding> {
     let size = counter(status, names::DISK_SIZE_BYTES);
     let flush_us = counter(status, names::FLUSH_MEAN_US);
     let half_timeout_us = counter(status, names::ELECTION_TIMEOUT_US) / 2;
-    // Zero means that the node doesn't report its election timeout.
+    // The timeout is zero until a starting node has updated its gauges.
     let flush_us_max = if half_timeout_us > 0 { FLUSH_US_MAX.min(half_timeout_us) } else { FLUSH_US_MAX };
     if storage(status) != "ok" {
         let advice = if counter(status, names::LOG_IS_SIZE_LIMIT) > 0 {

@@ -108,10 +108,7 @@ fn certificate_is_renewed_in_time() {
     let expires = |end, renewal| notes(&[("certificate_end", end), ("certificate_renewal", renewal)]);
     assert_eq!(expires(day, day / 2), none);
     assert_eq!(expires(day + 3_610, -day), ["its certificate expires in 1d 1h"]);
-    // Older nodes.
-    assert_eq!(notes(&[("certificate_end", 31 * day)]), none);
-    assert_eq!(notes(&[("certificate_end", 29 * day + 10)]), ["its certificate expires in 29d 0h"]);
-    assert_eq!(notes(&[("certificate_end", -day)]), ["its certificate has expired"]);
+    assert_eq!(expires(-day, -2 * day), ["its certificate has expired"]);
     let refuses = "refuses new clients: its certificate is not valid now";
     assert_eq!(notes(&[("client_refusal", 1), ("certificate_end", -day)]), [refuses]);
 }
@@ -214,11 +211,13 @@ fn missing_connection_is_reported_only_between_running_nodes() {
 
 #[test]
 fn smaller_retention_is_reported_with_the_node_that_keeps_more() {
-    let found = problems_of(&[("retention_bytes", -1)], &[("retention_bytes", 1 << 30)]);
+    let leader = status(1, NodeRole::Leader, &[("retention_bytes", -1)]);
+    let follower = status(2, NodeRole::Follower, &[("retention_bytes", 1 << 30)]);
+    let found = find_problems(&rows(vec![leader.clone(), follower]));
     let notes: Vec<_> = found.iter().map(|problem| (problem.node_id, problem.note.as_str())).collect();
     assert_eq!(notes, [(Some(2), "log.retention_bytes is 1GiB here, but not set on node 1")]);
-    let day = 24 * 3600 * 1_000_000_000;
-    assert_eq!(problems_of(&[("retention_age_ns", day)], &[("retention_age_ns", day)]), []);
+    let same = status(2, NodeRole::Follower, &[("retention_bytes", -1)]);
+    assert_eq!(find_problems(&rows(vec![leader, same])), []);
 }
 
 #[test]
