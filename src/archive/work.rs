@@ -208,7 +208,7 @@ impl<D: Disk> Archive<D> {
             {
                 self.finish_draft()
             }
-            // Before cluster version 9, a peer may answer only for exactly its own rules.
+            // Under rules without a history, a peer may answer only for exactly its own rules.
             (Source::Peer, Some(_)) if self.rules().history.is_some() => {
                 Ok(Step::Wants(PieceRequest { rules_index: self.oldest_usable_rules(), span: rest }))
             }

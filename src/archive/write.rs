@@ -256,7 +256,7 @@ impl<D: Disk> Archive<D> {
                 clock_lag_ns: 0,
                 last_ns: piece.last_time_ns,
             });
-            // The sender may not know the latest erasures, and release 0.4 sends the rows of erased timers.
+            // The sender may not know the latest erasures, and its files of release 0.4 have the rows of erased timers.
             if self.keep_filter.keeps(archived.offset, &archived.event, LogIndex::ZERO) {
                 added.times.add_event(unix_ns, timeline);
                 writer.push(archived);
@@ -278,7 +278,7 @@ impl<D: Disk> Archive<D> {
         };
         header.first_time_ns = draft.times.first.map_or(header.last_time_ns, |first| first.log_ns);
         let (header, file) = writer.finish(header)?;
-        // Rules have a history from cluster version 9 on. Before that, the name omits these two numbers, which release 0.4 can't parse.
+        // Under rules without a history, the name omits these two numbers, as in the files of release 0.4.
         let clean_index = self.rules().history.map_or(LogIndex::ZERO, |_| header.oldest_rules);
         let clock_lag_ns = self.rules().history.map(|_| draft.times.clock_lag_ns);
         let name = FileName { header, clean_index, clock_lag_ns };

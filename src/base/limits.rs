@@ -35,10 +35,14 @@ pub const SEGMENT_BYTES_MAX: u64 = 2 << 30;
 pub const NODE_ID_MAX: u16 = u16::MAX - 1;
 /// Most nodes in a cluster, learners included.
 pub const NODES_MAX: usize = 7;
-/// The cluster version of a new cluster (decision 0006).
+/// The cluster version in the first entry of a log. It never changes, because a replaced node must write the same entry (decision 0006).
 pub const CLUSTER_VERSION_FIRST: u32 = 1;
-/// The newest cluster version that this build supports.
-pub const CLUSTER_VERSION_MAX: u32 = 9;
+/// The cluster version of the previous release. A leader raises older data to it with its first entry, so no request meets an older one.
+pub const CLUSTER_VERSION_MIN: u32 = 9;
+/// The cluster version of this release.
+pub const CLUSTER_VERSION_MAX: u32 = 10;
+/// The oldest release that this one connects to.
+pub const PREVIOUS_RELEASE: &str = "0.5";
 /// The highest limit of remembered ids of events.
 pub const IDS_MAX: u32 = 1_000_000;
 /// Most attributes of one event.

@@ -40,7 +40,7 @@ pub enum ServiceCondition {
     LacksState = 6,
     /// The service has a defect.
     Stopped = 7,
-    /// The service can't begin, because of its name or the cluster version.
+    /// The service can't begin, because of its name.
     Refused = 8,
 }
 

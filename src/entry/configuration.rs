@@ -1,13 +1,13 @@
 //! The body of a configuration entry: the members and the settings that all nodes of a cluster must share.
 //!
 //! These values are in the log, and not in settings files, so that all nodes change them at the same entry. The *cluster version*
-//! says which features the log may contain. The *entry version* is the format of this body, and is the lowest one that fits the
-//! configuration. A build halts at an entry version that it doesn't know, so it never applies the log with the wrong rules
+//! says which features the log may contain. The *entry version* is the format of this body. From cluster version 10 on, both are the
+//! same number. A build halts at an entry version that it doesn't know, so it never applies the log with the wrong rules
 //! (decisions 0003 and 0006).
 //!
-//! Entry version 1 has no `producers_names_max`; it counts as zero. Entries have version 3 in cluster version 2, and version 4
-//! from cluster version 3 on. They have 5 with `ids_max`, 6 with standby nodes, 7 with an archive, or 8 if its rules have a
-//! history.
+//! Older configurations have the lowest entry version that fits them. Entry version 1 has no `producers_names_max`; it counts as zero.
+//! Entries have version 3 in cluster version 2, and version 4 from cluster version 3 on. They have 5 with `ids_max`, 6 with standby
+//! nodes, 7 with an archive, or 8 if its rules have a history.
 //!
 //! This file checks, encodes and decodes a configuration as a value. A changed copy has no effect until the leader appends it.
 
@@ -18,14 +18,15 @@ use super::archive::ArchiveRules;
 use super::error::EntryError;
 use super::header::{
     ENTRY_VERSION, ENTRY_VERSION_ADDRESSES, ENTRY_VERSION_ARCHIVE, ENTRY_VERSION_CONSUMERS,
-    ENTRY_VERSION_HISTORY, ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES, ENTRY_VERSION_STANDBYS,
+    ENTRY_VERSION_HISTORY, ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES, ENTRY_VERSION_OF_CLUSTER,
+    ENTRY_VERSION_STANDBYS,
 };
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, ClusterId, Incarnation, LogIndex, NodeId};
 use crate::base::layout::layout;
-use crate::base::limits::{IDS_MAX, NODES_MAX};
+use crate::base::limits::{CLUSTER_VERSION_MAX, IDS_MAX, NODES_MAX};
 use crate::base::settings::Durability;
 
 /// The first cluster version whose configurations contain addresses.
@@ -129,6 +130,9 @@ impl Configuration {
     /// Checks the rules that every stored configuration follows.
     pub fn check(&self) -> Result<(), EntryError> {
         validate_name(&self.cluster_name)?;
+        if self.cluster_version > CLUSTER_VERSION_MAX {
+            return Err(EntryError::OutOfRange("cluster_version"));
+        }
         if self.producers_window_ns > COUNTER_MAX {
             return Err(EntryError::OutOfRange("producers_window_ns"));
         }
@@ -228,6 +232,7 @@ impl Configuration {
     /// The format version that this configuration needs.
     pub(super) fn entry_version(&self) -> u8 {
         match self.producers_names_max {
+            _ if self.cluster_version >= ENTRY_VERSION_OF_CLUSTER.into() => self.cluster_version as u8,
             _ if self.archive.history.is_some() => ENTRY_VERSION_HISTORY,
             _ if self.archive.index > LogIndex::ZERO => ENTRY_VERSION_ARCHIVE,
             _ if !self.standbys.is_empty() => ENTRY_VERSION_STANDBYS,

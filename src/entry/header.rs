@@ -10,7 +10,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::error::EntryError;
 use crate::base::checksum::{crc32, fold64};
 use crate::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Offset, Term};
-use crate::base::limits::{BATCH_EVENTS_MAX, ENTRY_BYTES_MAX};
+use crate::base::limits::{BATCH_EVENTS_MAX, CLUSTER_VERSION_MAX, ENTRY_BYTES_MAX};
 
 /// The first four bytes of an entry, in all format versions.
 pub const ENTRY_MAGIC: u32 = u32::from_le_bytes(*b"TCE1");
@@ -18,21 +18,23 @@ pub const ENTRY_MAGIC: u32 = u32::from_le_bytes(*b"TCE1");
 pub const TRAILER_MAGIC: u32 = u32::from_le_bytes(*b"TCE\0");
 /// The format version of most entries.
 pub const ENTRY_VERSION: u8 = 1;
-/// The format version of a configuration with `producers_names_max`. Older builds halt at it (decision 0003).
+/// The format version of a configuration with `producers_names_max` (decision 0003).
 pub const ENTRY_VERSION_NAMES: u8 = 2;
-/// The format version of a configuration from cluster version 2 on. Older builds halt at it (decision 0006).
+/// The format version of a configuration from cluster version 2 on (decision 0006).
 pub const ENTRY_VERSION_ADDRESSES: u8 = 3;
-/// The format version of a configuration from cluster version 3 on. Older builds halt at it (decision 0006).
+/// The format version of a configuration from cluster version 3 on (decision 0006).
 pub const ENTRY_VERSION_CONSUMERS: u8 = 4;
-/// The format version of a configuration with `ids_max`. Older builds halt at it (decision 0023).
+/// The format version of a configuration with `ids_max` (decision 0023).
 pub const ENTRY_VERSION_IDS: u8 = 5;
-/// The format version of a configuration with standby nodes. Older builds halt at it (decision 0031).
+/// The format version of a configuration with standby nodes (decision 0031).
 pub const ENTRY_VERSION_STANDBYS: u8 = 6;
-/// The format version of a configuration with rules of the archive. Older builds halt at it (decision 0033).
+/// The format version of a configuration with rules of the archive (decision 0033).
 pub const ENTRY_VERSION_ARCHIVE: u8 = 7;
 /// The version of a configuration whose rules of the archive have a history.
 pub const ENTRY_VERSION_HISTORY: u8 = 8;
-pub const ENTRY_VERSION_MAX: u8 = ENTRY_VERSION_HISTORY;
+/// From this cluster version on, a configuration has its cluster version as its format version. So an older build halts at it.
+pub const ENTRY_VERSION_OF_CLUSTER: u8 = 10;
+pub const ENTRY_VERSION_MAX: u8 = CLUSTER_VERSION_MAX as u8;
 pub const TRAILER_BYTES: usize = 16;
 /// Smallest entry: header and trailer, no body.
 pub const ENTRY_BYTES_MIN: usize = EntryHeader::BYTES + TRAILER_BYTES;

@@ -106,7 +106,7 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     Span::LAYOUT,
 ];
 
-pub use crate::base::limits::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX};
+pub use crate::base::limits::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
 pub use crate::base::settings::{BatchLimits, Durability};
 
 #[cfg(test)]

@@ -113,7 +113,7 @@ pub fn encode_begin_tables(context: &SealContext) -> Entry {
     finish(start(0), EntryKind::BeginTables, 0, context)
 }
 
-/// An entry with the cluster's configuration. It gets the oldest format version that it needs, so that older builds can read it.
+/// An entry with the cluster's configuration.
 ///
 /// # Panics
 /// If the context is out of range (see [`SealContext`]).

@@ -29,6 +29,7 @@ pub const VOTERS_UNMET: &str = "batcher_voters_unmet";
 // Gauges of the batcher.
 pub const CLIENTS: &str = "clients";
 /// The client connections that use shared memory.
+pub const CLIENTS_PREVIOUS_PROTOCOL: &str = "clients_previous_protocol";
 pub const CLIENTS_SHARED_MEMORY: &str = "clients_shared_memory";
 pub const CONSUMER_ATTEMPTS: &str = "consumer_attempts";
 pub const CONSUMER_BEHIND_MS: &str = "consumer_behind_ms";

@@ -8,9 +8,10 @@ use super::format::{check_owner, log_options};
 use crate::agent::batcher::BatcherStart;
 use crate::agent::boot::{BootError, Booted, boot_with};
 use crate::base::ids::{Incarnation, LogIndex, NodeId};
+use crate::base::limits::{CLUSTER_VERSION_MIN, PREVIOUS_RELEASE};
 use crate::config::Settings;
 use crate::entry::{Configuration, Member};
-use crate::log::{Disk, DiskErrorKind, Identity, LogError};
+use crate::log::{Disk, DiskErrorKind, Identity, LogError, LogOptions, read_configuration};
 
 /// Checks, locks and recovers the data directory. With `reads_all`, it checks all log entries.
 pub(super) fn open<D: Disk + Clone>(
@@ -25,6 +26,7 @@ pub(super) fn open<D: Disk + Clone>(
     let own = Member { node_id: settings.node_id, incarnation: Incarnation(0) };
     let joining = settings.first_configuration(identity.cluster_id).with_member(own, false);
     let options = log_options(settings)?;
+    check_held_version(disk, settings, &options)?;
     let options = if reads_all { options.with_full_read() } else { options };
     let booted = boot_with(disk.clone(), &settings.data_dir, options, accept_loss, Some(&joining)).map_err(
         |error| match error {
@@ -43,6 +45,27 @@ pub(super) fn open<D: Disk + Clone>(
         check_configuration(settings, configuration)?;
     }
     Ok(booted)
+}
+
+/// Refuses to hold data at a version that this release can't run. The first leader would raise it, and so close the operator's way back.
+/// This changes nothing, so the old release still opens the directory.
+fn check_held_version<D: Disk>(
+    disk: &D,
+    settings: &Settings,
+    options: &LogOptions,
+) -> Result<(), NodeFailure> {
+    let held = settings.cluster_version_max;
+    let has_risen = || {
+        let configuration = read_configuration(disk, &settings.data_dir, options);
+        configuration.is_some_and(|configuration| configuration.cluster_version >= CLUSTER_VERSION_MIN)
+    };
+    if held >= CLUSTER_VERSION_MIN || has_risen() {
+        return Ok(());
+    }
+    Err(NodeFailure::Mismatch(format!(
+        "cluster_version_max is {held}, but this release needs at least {CLUSTER_VERSION_MIN}; remove the setting. In a running \
+         cluster, do that on all nodes under release {PREVIOUS_RELEASE} first"
+    )))
 }
 
 /// What a node that has just started waits for before it takes part in the cluster. `None`: it leads alone.

@@ -100,8 +100,7 @@ impl<D: Disk + Clone> Input<'_, D> {
         };
         rules = self.extend(&rules)?;
 
-        let old_version = self.configuration.cluster_version;
-        let mut cluster_version = old_version;
+        let mut cluster_version = self.configuration.cluster_version;
         if !self.policy.kept_patterns.is_empty() {
             // In earlier versions, a shorter rule can delete events that it shares with a new rule.
             cluster_version = cluster_version.max(HISTORY_SINCE);
@@ -110,12 +109,6 @@ impl<D: Disk + Clone> Input<'_, D> {
         }
         if rules.index > LogIndex::ZERO {
             cluster_version = fit_to_version(&mut rules, cluster_version)?;
-        }
-        if cluster_version > old_version {
-            warnings.push(format!(
-                "the cluster had version {old_version} at that point, but the rules for kept topics need version {cluster_version}. \
-                 The new cluster has that version, so its nodes can't run an older release"
-            ));
         }
         Ok(RestoredArchive { source, rules: Arc::new(rules), cluster_version, warnings })
     }

@@ -87,7 +87,7 @@ pub struct Piece {
     pub span: Span,
     /// If the span is empty: the next event that the sender has. Otherwise the end of the sender's file, or [`Self::UNKNOWN_ORIGIN`].
     pub boundary: Offset,
-    /// The latest log time that the first of these events can have. Release 0.4 sends the first time of that file.
+    /// The latest log time that the first of these events can have.
     pub first_time_ns: u64,
     /// No event of that file has a later log time.
     pub last_time_ns: u64,
@@ -98,7 +98,7 @@ pub struct Piece {
 wire_struct!(Piece { rules_index, span, boundary, first_time_ns, last_time_ns, runs: bytes(BYTES_MAX) });
 
 impl Piece {
-    /// The boundary of events from a file that was copied by hand. Release 0.4 would refuse a further field, but accepts this value.
+    /// The boundary of events from a file that was copied by hand.
     pub const UNKNOWN_ORIGIN: Offset = Offset::ZERO;
 }
 

@@ -13,7 +13,6 @@ use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
 use crate::base::layout::layout;
 use crate::entry::{
     Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, StatePart, TABLES_SINCE,
-    TIMES_SINCE,
 };
 
 layout! {
@@ -67,8 +66,6 @@ pub(super) struct LogState {
     pub(super) ids_max: Option<u32>,
     /// The cluster version has tables.
     pub(super) may_have_tables: bool,
-    /// The cluster version has rows with a due time.
-    pub(super) may_have_times: bool,
     /// The cluster version records where the times of events go backward, and where terms begin.
     pub(super) has_history: bool,
     /// `None` before the entry that begins the tables.
@@ -88,7 +85,6 @@ impl LogState {
         has_ids: false,
         ids_max: None,
         may_have_tables: false,
-        may_have_times: false,
         has_history: false,
         tables: None,
     };
@@ -129,7 +125,6 @@ impl LogState {
         self.window_ns = configuration.producers_window_ns;
         self.has_ids |= configuration.cluster_version >= IDS_SINCE;
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
-        self.may_have_times |= configuration.cluster_version >= TIMES_SINCE;
         self.has_history |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
         // Zero is ignored: a cluster that keeps expired names never stops keeping them.

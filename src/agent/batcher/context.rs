@@ -44,8 +44,6 @@ pub struct Context {
     pub control: Control,
     /// The term and its leader, as clients were notified last.
     pub announced_leader: (Term, Option<NodeId>),
-    /// A member whose release doesn't support workers, as last reported to the dispatcher.
-    pub announced_old_node: Option<NodeId>,
     /// The first event that no node's service has applied.
     pub service_position: Offset,
     /// Why this node's tables take no puts now.

@@ -13,14 +13,13 @@
 use std::fmt::Display;
 
 use super::Batcher;
-use super::context::Refusal;
 use super::members::{ConfigurationChange, NextConfiguration, encode_members};
 use super::publishing::WaitingRequest;
 use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::base::limits::IDS_MAX;
-use crate::entry::{Configuration, IDS_MAX_SINCE, MemberAddresses, STANDBYS_SINCE};
+use crate::entry::{Configuration, MemberAddresses};
 use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode, ServerMessage};
 
 impl<C: Clock> Batcher<C> {
@@ -46,10 +45,10 @@ impl<C: Clock> Batcher<C> {
     /// A client requests a change.
     pub(super) fn change_member(&mut self, reply_to: ReplyTo, change: MemberChange) {
         let is_standby = self.cx.raft.membership().is_standby(change.node);
-        // `member add` and `member replace` of older releases always end with a promotion.
+        // A client must end the standby role first, so that no script gives the second site a vote by mistake.
         if change.kind == ChangeKind::Promote && is_standby && self.cx.raft.is_leader() {
             let text = format!(
-                "node {} is a standby node, and stays one; to give it a vote, run `tercet member promote` of release 0.4 or later",
+                "node {} is a standby node, and stays one; to give it a vote, run `tercet member promote`",
                 change.node
             );
             return self.cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
@@ -79,10 +78,6 @@ impl<C: Clock> Batcher<C> {
         peer: &str,
         is_standby: bool,
     ) {
-        let obstacle = self.members.obstacle_to("standby nodes", STANDBYS_SINCE, &self.peers, &self.cx);
-        if let Some(Refusal { code, text }) = obstacle.filter(|_| is_standby && self.cx.raft.is_leader()) {
-            return self.cx.refuse(reply_to, code, &text);
-        }
         let address = |text: &str| text.parse().expect("decoding has checked the address");
         let addresses = MemberAddresses { client: address(client), peer: address(peer) };
         let next = self.check_may_change();
@@ -93,10 +88,6 @@ impl<C: Clock> Batcher<C> {
 
     /// An administrator changes the limit of remembered ids.
     pub(super) fn set_ids_max(&mut self, reply_to: ReplyTo, ids_max: u32) {
-        let obstacle = self.members.obstacle_to("limits of ids", IDS_MAX_SINCE, &self.peers, &self.cx);
-        if let Some(Refusal { code, text }) = obstacle.filter(|_| self.cx.raft.is_leader()) {
-            return self.cx.refuse(reply_to, code, &text);
-        }
         let newest = self.members.configurations().newest();
         let ids_max = ids_max.clamp(1, IDS_MAX);
         let next = (newest.ids_max != ids_max).then(|| ConfigurationChange {

@@ -76,12 +76,11 @@ use self::status::gauges::Gauges;
 use self::status::stages::FlushClock;
 use self::status::write_times::WindowEnd;
 use super::Agent;
-use super::rings::commands::{LogEvent, SenderCommand};
+use super::rings::commands::LogEvent;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, StartId};
 use crate::base::net::Readiness;
 use crate::entry::{Durability, LogStart, encode_noop, encode_trim};
-use crate::protocol::frame::{FEATURE_RETENTION, FEATURE_SLACK_AGE};
 use crate::protocol::peer::Report;
 use crate::raft::{Progress, Raft};
 use crate::stream::Producers;
@@ -342,16 +341,13 @@ impl<C: Clock> Batcher<C> {
         LogStart { index, offset: self.first_needed_offset() }
     }
 
-    /// Sends this node's retention settings to a peer that understands them.
     pub(super) fn send_retention(&mut self, slot: usize) {
         let settings = self.cx.settings.retention;
-        let knows_slack_age =
-            self.peers[slot].link.is_some_and(|link| link.features & FEATURE_SLACK_AGE != 0);
-        let report = match settings.slack_age_ns.filter(|_| knows_slack_age) {
+        let report = match settings.slack_age_ns {
             Some(slack_age_ns) => Report::RetentionWithSlack { settings, slack_age_ns },
             None => Report::Retention(settings),
         };
-        self.peers.send_if_supported(slot, FEATURE_RETENTION, SenderCommand::Report(report), &self.cx);
+        self.peers.report(slot, report, &self.cx);
     }
 
     /// This node, unless it is a standby node, and the voters that count, with their settings. `None` until all of them have sent theirs.
@@ -364,11 +360,7 @@ impl<C: Clock> Batcher<C> {
             }
             let Peer { retention, linked_ns, .. } = *peer;
             let link = peer.link.filter(|_| self.members.is_linked(peer));
-            let link = link.map(|link| VoterLink {
-                start: link.start,
-                sends_settings: link.features & FEATURE_RETENTION != 0,
-                linked_ns,
-            });
+            let link = link.map(|link| VoterLink { start: link.start, linked_ns });
             match judge_voter(retention, link, self.cx.started_ns, self.cx.now_ns) {
                 VoterSettings::Known(settings) => voters.push((peer.id(), settings)),
                 VoterSettings::Expected => return None,

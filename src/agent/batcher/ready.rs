@@ -5,11 +5,10 @@
 //! example, an entry must be appended before it can be applied.
 
 use super::Batcher;
-use crate::agent::rings::commands::{LogCommand, SenderCommand};
+use crate::agent::rings::commands::LogCommand;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::{Entry, EntryKind};
-use crate::protocol::frame::FEATURE_STAGES;
 use crate::protocol::peer::Report;
 use crate::raft::{FinishedRead, HardStateWrite, LogOp, Message, Role};
 
@@ -75,8 +74,7 @@ impl<C: Clock> Batcher<C> {
             && let Some(flush_ns) = self.flush_clock.take()
             && let Some(slot) = self.peers.slot_of(to)
         {
-            let command = SenderCommand::Report(Report::FlushTime { flush_ns });
-            self.peers.send_if_supported(slot, FEATURE_STAGES, command, &self.cx);
+            self.peers.report(slot, Report::FlushTime { flush_ns }, &self.cx);
         }
         self.gauges.note_sent(&message, self.cx.now_ns);
         self.peers.send_message(to, message, &self.members, &self.cx);

@@ -10,12 +10,11 @@ use super::Batcher;
 use super::divergence::is_from_leader;
 use super::service::{Services, kind_of};
 use crate::agent::rings::commands::{
-    CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody, SenderCommand,
+    CatchUpPurpose, CatchUpReply, ConductorRequest, LinkState, PeerMessage, PeerMessageBody,
 };
 use crate::base::clock::Clock;
 use crate::base::ids::{Incarnation, NodeId};
 use crate::entry::Member;
-use crate::protocol::frame::{FEATURE_COPIES, FEATURE_SLACK_AGE};
 use crate::protocol::peer::Report;
 use crate::raft::Message;
 
@@ -42,8 +41,7 @@ impl<C: Clock> Batcher<C> {
                 ConductorRequest::DoubtedBy(peer) => self.members.note_doubted_by(peer, self.cx.now_ns),
                 ConductorRequest::FoundCopy { peer, start } => {
                     if let Some(slot) = self.peers.slot_of(peer) {
-                        let command = SenderCommand::Report(Report::CopyRefused { start });
-                        self.peers.send_if_supported(slot, FEATURE_COPIES, command, &self.cx);
+                        self.peers.report(slot, Report::CopyRefused { start }, &self.cx);
                     }
                 }
                 ConductorRequest::OtherCluster(peer) => self.members.note_other_cluster(peer),
@@ -194,23 +192,8 @@ impl<C: Clock> Batcher<C> {
         self.leader_watch.connection_changed(id);
         if self.members.is_linked(&self.peers[slot]) {
             self.peers.connected(slot);
-            self.warn_of_ignored_slack(slot);
         }
         self.cx.raft.connection_changed(id);
-    }
-
-    fn warn_of_ignored_slack(&self, slot: usize) {
-        let peer = &self.peers[slot];
-        let is_old = peer.link.is_some_and(|link| link.features & FEATURE_SLACK_AGE == 0);
-        if is_old
-            && self.cx.settings.retention.slack_age_ns.is_some()
-            && self.cx.raft.membership().is_voter(peer.id())
-        {
-            tracing::warn!(
-                "node {} ignores log.retention_slack_age, and deletes events sooner while it leads; upgrade it",
-                peer.id()
-            );
-        }
     }
 
     fn receive_entries(&mut self, reply: CatchUpReply) {

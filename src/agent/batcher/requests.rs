@@ -10,15 +10,14 @@ use super::context::Refusal;
 use super::publishing::Query;
 use super::{Batcher, Peer, Publishing};
 use crate::agent::connections::access::LimitedClient;
-use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, IdLengths, ReplyTo};
+use crate::agent::rings::commands::{BatcherReply, BatcherRequest, ConnectionId, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS};
 use crate::base::ids::Offset;
-use crate::base::limits::ID_BYTES_MAX;
 use crate::base::service::ServiceKind;
-use crate::entry::{CONSUMERS_SINCE, FILTERS_SINCE, IDS_SINCE, OpenProducer};
+use crate::entry::OpenProducer;
 use crate::protocol::client::{
-    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, PublishErrorCode, RequestErrorCode,
-    ServerMessage, StatusReply,
+    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, RequestErrorCode, ServerMessage,
+    StatusReply,
 };
 use crate::protocol::frame::Frame;
 use crate::raft::{ProgressState, Role};
@@ -53,15 +52,12 @@ impl<C: Clock> Batcher<C> {
 
     fn take_request(&mut self, request: BatcherRequest) {
         match request {
-            BatcherRequest::Publish(frame) => {
-                let obstacle = frame.id_bytes.and_then(|bytes| self.obstacle_to_ids(bytes));
-                match obstacle.or_else(|| self.obstacle_to_rows(&frame)) {
-                    Some(Refusal { code, text }) => {
-                        Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx)
-                    }
-                    None => self.publishing.take_events(frame, 0, &mut self.cx),
+            BatcherRequest::Publish(frame) => match self.obstacle_to_events(&frame) {
+                Some(Refusal { code, text }) => {
+                    Publishing::<C>::refuse_frame(frame, code, text, &mut self.cx)
                 }
-            }
+                None => self.publishing.take_events(frame, 0, &mut self.cx),
+            },
             BatcherRequest::PublishIf(frame, if_offset) => self.take_condition(frame, if_offset),
             BatcherRequest::PublishTogether(frame, conditions) => {
                 match self.obstacle_to_transaction(&frame, &conditions) {
@@ -72,14 +68,14 @@ impl<C: Clock> Batcher<C> {
                 }
             }
             BatcherRequest::Advance(frame) => {
-                let obstacle = self.obstacle_to_valid_rows(&frame.outputs);
+                let obstacle = self.obstacle_to_times(&frame.outputs);
                 self.publishing.advance_consumer(frame, obstacle, &mut self.cx);
             }
             BatcherRequest::ConsumerClosed { connection, consumer } => {
                 self.publishing.note_closed_consumer(consumer, connection, &self.cx);
             }
             BatcherRequest::PublisherClosed(connection) => self.publishing.note_closed_publisher(connection),
-            BatcherRequest::Message { connection, limited, features, header, payload } => {
+            BatcherRequest::Message { connection, limited, protocol, header, payload } => {
                 let message = ClientMessage::decode(Frame { header, payload: &payload });
                 match message.expect("the dispatcher has decoded this frame") {
                     message
@@ -102,15 +98,10 @@ impl<C: Clock> Batcher<C> {
                         self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotReady, text);
                     }
                     ClientMessage::AskArchive { request_id, question } => {
-                        self.ask_archive(ReplyTo { connection, request_id }, question, limited, features);
+                        self.ask_archive(ReplyTo { connection, request_id }, question, limited);
                     }
-                    ClientMessage::ChangeArchive { request_id, change } => {
-                        self.change_archive(ReplyTo { connection, request_id }, change, features);
-                    }
-                    ClientMessage::OpenConsumer { request_id, name, reset_to } => {
-                        // For a client of release 0.3, a reset to the log's start must not skip unread events of the archive.
-                        let reset_to = self.correct_old_reset(name, reset_to, features);
-                        self.open_consumer(ReplyTo { connection, request_id }, name, reset_to, "", "");
+                    ClientMessage::Copy { request_id, what, from } => {
+                        self.copy(ReplyTo { connection, request_id }, protocol, what, from)
                     }
                     message => self.answer(connection, limited.as_deref(), message),
                 }
@@ -150,7 +141,10 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
             ClientMessage::OffsetAt { unix_ns, .. } => self.start_time_search(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.await_window_end(to, unix_ns),
-            ClientMessage::Copy { what, from, .. } => self.copy(to, what, from),
+            ClientMessage::ChangeArchive { change, .. } => self.change_archive(to, change),
+            ClientMessage::OpenConsumer { name, reset_to, .. } => {
+                self.open_consumer(to, name, reset_to, "", "")
+            }
             ClientMessage::Query { name, offset, request, .. } => {
                 self.query_service(to, name, offset, request)
             }
@@ -174,8 +168,7 @@ impl<C: Clock> Batcher<C> {
             }
             // `take_request` handles these.
             ClientMessage::AskArchive { .. }
-            | ClientMessage::ChangeArchive { .. }
-            | ClientMessage::OpenConsumer { .. }
+            | ClientMessage::Copy { .. }
             | ClientMessage::Publish(_)
             | ClientMessage::PublishIf { .. }
             | ClientMessage::PublishTogether { .. }
@@ -195,20 +188,6 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Why this leader refuses a frame whose ids have these lengths.
-    pub(super) fn obstacle_to_ids(
-        &self,
-        IdLengths { least, most }: IdLengths,
-    ) -> Option<Refusal<PublishErrorCode>> {
-        if least == 0 || most > ID_BYTES_MAX {
-            let text = format!("an id must have 1 to {ID_BYTES_MAX} bytes");
-            return Some(Refusal { code: PublishErrorCode::Malformed, text });
-        }
-        let obstacle = self.members.obstacle_to("event ids", IDS_SINCE, &self.peers, &self.cx);
-        let obstacle = obstacle.filter(|_| self.cx.raft.is_leader())?;
-        Some(Refusal { code: PublishErrorCode::NeedsUpgrade, text: obstacle.text })
-    }
-
     fn list_members(&mut self, ReplyTo { connection, request_id }: ReplyTo) {
         let answer = Box::new(match self.cx.raft.is_leader() {
             true => MembersAnswer::Members(self.members.list(&self.peers, &self.cx)),
@@ -219,26 +198,16 @@ impl<C: Clock> Batcher<C> {
 
     /// If `reset_to` is `Offset::ZERO`, the consumer continues at its stored position. `filter` and `table` can be empty.
     fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset, filter: &str, table: &str) {
-        // An older cluster version can't store filters. The consumer then opens without a stored filter.
-        let can_store = self.members.configurations().newest().cluster_version >= FILTERS_SINCE;
-        if can_store && !filter.is_empty() && self.cx.raft.is_leader() {
+        if !filter.is_empty() && self.cx.raft.is_leader() {
             self.publishing.warn_of_dropped_topics(name, filter, self.cx.now_ns);
         }
         // A reset keeps the stored filter and table.
         if reset_to == Offset::ZERO && self.cx.raft.is_leader() {
             self.publishing.warn_of_replaced_state(name, table, self.cx.now_ns);
         }
-        let filter = &if can_store { join_filter(filter, table) } else { String::new() };
-        let obstacle = match table {
-            "" => self.members.obstacle_to("consumers", CONSUMERS_SINCE, &self.peers, &self.cx),
-            _ => self.obstacle_to_tables(),
-        };
+        let filter = &join_filter(filter, table);
         let open = OpenProducer { consumer: Some(reset_to), filter, ..name.into() };
-        // Only the leader reports an obstacle. Any other node redirects the client in `Publishing::open_consumer`.
-        match obstacle.filter(|_| self.cx.raft.is_leader()) {
-            Some(Refusal { code, text }) => self.cx.refuse(reply_to, code, &text),
-            None => self.publishing.open_consumer(reply_to, open, &mut self.cx),
-        }
+        self.publishing.open_consumer(reply_to, open, &mut self.cx);
     }
 
     fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str) {

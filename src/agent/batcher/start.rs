@@ -135,7 +135,6 @@ impl<C: Clock> Batcher<C> {
                 reply_backlog: Backlog::default(),
                 control,
                 announced_leader: (Term::ZERO, None),
-                announced_old_node: None,
                 service_position: Offset::ZERO,
                 refusal_of_puts: None,
                 full_rows: None,

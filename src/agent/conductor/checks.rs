@@ -8,11 +8,12 @@
 use super::ConductorSettings;
 use crate::agent::batcher::{Pins, recovery_advice};
 use crate::agent::rings::commands::PeerIdentity;
-use crate::base::ids::{ClusterId, Incarnation, NodeId};
+use crate::base::ids::{ClusterId, Incarnation, LogIndex, NodeId};
+use crate::base::limits::PREVIOUS_RELEASE;
 use crate::base::tls::Certificate;
 use crate::entry::Member;
 use crate::protocol::client::{ClientHello, Purpose};
-use crate::protocol::frame::{Agreed, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, negotiate};
+use crate::protocol::frame::{Protocol, RefuseCode, ReleaseGap, TEXT_BYTES_MAX, negotiate};
 use crate::protocol::peer::{KnownPeer, PeerExpectation, PeerHello};
 
 /// Why a connection is refused. The other end gets both parts.
@@ -31,16 +32,16 @@ impl Refusal {
 #[derive(Clone, Copy)]
 pub(super) struct Accepted {
     pub cluster_id: ClusterId,
-    pub agreed: Agreed,
+    pub protocol: Protocol,
 }
 
-/// Checks a peer's hello, and returns the agreed protocol. `can_reply` says that this node knows the peer's address.
+/// Checks a peer's hello, and returns its identity. `can_reply` says that this node knows the peer's address.
 pub(super) fn check_peer(
     settings: &ConductorSettings,
     pins: &Pins,
     can_reply: bool,
     hello: &PeerHello,
-) -> Result<Agreed, Refusal> {
+) -> Result<PeerIdentity, Refusal> {
     let expectation = PeerExpectation {
         offer: settings.offer(),
         cluster_id: settings.cluster_id,
@@ -54,12 +55,12 @@ pub(super) fn check_peer(
         // This node could not reply to a peer whose address is unknown.
         _ if !can_reply => KnownPeer::Unknown,
         // Expecting the peer's own incarnation lets a possible leader pass the check of incarnations.
-        _ if may_lead(settings, hello.from, PeerIdentity::of(hello), known) => {
+        _ if may_lead(settings, hello.from, hello.incarnation, hello.configuration_index, known) => {
             KnownPeer::Pinned(hello.incarnation)
         }
         known => known,
     };
-    expectation.check(hello, known).map_err(|code| {
+    expectation.check(hello, known).map(|protocol| PeerIdentity::of(hello, protocol)).map_err(|code| {
         let text = refusal_text(settings, hello, code);
         debug_assert!(text.len() <= TEXT_BYTES_MAX, "the end of this text would be lost: {text}");
         Refusal::new(code, text)
@@ -89,17 +90,18 @@ pub(super) fn known_peer(settings: &ConductorSettings, pins: &Pins, peer: NodeId
 pub(super) fn may_lead(
     settings: &ConductorSettings,
     peer: NodeId,
-    identity: PeerIdentity,
+    incarnation: Incarnation,
+    configuration_index: LogIndex,
     known: KnownPeer,
 ) -> bool {
     let is_accepted = match known {
         KnownPeer::Unknown => false,
         KnownPeer::Unpinned => true,
-        KnownPeer::Pinned(pinned) => pinned == identity.incarnation,
+        KnownPeer::Pinned(pinned) => pinned == incarnation,
     };
-    let is_it = |member: &Member| member.node_id == peer && member.incarnation == identity.incarnation;
+    let is_it = |member: &Member| member.node_id == peer && member.incarnation == incarnation;
     let is_committed = settings.committed.iter().any(is_it);
-    !is_accepted && (identity.configuration_index > settings.configuration_index || is_committed)
+    !is_accepted && (configuration_index > settings.configuration_index || is_committed)
 }
 
 fn refusal_text(settings: &ConductorSettings, hello: &PeerHello, code: RefuseCode) -> String {
@@ -134,8 +136,23 @@ fn refusal_text(settings: &ConductorSettings, hello: &PeerHello, code: RefuseCod
                  cluster_version_max from its settings"
             )
         }
-        RefuseCode::ProtocolRange => "no protocol version in common; upgrade the older node".to_owned(),
+        RefuseCode::ProtocolRange => {
+            let gap =
+                negotiate(settings.offer(), hello.offer).expect_err("the check has found no common protocol");
+            describe_gap(settings, from, gap)
+        }
         _ => "refused; try again later".to_owned(),
+    }
+}
+
+/// Says which of two nodes without a common protocol the operator must upgrade.
+pub(super) fn describe_gap(settings: &ConductorSettings, peer: NodeId, gap: ReleaseGap) -> String {
+    const ADVICE: &str = "upgrade it, or remove cluster_version_max from its settings";
+    match gap {
+        ReleaseGap::TooOld => format!("node {peer} is older than release {PREVIOUS_RELEASE}; {ADVICE}"),
+        ReleaseGap::TooNew => {
+            format!("node {} is too old for the release of node {peer}; {ADVICE}", settings.node_id)
+        }
     }
 }
 
@@ -149,7 +166,7 @@ pub(super) fn check_incarnation(
     let known = known_peer(settings, pins, peer);
     let incarnation = identity.incarnation;
     match known {
-        _ if may_lead(settings, peer, identity, known) => Ok(()),
+        _ if may_lead(settings, peer, incarnation, identity.configuration_index, known) => Ok(()),
         KnownPeer::Pinned(known) if known != incarnation => {
             let text = format!(
                 "node {peer}'s data directory was reformatted (incarnation {incarnation}, expected {known}); {}",
@@ -171,7 +188,7 @@ pub(super) fn rollback_refusal(peer: NodeId) -> Refusal {
     Refusal::new(RefuseCode::RolledBack, text)
 }
 
-/// Checks that the certificate allows the purpose. The refusal has an old code, because releases without TLS know no newer codes.
+/// Checks that the certificate allows the purpose.
 pub(super) fn check_permission(
     settings: &ConductorSettings,
     certificate: Option<&Certificate>,
@@ -191,6 +208,14 @@ pub(super) fn check_client(
     id_for_clients: Option<ClusterId>,
     hello: &ClientHello<'_>,
 ) -> Result<Accepted, Refusal> {
+    // This comes first, so that an unsupported client doesn't retry after a transient refusal.
+    let protocol = negotiate(settings.offer(), hello.offer).map_err(|gap| {
+        let text = match gap {
+            ReleaseGap::TooOld => format!("this client is older than release {PREVIOUS_RELEASE}; upgrade it"),
+            ReleaseGap::TooNew => "this node is too old for this client; upgrade the nodes, and remove cluster_version_max from their settings".to_owned(),
+        };
+        Refusal::new(RefuseCode::ProtocolRange, text)
+    })?;
     let own = match hello.purpose {
         Purpose::Control => settings.cluster_id,
         Purpose::Publisher | Purpose::Subscriber => {
@@ -206,11 +231,5 @@ pub(super) fn check_client(
     if hello.cluster_id != ClusterId(0) && hello.cluster_id != own {
         return Err(Refusal::new(RefuseCode::WrongCluster, format!("this node belongs to cluster {own}")));
     }
-    let agreed = negotiate(ProtocolOffer::OURS, hello.offer).ok_or_else(|| {
-        Refusal::new(
-            RefuseCode::ProtocolRange,
-            "no protocol version in common; upgrade the client".to_owned(),
-        )
-    })?;
-    Ok(Accepted { cluster_id: own, agreed })
+    Ok(Accepted { cluster_id: own, protocol })
 }

@@ -21,7 +21,6 @@ use crate::agent::rings::commands::PeerIdentity;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::StartId;
 use crate::log::Pin;
-use crate::protocol::frame::PROCESS_TAG_SHIFT;
 
 /// A start that dials for this long while another start stays connected is a copy.
 /// A stream to a dead machine breaks sooner: a node sends something every second, and waits 3 s for the acknowledgement.
@@ -37,24 +36,23 @@ const RIVALS_MAX: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Process {
     pub pin: Pin,
-    /// Zero before release 0.5.
     pub tag: u16,
 }
 
-/// The tag of a process: the low 16 bits of its random number. Zero is reserved for releases without tags.
+/// The tag of a process: the low 16 bits of its random number. It is never zero.
 pub(super) fn to_tag(nonce: u64) -> u16 {
     (nonce as u16).max(1)
 }
 
 impl Process {
     /// Whether the process may have created its start id, instead of reading that id from the data directory. The tag of such a process
-    /// matches the start's nonce. Older releases send no tag, so they always pass.
+    /// matches the start's nonce.
     pub fn may_own_start(self) -> bool {
-        self.tag == 0 || self.tag == to_tag(self.pin.start.nonce)
+        self.tag == to_tag(self.pin.start.nonce)
     }
 
     pub const fn of(identity: PeerIdentity) -> Self {
-        Self { pin: identity.pin(), tag: (identity.features >> PROCESS_TAG_SHIFT) as u16 }
+        Self { pin: identity.pin(), tag: identity.process_tag }
     }
 }
 

@@ -10,8 +10,8 @@
 use std::io::{Error, ErrorKind};
 
 use super::checks::{
-    Accepted, Refusal, check_client, check_incarnation, check_peer, check_permission, known_peer, may_lead,
-    rollback_refusal,
+    Accepted, Refusal, check_client, check_incarnation, check_peer, check_permission, describe_gap,
+    known_peer, may_lead, rollback_refusal,
 };
 use super::copies::{OpenStream, Process, Rivalry, SecondSource, are_rivals};
 use super::{Conductor, ConductorSettings, FIRST_HANDSHAKE, Port};
@@ -20,14 +20,17 @@ use crate::agent::rings::commands::{
     ConductorRequest, Contact, ContactVerdict, DialError, Exclusion, NewClient, NewPeer, PeerIdentity,
 };
 use crate::base::ids::{Incarnation, NodeId};
+use crate::base::limits::PREVIOUS_RELEASE;
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::base::tls::TlsError;
 use crate::protocol::client::{ClientHelloReply, ClientMessage, Purpose, ServerMessage};
 use crate::protocol::frame::{
-    Agreed, FEATURE_COPIES, HELLO_FRAME_BYTES_MAX, ProtocolError, REQUEST_SHARED_MEMORY, REQUEST_STARTS,
-    RefuseCode, split_frame_within,
+    HELLO_FRAME_BYTES_MAX, ProtocolError, ProtocolOffer, RefuseCode, negotiate, split_frame_within,
 };
-use crate::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame};
+use crate::protocol::peer::{PeerError, PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame};
+
+/// The first builds begin their hello with this. It is recognized only to say what to upgrade.
+const FIRST_PEER_MAGIC: u64 = u64::from_le_bytes(*b"TERCETP1");
 
 pub(super) enum Stage {
     /// This node dials, and the connection is not open yet.
@@ -50,7 +53,6 @@ pub(super) enum Stage {
     AwaitPin {
         peer: NodeId,
         identity: PeerIdentity,
-        agreed: Agreed,
     },
     /// The peer has got its reply, but its stream is read only once the same process has answered this node's dial. The reply can't
     /// wait for that, because two new starts would wait for each other.
@@ -71,7 +73,7 @@ impl Stage {
             Self::AwaitReplyPin { peer, identity, has_rival } => {
                 Some(Contact { peer, identity, has_accepted: true, has_rival })
             }
-            Self::AwaitPin { peer, identity, .. } => {
+            Self::AwaitPin { peer, identity } => {
                 Some(Contact { peer, identity, has_accepted: false, has_rival: false })
             }
             _ => None,
@@ -253,10 +255,8 @@ impl<N: Net> Conductor<N> {
             Err(error) => return self.fail_handshake(handshake, &error),
         }
         let settings = &self.settings;
-        let mut offer = settings.offer();
-        offer.features = settings.add_process_tag(offer.features);
         let hello = PeerHello {
-            offer,
+            offer: ProtocolOffer { flags: settings.flags_for_peers(), ..settings.offer() },
             cluster_id: settings.cluster_id,
             from: settings.node_id,
             to: peer,
@@ -343,8 +343,8 @@ impl<N: Net> Conductor<N> {
                         .map(|accepted| Hello::Client {
                             purpose: hello.purpose,
                             accepted,
-                            wants_starts: hello.offer.features & REQUEST_STARTS != 0,
-                            wants_shared_memory: hello.offer.features & REQUEST_SHARED_MEMORY != 0,
+                            wants_starts: hello.offer.flags.wants_starts,
+                            wants_shared_memory: hello.offer.flags.wants_shared_memory,
                         })
                         .map_err(Outcome::Refuse)
                 }
@@ -364,6 +364,10 @@ impl<N: Net> Conductor<N> {
                     self.check_reply(*peer, &reply).map(Hello::Peer)
                 }
                 (_, Ok(_)) => Err(malformed("expected a hello as the first frame".to_owned())),
+                (_, Err(PeerError::Protocol(ProtocolError::BadMagic { found: FIRST_PEER_MAGIC, .. }))) => {
+                    let text = format!("that node is older than release {PREVIOUS_RELEASE}; upgrade it");
+                    Err(Outcome::Refuse(Refusal::new(RefuseCode::ProtocolRange, text)))
+                }
                 (_, Err(error)) => Err(malformed(error.to_string())),
             }
         };
@@ -380,8 +384,8 @@ impl<N: Net> Conductor<N> {
         let allowed = self.settings.access.check_peer(stream.certificate(), hello.from);
         allowed.map_err(|text| Outcome::Refuse(Refusal::new(RefuseCode::ProtocolRange, text)))?;
         let can_reply = self.dials.iter().any(|dial| dial.peer == hello.from);
-        let agreed = match check_peer(&self.settings, &self.pins, can_reply, hello) {
-            Ok(agreed) => agreed,
+        let identity = match check_peer(&self.settings, &self.pins, can_reply, hello) {
+            Ok(identity) => identity,
             Err(refusal) => {
                 if refusal.code == RefuseCode::IncarnationMismatch {
                     self.note_refused(hello.from, hello.incarnation);
@@ -389,16 +393,20 @@ impl<N: Net> Conductor<N> {
                 return Err(Outcome::Refuse(refusal));
             }
         };
-        self.check_for_copy(stream, hello).map_err(Outcome::Refuse)?;
-        self.check_for_clone(stream, hello).map_err(Outcome::Refuse)?;
-        Ok(Stage::AwaitPin { peer: hello.from, identity: PeerIdentity::of(hello), agreed })
+        self.check_for_copy(stream, hello.from, identity).map_err(Outcome::Refuse)?;
+        self.check_for_clone(stream, hello.from, identity).map_err(Outcome::Refuse)?;
+        Ok(Stage::AwaitPin { peer: hello.from, identity })
     }
 
     /// Refuses a process of a peer while this node's dial is connected to a rival of that process.
-    fn check_for_copy(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
-        let peer = hello.from;
-        let start = hello.start;
-        let process = Process::of(PeerIdentity::of(hello));
+    fn check_for_copy(
+        &mut self,
+        stream: &N::Stream,
+        peer: NodeId,
+        identity: PeerIdentity,
+    ) -> Result<(), Refusal> {
+        let start = identity.start;
+        let process = Process::of(identity);
         let dial = self.dials.iter_mut().find(|dial| dial.peer == peer);
         let Some(dial) = dial.filter(|dial| are_rivals(dial.outbound_process(), process)) else {
             return Ok(());
@@ -419,16 +427,18 @@ impl<N: Net> Conductor<N> {
             }
             Rivalry::KnownCopy => {}
         }
-        let knows_code = hello.offer.features & FEATURE_COPIES != 0;
-        let code = if knows_code { RefuseCode::Copy } else { RefuseCode::NotReady };
         let text = format!("this is a copy of node {peer}, which runs at {}", dial.outbound_label());
-        Err(Refusal::new(code, text))
+        Err(Refusal::new(RefuseCode::Copy, text))
     }
 
     /// Warns of signs that a peer's running machine was cloned. Refuses a certain clone, which would replace the original's stream.
-    fn check_for_clone(&mut self, stream: &N::Stream, hello: &PeerHello) -> Result<(), Refusal> {
-        let peer = hello.from;
-        let process = Process::of(PeerIdentity::of(hello));
+    fn check_for_clone(
+        &mut self,
+        stream: &N::Stream,
+        peer: NodeId,
+        identity: PeerIdentity,
+    ) -> Result<(), Refusal> {
+        let process = Process::of(identity);
         let Some(dial) = self.dials.iter_mut().find(|dial| dial.peer == peer) else { return Ok(()) };
         let replaces_stream = dial.inbound_process() == Some(process);
         let source = stream.peer_ip().and_then(|ip| dial.check_source(process, ip));
@@ -456,14 +466,18 @@ impl<N: Net> Conductor<N> {
     fn check_reply(&mut self, peer: NodeId, reply: &PeerHelloReply<'_>) -> Result<Stage, Outcome> {
         let inbound = self.dial_of(peer).and_then(|dial| dial.inbound_process());
         match reply {
-            PeerHelloReply::Accept { node_id, incarnation, start, configuration_index, features, .. }
+            PeerHelloReply::Accept { node_id, incarnation, start, configuration_index, protocol, flags }
                 if *node_id == peer =>
             {
+                let protocol = negotiate(self.settings.offer(), ProtocolOffer::chosen(*protocol, *flags));
+                let protocol = protocol
+                    .map_err(|gap| self.dial_refused(peer, &describe_gap(&self.settings, peer, gap)))?;
                 let identity = PeerIdentity {
                     incarnation: *incarnation,
                     start: *start,
                     configuration_index: *configuration_index,
-                    features: *features,
+                    protocol,
+                    process_tag: flags.process_tag,
                 };
                 match check_incarnation(&self.settings, &self.pins, peer, identity) {
                     Ok(()) => Ok(Stage::AwaitReplyPin {
@@ -482,9 +496,6 @@ impl<N: Net> Conductor<N> {
             PeerHelloReply::Accept { node_id, .. } => {
                 let text = format!("node {node_id} answers at node {peer}'s address; check the `nodes` list");
                 Err(self.dial_refused(peer, &text))
-            }
-            reply if reply.is_from_older_release() => {
-                Err(self.dial_refused(peer, &ProtocolError::OlderRelease { node: peer.0 }.to_string()))
             }
             PeerHelloReply::Refuse { code, text } => {
                 let excluded = |reason| Some(ConductorRequest::RefusedBy { peer, reason });
@@ -533,7 +544,15 @@ impl<N: Net> Conductor<N> {
         // A pin is outdated if the peer was removed and added again. Then only the batcher knows.
         let member = self.settings.configuration.member(contact.peer);
         let is_named = member.is_some_and(|member| member.incarnation == identity.incarnation);
-        if (is_named && is_remembered) || may_lead(&self.settings, contact.peer, identity, known) {
+        if (is_named && is_remembered)
+            || may_lead(
+                &self.settings,
+                contact.peer,
+                identity.incarnation,
+                identity.configuration_index,
+                known,
+            )
+        {
             return self.accept_peer(handshake);
         }
         match self.rings.to_batcher.push(ConductorRequest::Contact(contact)) {
@@ -575,10 +594,10 @@ impl<N: Net> Conductor<N> {
 
     /// Forwards an outbound stream at once. An inbound stream gets its reply, and then waits in `Stage::AwaitDial`.
     fn accept_peer(&mut self, handshake: &mut Handshake<N::Stream>) -> Outcome {
-        let Stage::AwaitPin { peer, agreed, identity } = handshake.stage else {
+        let Stage::AwaitPin { peer, identity } = handshake.stage else {
             return self.forward_peer(handshake);
         };
-        let reply = self.encode_accept(identity, agreed);
+        let reply = self.encode_accept(identity);
         let Some(connection) = handshake.connection.as_mut() else { return Outcome::Over };
         connection.outbox.push_with(|out| out.extend(reply));
         if connection.write().is_err() || !connection.outbox.is_empty() {
@@ -688,7 +707,7 @@ impl<N: Net> Conductor<N> {
         &mut self,
         handshake: &mut Handshake<N::Stream>,
         purpose: Purpose,
-        Accepted { cluster_id, agreed }: Accepted,
+        Accepted { cluster_id, protocol }: Accepted,
     ) -> Outcome {
         let extra = if purpose == Purpose::Control { ConductorSettings::CONTROL_CONNECTIONS } else { 0 };
         let descriptor = handshake.connection.as_ref().map_or(0, |connection| connection.stream.descriptor());
@@ -707,8 +726,7 @@ impl<N: Net> Conductor<N> {
             self.rings.gauge.enter_shared_memory();
             self.counters.shared_memory.increment();
         }
-        let Agreed { protocol, features } = agreed;
-        let new = NewClient { stream, purpose, protocol, features, cluster_id, leftover };
+        let new = NewClient { stream, purpose, protocol, cluster_id, leftover };
         let ring = match purpose {
             Purpose::Subscriber => &mut self.rings.to_delivery,
             Purpose::Publisher | Purpose::Control => &mut self.rings.to_dispatcher,

@@ -20,10 +20,7 @@ use crate::base::limits::NODES_MAX;
 use crate::base::net::Net;
 use crate::entry::{CLUSTER_VERSION_MAX, Member, MemberAddresses};
 use crate::protocol::client::MemberStart;
-use crate::protocol::frame::{
-    Agreed, FEATURE_CLUSTER_VERSION_2, FEATURE_RANDOM_ID, PROCESS_TAG_SHIFT, ProtocolOffer,
-    cluster_version_features,
-};
+use crate::protocol::frame::{HelloFlags, Protocol, ProtocolOffer};
 use crate::protocol::peer::{PeerAddress, PeerAddresses, PeerHelloReply};
 
 /// Starts the sender and the ack receiver of a peer that joins while the node runs.
@@ -37,26 +34,19 @@ struct AddressTexts {
 }
 
 impl ConductorSettings {
-    /// The protocol versions and features that this node offers. An operator can withhold newer cluster versions.
+    /// The protocols that this node offers. A node that is held at the previous cluster version offers only that of the previous release.
     pub(super) fn offer(&self) -> ProtocolOffer {
-        let mut offer = ProtocolOffer::OURS;
-        let version = self.cluster_version_max.max(self.configuration.cluster_version);
-        // Clears the feature bits of all cluster versions above `version`.
-        offer.features &=
-            !(cluster_version_features(CLUSTER_VERSION_MAX) & !cluster_version_features(version));
-        if version < 2 {
-            offer.features &= !FEATURE_RANDOM_ID;
-        }
-        offer
+        let is_held = self.cluster_version_max.max(self.configuration.cluster_version) < CLUSTER_VERSION_MAX;
+        ProtocolOffer::up_to(if is_held { Protocol::Previous } else { Protocol::Current })
     }
 
     fn process_tag(&self) -> u16 {
         to_tag(self.seed)
     }
 
-    /// Puts the tag into the top 16 feature bits, which older releases ignore. Peers use it to distinguish this process from a copy.
-    pub(super) fn add_process_tag(&self, features: u64) -> u64 {
-        features | u64::from(self.process_tag()) << PROCESS_TAG_SHIFT
+    /// Peers use the tag to distinguish this process from a copy.
+    pub(super) fn flags_for_peers(&self) -> HelloFlags {
+        HelloFlags { process_tag: self.process_tag(), ..HelloFlags::OURS }
     }
 
     /// The known addresses of all nodes, this one included.
@@ -148,11 +138,10 @@ impl<N: Net> Conductor<N> {
     }
 
     /// The reply to an accepted peer. If its configuration is older, the members' addresses come first.
-    pub(super) fn encode_accept(&self, peer: PeerIdentity, agreed: Agreed) -> Vec<u8> {
+    pub(super) fn encode_accept(&self, peer: PeerIdentity) -> Vec<u8> {
         let settings = &self.settings;
         let mut frames = Vec::new();
-        let is_behind = peer.configuration_index < settings.configuration_index;
-        if is_behind && agreed.features & FEATURE_CLUSTER_VERSION_2 != 0 {
+        if peer.configuration_index < settings.configuration_index {
             let known = settings.addresses();
             let to_texts = |member: &Member| {
                 let addresses = known.get(&member.node_id)?;
@@ -169,8 +158,8 @@ impl<N: Net> Conductor<N> {
             PeerAddresses { members: members.collect() }.encode(settings.group, &mut frames);
         }
         let accept = PeerHelloReply::Accept {
-            protocol: agreed.protocol,
-            features: settings.add_process_tag(agreed.features),
+            protocol: peer.protocol.version(),
+            flags: settings.flags_for_peers(),
             node_id: settings.node_id,
             incarnation: settings.incarnation,
             start: settings.start,

@@ -12,6 +12,7 @@ use crate::agent::rings::gauge::ConnectionGauge;
 use crate::base::ids::{NodeId, Term};
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::protocol::client::{GoodbyeReason, Purpose, ServerMessage};
+use crate::protocol::frame::Protocol;
 
 /// A connection, with the `state` that its agent keeps of it.
 pub(in super::super) struct Client<S, T> {
@@ -19,8 +20,7 @@ pub(in super::super) struct Client<S, T> {
     pub connection: Connection<S>,
     pub user: User,
     pub purpose: Purpose,
-    /// Feature bits that both sides support.
-    pub features: u64,
+    pub protocol: Protocol,
     /// Refused: close after the last write.
     pub is_closing: bool,
     pub state: T,
@@ -62,12 +62,15 @@ impl<N: Net, T: Default> Clients<N, T> {
             self.slots.push(None);
             self.slots() - 1
         });
-        let NewClient { purpose, features, .. } = new;
+        let NewClient { purpose, protocol, .. } = new;
         let uses_shared_memory = new.stream.uses_shared_memory();
         let Some((connection, user)) = self.greeter.accept(&mut self.net, Token(slot), new) else {
             self.release(slot, uses_shared_memory);
             return None;
         };
+        if protocol == Protocol::Previous {
+            self.gauge.enter_previous_protocol();
+        }
         self.generation = self.generation.wrapping_add(1);
         let id = ConnectionId { slot, generation: self.generation };
         self.put_back(Client {
@@ -75,7 +78,7 @@ impl<N: Net, T: Default> Clients<N, T> {
             connection,
             user,
             purpose,
-            features,
+            protocol,
             is_closing: false,
             state: T::default(),
         });
@@ -137,6 +140,9 @@ impl<N: Net, T: Default> Clients<N, T> {
     pub fn close(&mut self, mut client: Client<N::Stream, T>) -> T {
         let _ = self.net.deregister(&mut client.connection.stream);
         client.connection.stream.shutdown();
+        if client.protocol == Protocol::Previous {
+            self.gauge.leave_previous_protocol();
+        }
         self.release(client.id.slot, client.connection.stream.uses_shared_memory());
         client.state
     }

@@ -19,7 +19,7 @@ use crate::protocol::client::{
     ClientHelloAccept, ClientHelloReply, ClientMessage, Leader, MemberAddress, PublishError,
     PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, SubscriptionError, SubscriptionErrorCode,
 };
-use crate::protocol::frame::Frame;
+use crate::protocol::frame::{Frame, HelloFlags, Protocol};
 
 /// Many clients send little. For the others, the inbox grows.
 const CLIENT_INBOX_SIZE: InboxSize = InboxSize { usual_bytes: 16 << 10, limit_bytes: FRAME_BYTES_MAX };
@@ -86,6 +86,8 @@ impl Default for Credits {
 /// A message of a client.
 pub(in super::super) struct Received<'c> {
     pub message: ClientMessage<'c>,
+    /// The protocol of `frame`.
+    pub protocol: Protocol,
     pub frame: Frame<'c>,
     /// The size of the frame.
     pub frame_bytes: usize,
@@ -149,6 +151,7 @@ impl ClientGreeter {
         connection: &'c mut Connection<S>,
         user: &mut User,
         purpose: Purpose,
+        protocol: Protocol,
     ) -> Result<Option<Received<'c>>, String> {
         let next = connection.next_frame(self.server_info.group).map_err(|error| error.to_string())?;
         let Some((frame, consumed)) = next else { return Ok(None) };
@@ -165,7 +168,7 @@ impl ClientGreeter {
         if refusal.is_none() && purpose == Purpose::Control {
             user.log_admin_request(&message);
         }
-        Ok(Some(Received { message, frame, frame_bytes: consumed, refusal }))
+        Ok(Some(Received { message, protocol, frame, frame_bytes: consumed, refusal }))
     }
 
     fn encode_refusal(&self, message: &ClientMessage<'_>, text: &str) -> Vec<u8> {
@@ -225,8 +228,8 @@ impl ClientGreeter {
         let members =
             members.map(|member| MemberAddress { node_id: member.node_id, address: &member.address });
         let accept = ClientHelloAccept {
-            protocol: new.protocol,
-            features: new.features,
+            protocol: new.protocol.version(),
+            flags: HelloFlags::OURS,
             cluster_id: new.cluster_id,
             node_id: self.server_info.node_id,
             leader_id: self.leader,

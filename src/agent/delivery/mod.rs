@@ -268,7 +268,12 @@ impl<N: Net> Delivery<N> {
         while subscriber.connection.outbox.len_bytes() < self.limits.outbox_bytes_limit {
             let connection = &mut subscriber.connection;
             let user = &mut subscriber.user;
-            let next = self.clients.greeter().next_message(connection, user, Purpose::Subscriber)?;
+            let next = self.clients.greeter().next_message(
+                connection,
+                user,
+                Purpose::Subscriber,
+                subscriber.protocol,
+            )?;
             let Some(Received { message, frame_bytes, refusal, .. }) = next else { break };
             if let Some(frame) = refusal {
                 connection.inbox.consume(frame_bytes);

@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use self::fair_share::{FairShare, Uncommitted};
-use self::publish_errors::{error_code_for, publish_error_text};
+use self::publish_errors::publish_error_text;
 use self::stage_recorder::StageRecorder;
 use self::workers::Workers;
 use super::Agent;
@@ -31,17 +31,16 @@ use super::rings::DispatcherRings;
 use super::rings::commands::{
     AdvanceFrame, BatcherReply, BatcherRequest, ConnectionId, IdLengths, PublishFrame, Rows,
 };
-use crate::base::ids::{GroupId, NodeId, Offset, ProducerId, Sequence};
+use crate::base::ids::{GroupId, Offset, ProducerId, Sequence};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness};
 use crate::entry::{Durability, ID_ATTRIBUTE, PARTITIONS, check_event, next_checked};
 use crate::metrics::{BucketCount, Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
-    AckKind, AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
-    PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram, Work,
+    AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
+    PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram,
 };
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_5, FEATURE_NOT_STORED, Frame};
 
 #[derive(Clone, Copy, Debug)]
 pub struct DispatcherLimits {
@@ -131,8 +130,6 @@ pub struct Dispatcher<N: Net> {
     full: Vec<u32>,
     shares: FairShare,
     workers: Workers,
-    /// While this member has an older release, `work` is refused.
-    old_node: Option<NodeId>,
     /// The bytes of publish frames that the batcher has not reported as `Taken` yet.
     publish_bytes: usize,
     /// Requests that wait for space in the batcher's ring: at most one request of a client, and notices of closed connections.
@@ -199,7 +196,6 @@ impl<N: Net> Dispatcher<N> {
         Self {
             clients: Clients::new(net, greeter, rings.gauge.clone()),
             workers: Workers::new(rings.commit_tail.clone()),
-            old_node: None,
             limits,
             rings,
             active: Vec::new(),
@@ -241,8 +237,7 @@ impl<N: Net> Dispatcher<N> {
             BatcherReply::Ack { connection, run } => {
                 self.release(connection, u64::from(run.count));
                 if let Some(client) = self.client(connection) {
-                    let kind = run_kind_for(&run, client.features);
-                    push_run(&mut client.state.runs, AckRun { kind, ..run });
+                    push_run(&mut client.state.runs, run);
                 }
             }
             BatcherReply::Measured { times, committed_ns } => {
@@ -252,8 +247,6 @@ impl<N: Net> Dispatcher<N> {
             BatcherReply::PublishError { connection, producer_id, sequence, count, code, text } => {
                 let access = self.clients.greeter().access().clone();
                 let text = text.map_or_else(|| publish_error_text(code), String::from);
-                let features = self.clients.find(connection).map_or(0, |client| client.features);
-                let code = error_code_for(code, features);
                 self.release(connection, u64::from(count));
                 if code == PublishErrorCode::NotAllowed
                     && let Some(client) = self.client(connection)
@@ -280,10 +273,6 @@ impl<N: Net> Dispatcher<N> {
                     self.close(client);
                 }
             }
-            BatcherReply::OldNode(node) => {
-                self.old_node = node;
-                self.restart_workers();
-            }
             BatcherReply::Taken { bytes } => self.publish_bytes = self.publish_bytes.saturating_sub(bytes),
         }
     }
@@ -304,15 +293,6 @@ impl<N: Net> Dispatcher<N> {
             self.send(connection, |group, out| ServerMessage::Assignment(reply).encode(group, out));
         }
         count
-    }
-
-    fn take_work(&mut self, id: ConnectionId, user: &User, work: &Work<'_>) -> Handled {
-        let Some(node) = self.old_node else {
-            self.workers.report(id, work, || user.address().to_owned(), self.now_ns);
-            return Handled::Later;
-        };
-        let text = format!("shared consumers need a newer release on node {node}; upgrade it");
-        self.refuse(work.request_id, RequestErrorCode::NeedsUpgrade, &text)
     }
 
     fn refuse(&self, request_id: u64, code: RequestErrorCode, text: &str) -> Handled {
@@ -509,12 +489,14 @@ impl<N: Net> Dispatcher<N> {
                 &mut client.connection,
                 &mut client.user,
                 client.purpose,
+                client.protocol,
             )?;
-            let Some(Received { message, frame, frame_bytes, refusal }) = next else { break };
-            let handled = match refusal {
+            let Some(mut next) = next else { break };
+            let frame_bytes = next.frame_bytes;
+            let handled = match next.refusal.take() {
                 Some(frame) => Handled::Refusal(frame),
                 None => {
-                    if let ClientMessage::Advance(advance) = &message {
+                    if let ClientMessage::Advance(advance) = &next.message {
                         client.state.note_consumer(advance.producer_id);
                         // A position alone doesn't count, or each idle consumer would slow down an import.
                         if advance.event_count > 0 {
@@ -526,21 +508,13 @@ impl<N: Net> Dispatcher<N> {
                             );
                         }
                     }
-                    self.handle(
-                        client.id,
-                        &client.user,
-                        &mut client.state,
-                        &message,
-                        frame,
-                        received.as_ref(),
-                    )?
+                    self.handle(client.id, &client.user, &mut client.state, &next, received.as_ref())?
                 }
             };
             client.connection.inbox.consume(frame_bytes);
             frames += 1;
             match handled {
-                Handled::Request(mut request) => {
-                    request.set_features(client.features);
+                Handled::Request(request) => {
                     let ring = match client.purpose {
                         Purpose::Publisher => &mut self.rings.to_batcher,
                         _ => &mut self.rings.control_to_batcher,
@@ -566,15 +540,14 @@ impl<N: Net> Dispatcher<N> {
         id: ConnectionId,
         user: &User,
         ClientState { uncommitted, is_worker, .. }: &mut ClientState,
-        message: &ClientMessage<'_>,
-        frame: Frame<'_>,
+        &Received { ref message, protocol, frame, .. }: &Received<'_>,
         received: Option<&SharedBytes>,
     ) -> Result<Handled, String> {
         let limited = user.limited().cloned();
         self.note_reset(message);
         *is_worker |= matches!(message, ClientMessage::Work(_));
         // The network can delay a worker's request to open a partition until another worker has that partition.
-        let may_open = |name| !*is_worker || self.old_node.is_some() || self.workers.may_open(id, name);
+        let may_open = |name| !*is_worker || self.workers.may_open(id, name);
         Ok(match message {
             ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO }
             | ClientMessage::OpenWithFilter { request_id, name, .. }
@@ -592,7 +565,10 @@ impl<N: Net> Dispatcher<N> {
             {
                 Handled::Answer(ServerMessage::Redirect(self.clients.greeter().other_leader()))
             }
-            ClientMessage::Work(work) => self.take_work(id, user, work),
+            ClientMessage::Work(work) => {
+                self.workers.report(id, work, || user.address().to_owned(), self.now_ns);
+                Handled::Later
+            }
             ClientMessage::ListWorkers { request_id, name } => {
                 let workers = self.workers.list(name, self.now_ns);
                 Handled::Answer(ServerMessage::Workers { request_id: *request_id, workers })
@@ -626,7 +602,7 @@ impl<N: Net> Dispatcher<N> {
                 attempts: advance.attempts,
                 outputs: self.parse_publish(id, limited, &advance.outputs(), received)?,
             })),
-            _ => Handled::Request(BatcherRequest::message(id, limited, frame)),
+            _ => Handled::Request(BatcherRequest::message(id, limited, protocol, frame)),
         })
     }
 
@@ -723,17 +699,6 @@ enum Handled {
     Request(BatcherRequest),
     Refusal(Vec<u8>),
     Answer(ServerMessage<'static>),
-}
-
-/// Older clients don't know the kinds for ids.
-fn run_kind_for(run: &AckRun, features: u64) -> AckKind {
-    let is_unknown = run.kind == AckKind::NotStored && features & FEATURE_NOT_STORED == 0;
-    match (if is_unknown { AckKind::DuplicateId } else { run.kind }, run.first_offset) {
-        (kind, _) if features & FEATURE_CLUSTER_VERSION_5 != 0 => kind,
-        (AckKind::DuplicateId, Offset::ZERO) => AckKind::DuplicateOffsetUnknown,
-        (AckKind::DuplicateId, _) => AckKind::Duplicate,
-        (kind, _) => kind,
-    }
 }
 
 /// Appends a run, or extends the last one if sequences and offsets are contiguous.

@@ -1,20 +1,6 @@
-//! The code and the text that a publisher gets when the batcher refuses its events.
+//! The text that a publisher gets when the batcher refuses its events.
 
 use crate::protocol::client::PublishErrorCode;
-use crate::protocol::frame::{
-    FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8,
-};
-
-/// Older clients don't know the codes for ids, tables and times.
-pub(super) const fn error_code_for(code: PublishErrorCode, features: u64) -> PublishErrorCode {
-    let needed = match code {
-        PublishErrorCode::NeedsUpgrade => FEATURE_CLUSTER_VERSION_5,
-        PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => FEATURE_CLUSTER_VERSION_7,
-        PublishErrorCode::BadTime => FEATURE_CLUSTER_VERSION_8,
-        _ => 0,
-    };
-    if features & needed == needed { code } else { PublishErrorCode::Malformed }
-}
 
 pub(super) fn publish_error_text(code: PublishErrorCode) -> String {
     match code {

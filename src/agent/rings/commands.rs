@@ -27,7 +27,7 @@ use crate::protocol::client::{
     AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage,
     StatusReply, Waiting,
 };
-use crate::protocol::frame::{FEATURES_KNOWN, Frame, FrameHeader};
+use crate::protocol::frame::{Frame, FrameHeader, Protocol};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
 use crate::raft::Message;
 use crate::stream::TopicFilter;
@@ -57,10 +57,7 @@ pub struct NewClient<S> {
     pub stream: S,
     /// What the client announced that it will do.
     pub purpose: Purpose,
-    /// The negotiated protocol version.
-    pub protocol: u16,
-    /// Feature bits that both sides support.
-    pub features: u64,
+    pub protocol: Protocol,
     pub cluster_id: ClusterId,
     /// Bytes that came after the hello.
     pub leftover: Vec<u8>,
@@ -83,17 +80,20 @@ pub struct PeerIdentity {
     pub start: StartId,
     /// Index of its configuration in force.
     pub configuration_index: LogIndex,
-    /// Feature bits that it supports.
-    pub features: u64,
+    /// The protocol of the stream.
+    pub protocol: Protocol,
+    /// A random number of its process.
+    pub process_tag: u16,
 }
 
 impl PeerIdentity {
-    pub const fn of(hello: &PeerHello) -> Self {
+    pub const fn of(hello: &PeerHello, protocol: Protocol) -> Self {
         Self {
             incarnation: hello.incarnation,
             start: hello.start,
             configuration_index: hello.configuration_index,
-            features: hello.offer.features,
+            protocol,
+            process_tag: hello.offer.flags.process_tag,
         }
     }
 
@@ -317,24 +317,21 @@ pub enum BatcherRequest {
         connection: ConnectionId,
         /// The client, if it may not do everything.
         limited: Option<Arc<LimitedClient>>,
-        /// The features that the client and this node have in common.
-        features: u64,
+        protocol: Protocol,
         header: FrameHeader,
         payload: Vec<u8>,
     },
 }
 
 impl BatcherRequest {
-    pub fn message(connection: ConnectionId, limited: Option<Arc<LimitedClient>>, frame: Frame<'_>) -> Self {
+    pub fn message(
+        connection: ConnectionId,
+        limited: Option<Arc<LimitedClient>>,
+        protocol: Protocol,
+        frame: Frame<'_>,
+    ) -> Self {
         let payload = frame.payload.to_vec();
-        Self::Message { connection, limited, features: FEATURES_KNOWN, header: frame.header, payload }
-    }
-
-    /// The answers to some messages depend on the client's release.
-    pub const fn set_features(&mut self, of_client: u64) {
-        if let Self::Message { features, .. } = self {
-            *features = of_client;
-        }
+        Self::Message { connection, limited, protocol, header: frame.header, payload }
     }
 }
 
@@ -370,8 +367,6 @@ pub enum BatcherReply {
     NotLeader { connection: ConnectionId },
     /// A new term or leader.
     Leadership { term: Term, leader: Option<NodeId> },
-    /// A member whose release has no `work` request. As leader, it would let each program take a consumer from the others.
-    OldNode(Option<NodeId>),
     /// This many bytes of publish frames return to the dispatcher's budget.
     Taken { bytes: usize },
     /// This node may run on a copy, so it closes the connections of publishers and subscribers.

@@ -12,7 +12,7 @@ use super::question::{Answer, Question};
 use crate::agent::rings::control::CommitTail;
 use crate::agent::rings::ring::{RingReceiver, RingSender, WakeHandle, ring};
 use crate::base::ids::{LogIndex, Offset, ProducerId, Sequence, Term};
-use crate::entry::{ClockTimes, DueClock, Entry, StatePart, checked_events};
+use crate::entry::{ClockTimes, DueClock, Entry, StatePart};
 use crate::log::ReadError;
 use crate::metrics::Counter;
 use crate::stream::SavedState;
@@ -78,11 +78,6 @@ pub struct ServiceOutputs {
 }
 
 impl ServiceOutputs {
-    /// Whether one of them has a due time.
-    pub fn has_times(&self, service: &str) -> bool {
-        checked_events(&self.bytes).any(|event| event.row().is_some_and(|row| row.time_of(service).is_some()))
-    }
-
     pub(super) fn end(&self) -> Sequence {
         self.first.plus(self.count.into())
     }

@@ -12,12 +12,12 @@ use super::service::service_to_json;
 use super::standbys::{role_of, standbys_to_json};
 use super::tables::tables_to_json;
 use super::{Row, checksum_text, counter, slowest};
+use crate::base::limits::CLUSTER_VERSION_MIN;
 use crate::client::SlowEvent;
 use crate::metrics::names;
 
-/// The cluster versions whose data directories the previous release can read. Version 1 is left out, because releases that know only that
-/// version can't read this release's directories. Raise the end after each release with a new version.
-const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 2..=8;
+/// The cluster versions whose data directories the previous release can read. A node that repairs its log reports zero.
+const DOWNGRADE_VERSIONS: RangeInclusive<u64> = 1..=CLUSTER_VERSION_MIN as u64;
 
 /// The output of `--json`. If `slowest` is `None`, its field is left out. With `Some(None)`, the slowest events are unknown, and it is
 /// null.

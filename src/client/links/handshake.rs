@@ -12,15 +12,14 @@ use super::link::{Link, Stage};
 use super::{Credit, GROUP, Handler, LinkRef, Links, REFUSED};
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::ClusterId;
+use crate::base::limits::PREVIOUS_RELEASE;
 use crate::client::cluster::explain_other_id;
 use crate::client::error::Error;
 use crate::client::error::warn::warn;
 use crate::protocol::client::{
     ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Leader, Purpose,
 };
-use crate::protocol::frame::{
-    ProtocolError, ProtocolOffer, REQUEST_SHARED_MEMORY, REQUEST_STARTS, RefuseCode, kind, negotiate,
-};
+use crate::protocol::frame::{ProtocolError, ProtocolOffer, RefuseCode, kind, negotiate};
 
 /// Pause before the next attempt at an address whose node is already connected by another one.
 const ALIAS_PAUSE_NS: u64 = 30 * NS_PER_S;
@@ -50,10 +49,8 @@ impl Links {
         }
 
         let mut offer = ProtocolOffer::OURS;
-        offer.features |= REQUEST_STARTS;
-        if self.policy.wants_shared_memory && stream.is_local() {
-            offer.features |= REQUEST_SHARED_MEMORY;
-        }
+        offer.flags.wants_starts = true;
+        offer.flags.wants_shared_memory = self.policy.wants_shared_memory && stream.is_local();
         // The client checks a required id itself, because a node's refusal can name the id of its data directory.
         let expected = expected.filter(|_| self.policy.required_id.is_none());
         // Cluster id zero accepts any cluster.
@@ -100,12 +97,14 @@ impl Links {
             }
         };
 
-        let chosen =
-            ProtocolOffer { protocol_min: accept.protocol, protocol_max: accept.protocol, features: 0 };
-        if negotiate(ProtocolOffer::OURS, chosen).is_none() {
-            let text = format!("it chose protocol {}, which this client does not speak", accept.protocol);
+        // A node chooses from the client's offer, so it is never too new.
+        let Ok(protocol) =
+            negotiate(ProtocolOffer::OURS, ProtocolOffer::chosen(accept.protocol, accept.flags))
+        else {
+            let text = format!("this node is older than release {PREVIOUS_RELEASE}; upgrade the nodes");
             return self.refuse(link.slot, Error::Refused { server, text });
-        }
+        };
+        self.links[link.slot].protocol = protocol;
         // Only `status` sets `all_addresses`. It wants the answers of foreign nodes too, and compares the clusters itself.
         if !self.policy.all_addresses {
             if let Some(reason) = self.check_required_id(link, accept)? {
@@ -147,13 +146,13 @@ impl Links {
                     Error::WrongCluster { server, text: explain_other_id(found, required) },
                 )
             }
-            None => Ok(Some(format!(
-                "{REFUSED}it can't confirm the cluster id; wait for its first election, or upgrade it to release 0.5"
-            ))),
+            None => {
+                Ok(Some(format!("{REFUSED}it can't confirm the cluster id; wait for its first election")))
+            }
         }
     }
 
-    /// The cluster's id for publishers and subscribers. A control connection gets it only in `starts`, which an older node doesn't send.
+    /// The cluster's id for publishers and subscribers. A control connection gets it only in `starts`, after the first election.
     fn stream_id_of(&self, link: LinkRef, accept: &ClientHelloAccept<'_>) -> Option<ClusterId> {
         match self.policy.purpose {
             Purpose::Control => {
@@ -202,7 +201,7 @@ impl Links {
             events: accept.credit_events as usize,
             bytes: accept.credit_bytes as usize,
             event_bytes_max: accept.event_bytes_max as usize,
-            features: accept.features,
+            features: crate::protocol::frame::FEATURES_KNOWN,
         };
         let leader = Leader { term: accept.term, leader_id: accept.leader_id, address: "".into() };
         if self.note_leader(link, &leader) {

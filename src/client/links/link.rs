@@ -12,6 +12,7 @@ use crate::client::cluster::addresses::Starts;
 use crate::client::error::Error;
 use crate::client::system::Stream;
 use crate::net::{ADDRESS_CHECK_NS, InBuffer, OutQueue, ReadUntil, Resolver};
+use crate::protocol::frame::Protocol;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
@@ -58,6 +59,8 @@ pub(super) struct Link {
     /// The index in `resolvers` of the address that is in use.
     pub(super) place: usize,
     pub(super) generation: u32,
+    /// The result of the latest handshake.
+    pub(super) protocol: Protocol,
     pub(super) stage: Stage,
     pub(super) stream: Option<Stream>,
     pub(super) inbox: InBuffer,
@@ -136,6 +139,7 @@ impl Link {
             resolvers: vec![resolver],
             place: 0,
             generation: 0,
+            protocol: Protocol::Current,
             stage: Stage::Waiting { due_ns: 0 },
             stream: None,
             inbox: InBuffer::new(inbox_bytes, FRAME_BYTES_MAX),

@@ -5,7 +5,7 @@
 //! last changed the rules is their version: 'the rules of this index' means that version.
 //!
 //! The current rules alone don't show what an earlier change has deleted. So from cluster version 9 on, they have a [`History`],
-//! and also higher limits. Clients of release 0.4 get the rules without a history.
+//! and also higher limits.
 //!
 //! This module encodes, changes and queries the rules as a value. It touches no file.
 //!
@@ -68,7 +68,7 @@ layout! {
         /// The last ones that have lowered the age of a topic, by stopping or shortening a rule. A later change can hide that in the
         /// rules themselves, so backups and restores look here.
         pub shortened: LogIndex;
-        /// The last ones with an erasure by release 0.4, which doesn't check whether snapshots of the tables have a copy.
+        /// The last ones with an erasure that release 0.4 has stored. It has not checked whether snapshots of the tables have a copy.
         pub unchecked: LogIndex;
     }
 }
@@ -223,35 +223,6 @@ impl ArchiveRules {
             None => self.rules.len() <= KEEP_RULES_MAX && self.lost.len() <= LOST_SPANS_WITHOUT_HISTORY_MAX,
         };
         has_space && self.erasures.len() <= ERASURES_MAX && self.lost.len() <= LOST_SPANS_MAX
-    }
-
-    /// The rules as a client of release 0.4 can decode them. The result can promise fewer kept events than `self`, but never more.
-    pub fn without_history(&self) -> Self {
-        let mut released = Self { history: None, stops: Vec::new(), ..self.clone() };
-        // Such a client refuses patterns that only remnants have, and more than `KEEP_RULES_MAX` rules. Only remnants are dropped.
-        released.rules.retain(|rule| is_keep_pattern(&rule.pattern));
-        let mut excess = released.rules.len().saturating_sub(KEEP_RULES_MAX);
-        released.rules.retain(|rule| {
-            let is_dropped = excess > 0 && rule.is_remnant();
-            excess -= usize::from(is_dropped);
-            !is_dropped
-        });
-
-        for rule in &mut released.rules {
-            rule.raised = LogIndex::ZERO;
-            // A remnant has no age of its own, so report the age of the rules that cover it.
-            if rule.is_remnant() {
-                rule.keeping.age_ns = self.effective_age_ns(&rule.pattern).unwrap_or(REMNANT_NS);
-            }
-        }
-
-        // Join the oldest lost spans, so that the list fits the older limit.
-        let excess = released.lost.len().saturating_sub(LOST_SPANS_WITHOUT_HISTORY_MAX);
-        if excess > 0 {
-            released.lost[excess].first = released.lost[0].first;
-            released.lost.drain(..excess);
-        }
-        released
     }
 
     pub(super) fn check(&self) -> Result<(), EntryError> {
@@ -411,11 +382,5 @@ mod tests {
         rules.give_up(&lost);
         assert_eq!(rules.lost, lost, "intact events between them are not given up");
         assert_encodes(&rules);
-
-        let released = rules.without_history();
-        assert_encodes(&released);
-        assert_eq!(released.rules[..5], rules.rules[..5]);
-        assert_eq!(released.rules[5].keeping.age_ns, 5, "the age of t*");
-        assert!(lost.iter().all(|span| span.without(released.lost.iter().copied()).is_empty()));
     }
 }

@@ -13,7 +13,7 @@ use crate::entry::row_time::matches_prefix;
 
 /// The age of a rule that never deletes.
 pub const FOREVER_NS: u64 = u64::MAX;
-/// The age of a remnant. The longest age of the covering rules applies, also in release 0.4.
+/// The age of a remnant. The longest age of the covering rules applies.
 pub const REMNANT_NS: u64 = 1;
 /// The only pattern with a suffix that users may set.
 pub const DEAD_LETTERS_PATTERN: &str = "*.dead-letter";

@@ -297,6 +297,11 @@ pub static FAMILIES: &[Family] = &[
         "Open client connections that use shared memory",
         Source::Counter("clients_shared_memory", 1.0),
     ),
+    gauge(
+        "clients_previous_protocol",
+        "Open client connections that use the protocol of the previous release; the next release refuses them",
+        Source::Counter("clients_previous_protocol", 1.0),
+    ),
     gauge("clients_max", "Limit of client connections", Source::Counter("clients_max", 1.0)),
     gauge("producers", "Producers that the cluster remembers", Source::Counter("producers", 1.0)),
     in_unit(

@@ -13,7 +13,7 @@ use crate::base::net::Invitation;
 use crate::entry::Durability;
 
 use super::super::frame::{
-    Field, Fields, ProtocolError, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, put_offer, put_text_clipped,
+    Field, Fields, HelloFlags, ProtocolError, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, put_text_clipped,
     wire_choice, wire_enum, wire_struct,
 };
 use super::ADDRESS_BYTES_MAX;
@@ -39,7 +39,7 @@ wire_enum! {
 /// First frame of a client connection. The layout is the same in all protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientHello<'a> {
-    /// The client's protocol versions and features.
+    /// The client's protocol versions.
     pub offer: ProtocolOffer,
     pub purpose: Purpose,
     /// The expected cluster, as an earlier reply for the same purpose named it; zero accepts any.
@@ -62,8 +62,7 @@ pub enum ClientHelloReply<'a> {
 pub struct ClientHelloAccept<'a> {
     /// The protocol version that both ends use.
     pub protocol: u16,
-    /// The features that both ends use.
-    pub features: u64,
+    pub flags: HelloFlags,
     /// The node's cluster. Control connections get the id in the data directory, which a node always knows. Two clusters with equal
     /// settings share that id. So publishers and subscribers get the id that the first leader has made unique (decision 0006).
     pub cluster_id: ClusterId,
@@ -96,7 +95,7 @@ pub struct MemberAddress<'a> {
 impl<'a> Field<'a> for ClientHello<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
         out.put_u64(CLIENT_MAGIC);
-        put_offer(out, &self.offer);
+        self.offer.put(out);
         out.put_u128(self.cluster_id.0);
         out.put_u8(self.purpose.code());
         put_text_clipped(out, self.name, CLIENT_NAME_BYTES_MAX);
@@ -105,7 +104,7 @@ impl<'a> Field<'a> for ClientHello<'a> {
     fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
         f.magic(CLIENT_MAGIC)?;
         Ok(Self {
-            offer: f.offer()?,
+            offer: ProtocolOffer::read(f, "offer")?,
             cluster_id: ClusterId(f.u128("cluster_id")?),
             purpose: f.code("purpose", Purpose::from_code)?,
             name: f.text("name", CLIENT_NAME_BYTES_MAX)?,
@@ -120,7 +119,7 @@ wire_choice!(ClientHelloReply<'a> {
 
 wire_struct!(ClientHelloAccept<'a> {
     protocol,
-    features,
+    flags,
     cluster_id,
     node_id,
     leader_id,
@@ -140,8 +139,7 @@ pub struct MemberStart {
     pub node_id: NodeId,
     pub incarnation: Incarnation,
     pub start: StartId,
-    /// A random number that distinguishes two processes with the same `start`, from copies of one data directory. Zero: the member is
-    /// older than release 0.5.
+    /// A random number that distinguishes two processes with the same `start`, from copies of one data directory.
     pub tag: u16,
 }
 

@@ -95,7 +95,4 @@ pub enum ProtocolError {
         /// The magic.
         found: u64,
     },
-    /// The other node runs a release whose hello differs. The two can't connect.
-    #[error("node {node} runs an older release: stop all nodes, then start the new program on each")]
-    OlderRelease { node: u16 },
 }

@@ -9,7 +9,7 @@ use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence, Term};
 
-use super::{Frame, ProtocolError, ProtocolOffer};
+use super::{Frame, ProtocolError};
 
 /// Reads fields and remembers the frame's kind for error messages.
 #[derive(Clone, Debug)]
@@ -133,15 +133,6 @@ impl<'a> Fields<'a> {
         if found == magic { Ok(()) } else { Err(ProtocolError::BadMagic { kind: self.kind, found }) }
     }
 
-    pub(crate) fn offer(&mut self) -> Result<ProtocolOffer, ProtocolError> {
-        let protocol_min = self.u16("protocol_min")?;
-        let protocol_max = self.u16("protocol_max")?;
-        if protocol_min > protocol_max {
-            return Err(self.bad_field("protocol_max", u64::from(protocol_max)));
-        }
-        Ok(ProtocolOffer { protocol_min, protocol_max, features: self.u64("features")? })
-    }
-
     /// Reads a count of at most `max`. Check the count before you allocate memory for it.
     pub(crate) fn count(&mut self, field: &'static str, max: usize) -> Result<usize, ProtocolError> {
         let count = self.u16(field)? as usize;
@@ -183,12 +174,6 @@ impl<'a> Fields<'a> {
 
 pub(crate) fn put_bool(out: &mut impl ByteWriter, value: bool) {
     out.put_u8(u8::from(value));
-}
-
-pub(crate) fn put_offer(out: &mut impl ByteWriter, offer: &ProtocolOffer) {
-    out.put_u16(offer.protocol_min);
-    out.put_u16(offer.protocol_max);
-    out.put_u64(offer.features);
 }
 
 /// Writes a name, which must not be shortened.

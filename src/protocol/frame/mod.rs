@@ -20,19 +20,8 @@ pub mod kind;
 mod layout;
 
 pub use error::{FrameError, ProtocolError};
-pub(crate) use field::{Fields, put_bool, put_bytes, put_offer, put_text, put_text_clipped, wire_enum};
-pub use handshake::{
-    Agreed, FEATURE_CLOCK_TIME, FEATURE_CLUSTER_VERSION_2, FEATURE_CLUSTER_VERSION_3,
-    FEATURE_CLUSTER_VERSION_4, FEATURE_CLUSTER_VERSION_5, FEATURE_CLUSTER_VERSION_6,
-    FEATURE_CLUSTER_VERSION_7, FEATURE_CLUSTER_VERSION_8, FEATURE_CLUSTER_VERSION_9,
-    FEATURE_CONSUMER_DETAILS, FEATURE_COPIES, FEATURE_DISK_SPACE, FEATURE_FILTERS, FEATURE_KEY_PREFIX,
-    FEATURE_LIST_COPIES, FEATURE_NOT_STORED, FEATURE_PRODUCER_NAMES, FEATURE_RANDOM_ID, FEATURE_RETENTION,
-    FEATURE_SLACK_AGE, FEATURE_STAGES, FEATURE_STATE_WRITERS, FEATURE_STORED, FEATURE_SUBSCRIBERS,
-    FEATURE_TERMS, FEATURE_TOPICS, FEATURE_UNSUBSCRIBE, FEATURE_USE_PRODUCER, FEATURE_WORKERS,
-    FEATURES_KNOWN, HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, PROCESS_TAG_SHIFT, PROTOCOL_MAX,
-    PROTOCOL_MIN, ProtocolOffer, REQUEST_SHARED_MEMORY, REQUEST_STARTS, RefuseCode, TEXT_BYTES_MAX,
-    cluster_version_features, negotiate,
-};
+pub(crate) use field::{Fields, put_bool, put_bytes, put_text, put_text_clipped, wire_enum};
+pub use handshake::*;
 pub(crate) use layout::{
     Field, Variants, put_field, put_list, read_field, read_list, wire_choice, wire_messages, wire_struct,
     wire_variants,

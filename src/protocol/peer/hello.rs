@@ -10,23 +10,21 @@
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{ClusterId, GroupId, Incarnation, LogIndex, NodeId, StartId};
 use crate::base::limits::NODES_MAX;
-use crate::entry::{CLUSTER_VERSION_MAX, Durability};
+use crate::entry::Durability;
 
 use super::super::client::ADDRESS_BYTES_MAX;
 use super::super::frame::{
-    Agreed, Field, Fields, FrameWriter, ProtocolError, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX,
-    cluster_version_features, kind, negotiate, put_offer, wire_choice, wire_struct,
+    Field, Fields, FrameWriter, HelloFlags, Protocol, ProtocolError, ProtocolOffer, RefuseCode,
+    TEXT_BYTES_MAX, kind, negotiate, wire_choice, wire_struct,
 };
 
 /// First eight bytes of a peer's hello: `TERCETP2`.
 pub const PEER_MAGIC: u64 = u64::from_le_bytes(*b"TERCETP2");
-/// The magic of release 0.1, whose hello lacks the field `start`. It is recognized only to give a clear error.
-const OLDER_PEER_MAGIC: u64 = u64::from_le_bytes(*b"TERCETP1");
 
 /// First frame of a peer stream, from the connecting node. The layout is the same in all protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerHello {
-    /// The sender's protocol versions and features.
+    /// The sender's protocol versions.
     pub offer: ProtocolOffer,
     /// The sender's cluster.
     pub cluster_id: ClusterId,
@@ -54,8 +52,7 @@ pub enum PeerHelloReply<'a> {
     Accept {
         /// The protocol version that both ends use.
         protocol: u16,
-        /// The features that both ends use.
-        features: u64,
+        flags: HelloFlags,
         node_id: NodeId,
         /// Incarnation of its data directory.
         incarnation: Incarnation,
@@ -120,7 +117,7 @@ pub enum KnownPeer {
 /// The values that a valid hello must match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerExpectation {
-    /// This node's protocol versions and features.
+    /// This node's protocol versions.
     pub offer: ProtocolOffer,
     /// This node's cluster.
     pub cluster_id: ClusterId,
@@ -138,7 +135,7 @@ impl PeerExpectation {
     /// # Errors
     /// The first mismatch, in this order: cluster, node, group, protocol, membership, incarnation, cluster version,
     /// durability. So a node of another cluster learns nothing else about this one.
-    pub fn check(&self, hello: &PeerHello, known: KnownPeer) -> Result<Agreed, RefuseCode> {
+    pub fn check(&self, hello: &PeerHello, known: KnownPeer) -> Result<Protocol, RefuseCode> {
         if hello.cluster_id != self.cluster_id {
             return Err(RefuseCode::WrongCluster);
         }
@@ -148,7 +145,7 @@ impl PeerExpectation {
         if hello.group != self.group {
             return Err(RefuseCode::UnknownGroup);
         }
-        let agreed = negotiate(self.offer, hello.offer).ok_or(RefuseCode::ProtocolRange)?;
+        let protocol = negotiate(self.offer, hello.offer).map_err(|_| RefuseCode::ProtocolRange)?;
         match known {
             KnownPeer::Unknown => return Err(RefuseCode::UnknownMember),
             // A node never connects to itself: two nodes have the same id, or an address is wrong.
@@ -159,14 +156,13 @@ impl PeerExpectation {
             KnownPeer::Pinned(_) | KnownPeer::Unpinned => {}
         }
         // The peer's log may be behind, so the two cluster versions may differ. Each node must only support the version of the other.
-        let missing = cluster_version_features(self.cluster_version) & !hello.offer.features;
-        if hello.cluster_version > CLUSTER_VERSION_MAX || missing != 0 {
+        if protocol.cluster_version() < self.cluster_version.max(hello.cluster_version) {
             return Err(RefuseCode::ClusterVersionMismatch);
         }
         if hello.durability != self.durability {
             return Err(RefuseCode::DurabilityMismatch);
         }
-        Ok(agreed)
+        Ok(protocol)
     }
 }
 
@@ -175,7 +171,7 @@ impl PeerHello {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut frame = FrameWriter::begin(out, kind::PEER_HELLO, self.group);
         frame.put_u64(PEER_MAGIC);
-        put_offer(&mut frame, &self.offer);
+        self.offer.put(&mut frame);
         frame.put_u128(self.cluster_id.0);
         frame.put_u16(self.from.0);
         frame.put_u16(self.to.0);
@@ -188,22 +184,11 @@ impl PeerHello {
     }
 
     pub(super) fn read(f: &mut Fields<'_>, group: GroupId) -> Result<Self, ProtocolError> {
-        // An older hello begins with the same fields. Read up to the sender's id, so that the error can name the node.
-        let magic = f.magic(PEER_MAGIC);
-        let is_older = matches!(magic, Err(ProtocolError::BadMagic { found: OLDER_PEER_MAGIC, .. }));
-        if !is_older {
-            magic?;
-        }
-        let offer = f.offer()?;
-        let cluster_id = ClusterId(f.u128("cluster_id")?);
-        let from = f.node("from")?;
-        if is_older {
-            return Err(ProtocolError::OlderRelease { node: from.0 });
-        }
+        f.magic(PEER_MAGIC)?;
         Ok(Self {
-            offer,
-            cluster_id,
-            from,
+            offer: ProtocolOffer::read(f, "offer")?,
+            cluster_id: ClusterId(f.u128("cluster_id")?),
+            from: f.node("from")?,
             to: f.node("to")?,
             incarnation: read_incarnation(f)?,
             start: StartId::read(f, "start")?,
@@ -223,17 +208,11 @@ fn read_incarnation(f: &mut Fields<'_>) -> Result<Incarnation, ProtocolError> {
 }
 
 wire_choice!(PeerHelloReply<'a> {
-    1 => Accept { protocol, features, node_id, incarnation, start, configuration_index },
+    1 => Accept { protocol, flags, node_id, incarnation, start, configuration_index },
     2 => Refuse { code, text: text(TEXT_BYTES_MAX) },
 });
 
 impl<'a> PeerHelloReply<'a> {
-    /// Whether a release that doesn't know [`PEER_MAGIC`] refuses the hello. Such a release quotes the unknown magic in its refusal.
-    pub fn is_from_older_release(&self) -> bool {
-        let magic = format!("{PEER_MAGIC:#018x}");
-        matches!(self, Self::Refuse { code: RefuseCode::Malformed, text } if text.contains(&magic))
-    }
-
     /// Appends the reply as one frame.
     pub fn encode(&self, group: GroupId, out: &mut Vec<u8>) {
         let mut frame = FrameWriter::begin(out, kind::PEER_HELLO_REPLY, group);

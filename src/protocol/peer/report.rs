@@ -13,7 +13,7 @@ use super::super::archive::{ArchiveReport, Piece, PieceRequest};
 use super::super::frame::{Field, Fields, FrameWriter, ProtocolError, Variants, wire_messages, wire_struct};
 
 wire_messages! {
-    /// A fact about the sender. Older nodes close the connection at an unknown one, so each has a feature bit.
+    /// A fact about the sender.
     Report {
         /// How long its disk took for the oldest entry that the next reply to an append acknowledges: from the receipt of the
         /// entry until it was stable.

@@ -172,11 +172,6 @@ impl Producers {
         self.table.log_state.may_have_tables
     }
 
-    /// Whether the cluster version at the end of the log has rows with a due time.
-    pub fn may_have_times(&self) -> bool {
-        self.tail().may_have_times
-    }
-
     /// Whether the leader may append a `begin_tables` entry: the cluster version has tables, and no entry has begun them yet.
     pub fn can_begin_tables(&self) -> bool {
         self.tail().may_have_tables && self.tail().tables.is_none()

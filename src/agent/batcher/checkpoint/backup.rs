@@ -10,10 +10,25 @@ use crate::base::clock::Clock;
 use crate::base::ids::LogIndex;
 use crate::entry::Entry;
 use crate::log::ReadError;
-use crate::protocol::client::{COPY_BYTES_MAX, CopyKind, ServerMessage};
+use crate::protocol::client::{COPY_BYTES_MAX, CopyKind, RequestErrorCode, ServerMessage};
+use crate::protocol::frame::Protocol;
 
 impl<C: Clock> Batcher<C> {
-    pub(in super::super) fn copy(&mut self, reply_to: ReplyTo, what: CopyKind, from: u64) {
+    pub(in super::super) fn copy(
+        &mut self,
+        reply_to: ReplyTo,
+        protocol: Protocol,
+        what: CopyKind,
+        from: u64,
+    ) {
+        // The client checks each entry, and would report one of a newer format as damage.
+        let version = self.members.configurations().newest().cluster_version;
+        if protocol.cluster_version() < version {
+            let text = format!(
+                "the cluster uses version {version}, which this client can't back up; upgrade `tercet` on this machine"
+            );
+            return self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &text);
+        }
         match what {
             CopyKind::Log => self.read_for_backup(reply_to, LogIndex(from.max(1))),
             CopyKind::Checkpoint => self.copy_checkpoint(reply_to, from as usize),

@@ -2,7 +2,7 @@
 //!
 //! This file connects the Raft core with `leader_watch.rs`, `disk_watch.rs` and `transfer.rs`. It changes which leader is announced to
 //! clients, and starts and finishes transfers. Starting a transfer seals the open batch. The file also chooses the length of the core's
-//! timeouts, probes whether a replaced leader is alive, and reports members that don't support workers.
+//! timeouts, and probes whether a replaced leader is alive.
 
 use std::collections::BTreeMap;
 
@@ -73,16 +73,6 @@ impl<C: Clock> Batcher<C> {
         self.announcement_due_ns = None;
         self.cx.reply(BatcherReply::Leadership { term, leader });
         self.notify_subscribers();
-    }
-
-    /// Notifies the dispatcher of a member that doesn't support workers. As the next leader, that member could not assign their partitions.
-    pub(in super::super) fn announce_old_node(&mut self) {
-        let is_old = |peer: &&Peer| peer.lacks_workers && self.cx.raft.membership().contains(peer.id());
-        let old = self.peers.iter().find(is_old).map(Peer::id);
-        if self.cx.announced_old_node != old {
-            self.cx.announced_old_node = old;
-            self.cx.reply(BatcherReply::OldNode(old));
-        }
     }
 
     /// Subscribers leave a node that knows no leader. While a follower's disk has stalled, it soon gets no new entries, so they

@@ -1,7 +1,8 @@
 //! Changes of the cluster's members: which configuration follows the one in force. Operators change one node at a time.
 //!
 //! These functions change no state. They return the next configuration, or the reason against it; `batcher/member_changes.rs` appends it.
-//! They also decide when the cluster version can rise: only while all members are connected and support the next one.
+//! They also decide when the cluster version rises. Each peer that passes the handshake supports the previous release's version, so a leader
+//! raises older data to that at once. The version of this release needs all members to be connected, and to support it.
 //!
 //! `Incarnation(0)` means that the configuration doesn't *name* the member's data directory yet (rule 13). Until it does, this node uses
 //! its *pin*: the incarnation that it has stored at the first contact with that member.
@@ -9,18 +10,16 @@
 //! The file also builds a leader's first entry, which can be a configuration, and the list of members for operators.
 
 use super::Members;
-use crate::agent::batcher::context::{Context, Refusal};
+use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
 use crate::base::ids::{Incarnation, LogIndex, NodeId};
 use crate::base::limits::NODES_MAX;
 use crate::entry::{
-    CLUSTER_VERSION_MAX, Configuration, Entry, Member, MemberAddresses, STANDBYS_SINCE, SealContext,
+    CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Configuration, Entry, Member, MemberAddresses, SealContext,
     encode_configuration, encode_noop,
 };
-use crate::protocol::client::{
-    ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow, RequestErrorCode,
-};
-use crate::protocol::frame::{FEATURE_RANDOM_ID, cluster_version_features};
+use crate::protocol::client::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow};
+use crate::protocol::frame::Protocol;
 use crate::raft::{ChangeError, Membership, Progress, Raft};
 
 /// A configuration that the leader can propose.
@@ -41,18 +40,18 @@ impl Members {
     /// The first entry of this node's leadership.
     ///
     /// In a new cluster it names the incarnations of all voters, so nothing is acknowledged before the log says who is a
-    /// member (decision 0006). In an older cluster it may enable that producers' names are remembered (decision 0003).
+    /// member (decision 0006). On old data it raises the cluster version, so each request follows an entry with a supported version.
     pub fn term_start_entry(&self, context: &SealContext, peers: &Peers, cx: &Context) -> Entry {
         let newest = self.configurations.newest();
         let has_all_names = newest.members().all(|member| member.incarnation != Incarnation(0));
-        if has_all_names && newest.producers_names_max > 0 {
+        if has_all_names && newest.producers_names_max > 0 && newest.cluster_version >= CLUSTER_VERSION_MIN {
             return encode_noop(context);
         }
         encode_members(context, &self.complete(newest.clone(), peers, cx))
     }
 
-    /// Adds what this node knows: incarnations, the limit of producers' names, addresses. Raises the cluster version to the
-    /// newest one that all members support. A new cluster gets a random id for clients (decision 0006).
+    /// Adds what this node knows: incarnations, the limit of producers' names, addresses. Raises the cluster version as far as
+    /// possible. A new cluster gets a random id for clients (decision 0006).
     fn complete(&self, mut configuration: Configuration, peers: &Peers, cx: &Context) -> Configuration {
         let is_new = !configuration.has_started();
         for member in configuration.voters.iter_mut().chain(&mut configuration.learners) {
@@ -63,70 +62,32 @@ impl Members {
         if configuration.producers_names_max == 0 {
             configuration.producers_names_max = cx.settings.producers_names_max;
         }
-        while self.may_raise_version(&configuration, peers, cx) {
-            configuration.cluster_version += 1;
-        }
-        // Configurations store addresses from cluster version 2 on.
-        if configuration.cluster_version >= 2 {
-            let listed = cx.settings.listed.iter();
-            let members = listed.filter(|(node, _)| configuration.member(**node).is_some());
-            let members: Vec<_> = members.map(|(node, addresses)| (*node, addresses.clone())).collect();
-            configuration.addresses.extend(members);
-            if is_new && self.do_all_support(&configuration, FEATURE_RANDOM_ID, peers) {
-                configuration.cluster_id = configuration.cluster_id.with_random_half(self.random);
+        let version = if self.may_raise_version(&configuration, peers, cx) {
+            CLUSTER_VERSION_MAX
+        } else {
+            CLUSTER_VERSION_MIN
+        };
+        configuration.cluster_version = configuration.cluster_version.max(version);
+        for (node, addresses) in &cx.settings.listed {
+            if configuration.member(*node).is_some() {
+                configuration.addresses.insert(*node, addresses.clone());
             }
+        }
+        if is_new {
+            configuration.cluster_id = configuration.cluster_id.with_random_half(self.random);
         }
         configuration
     }
 
-    /// Whether all members are connected and support the next cluster version, and no operator withholds it (decision 0006).
+    /// Whether all members are connected and support this release's cluster version, and no operator withholds it (decision 0006).
     fn may_raise_version(&self, configuration: &Configuration, peers: &Peers, cx: &Context) -> bool {
-        let next = configuration.cluster_version + 1;
-        next <= cx.settings.cluster_version_max.min(CLUSTER_VERSION_MAX)
-            && self.do_all_support(configuration, cluster_version_features(next), peers)
-    }
-
-    /// Why `what`, which needs this cluster version, can't be used yet: the code and the text for the client.
-    pub fn obstacle_to(
-        &self,
-        what: &str,
-        version: u32,
-        peers: &Peers,
-        cx: &Context,
-    ) -> Option<Refusal<RequestErrorCode>> {
-        let newest = self.configurations.newest();
-        if newest.cluster_version >= version {
-            return None;
-        }
-        let start = format!("{what} need cluster version {version}, which");
-        let features = cluster_version_features(version);
-        let link_of = |node| peers.find(node).filter(|peer| self.is_linked(peer)).and_then(|peer| peer.link);
-        let others = || newest.members().map(|member| member.node_id).filter(|node| *node != self.own);
-        let is_old = |node: &NodeId| link_of(*node).is_some_and(|link| link.features & features != features);
-        let is_own_old = cx.settings.cluster_version_max < version;
-        if let Some(node) = is_own_old.then_some(self.own).or_else(|| others().find(is_old)) {
-            let text = format!(
-                "{start} node {node} does not support; upgrade it, or remove cluster_version_max from its settings"
-            );
-            return Some(Refusal { code: RequestErrorCode::NeedsUpgrade, text });
-        }
-        let text = match others().find(|node| link_of(*node).is_none()) {
-            Some(node) => format!(
-                "{start} needs all nodes once: node {node} is not connected; start it, or remove it with 'tercet member \
-                 remove'"
-            ),
-            None => format!("{start} the cluster is about to use; try again"),
-        };
-        Some(Refusal { code: RequestErrorCode::NotReady, text })
-    }
-
-    /// Whether all other members are connected and support these features.
-    fn do_all_support(&self, configuration: &Configuration, features: u64, peers: &Peers) -> bool {
         let supports = |node: NodeId| {
             let peer = peers.find(node).filter(|peer| self.is_linked(peer));
-            peer.and_then(|peer| peer.link).is_some_and(|link| link.features & features == features)
+            peer.and_then(|peer| peer.link).is_some_and(|link| link.protocol == Protocol::Current)
         };
-        configuration.members().all(|member| member.node_id == self.own || supports(member.node_id))
+        configuration.cluster_version < CLUSTER_VERSION_MAX
+            && cx.settings.cluster_version_max >= CLUSTER_VERSION_MAX
+            && configuration.members().all(|member| member.node_id == self.own || supports(member.node_id))
     }
 
     /// The configuration with a higher cluster version, once that is possible.
@@ -157,10 +118,6 @@ impl Members {
         cx: &Context,
     ) -> NextConfiguration {
         let newest = self.configurations.newest();
-        // Before cluster version 2, a configuration can't store the member's addresses.
-        if newest.cluster_version < 2 {
-            return Err(ChangeOutcome::OldClusterVersion);
-        }
         if is_standby && newest.is_voter(node) {
             return Err(ChangeOutcome::IsVoter);
         }
@@ -210,9 +167,6 @@ impl Members {
                 let mut changed = newest.clone();
                 changed.standbys.remove(&node);
                 (changed, "is a plain learner now")
-            }
-            ChangeKind::BeginStandby if newest.cluster_version < STANDBYS_SINCE => {
-                return Err(ChangeOutcome::OldClusterVersion);
             }
             ChangeKind::BeginStandby if newest.is_voter(node) => return Err(ChangeOutcome::IsVoter),
             ChangeKind::BeginStandby if newest.is_standby(node) => return Ok(None),

@@ -215,7 +215,13 @@ mod tests {
         let pins = [2, 3].map(|peer| (NodeId(peer), Pin { incarnation, start })).into();
         let mut writer = HardStateWriter::new(StoredHardState { pins, ..StoredHardState::default() });
         assert_eq!(writer.contacted(), [NodeId(2), NodeId(3)]);
-        let identity = PeerIdentity { incarnation, start, configuration_index: LogIndex(1), features: 0 };
+        let identity = PeerIdentity {
+            incarnation,
+            start,
+            configuration_index: LogIndex(1),
+            protocol: Default::default(),
+            process_tag: 0,
+        };
         writer.write(Some(1), None);
         writer.write(None, Some(Contact { peer: NodeId(3), identity, has_accepted: true, has_rival: false }));
         assert_eq!(writer.contacted(), [NodeId(2)]);

@@ -25,7 +25,6 @@ use crate::entry::Entry;
 use crate::log::ReadError;
 use crate::metrics::Counters;
 use crate::protocol::archive::ArchiveReport;
-use crate::protocol::frame::{FEATURE_SUBSCRIBERS, FEATURE_WORKERS};
 use crate::protocol::peer::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
 
 /// The retention settings that a peer has sent last.
@@ -63,8 +62,6 @@ pub struct Peer {
     pub rings: BatcherPeerRings,
     /// The outbound stream, while it is connected.
     pub link: Option<PeerIdentity>,
-    /// The peer's release lacked `FEATURE_WORKERS` at the last connection. The value stays while the peer is down.
-    pub lacks_workers: bool,
     /// When the last outbound stream was connected. Zero: never.
     pub linked_ns: u64,
     /// Why the last dial failed. None once a stream is connected.
@@ -106,7 +103,6 @@ impl Peer {
             gauges: PeerGauges::new(counters, rings.peer),
             rings,
             link: None,
-            lacks_workers: false,
             linked_ns: 0,
             dial_error: None,
             last_message_ns: 0,
@@ -136,8 +132,7 @@ impl Peer {
 
     /// Whether the peer must learn of a commit at once. Otherwise the next entry or heartbeat is early enough.
     pub fn awaits_commits(&self) -> bool {
-        // A peer of an older release doesn't report its subscribers, so it may always have some.
-        self.has_subscribers || self.link.is_none_or(|link| link.features & FEATURE_SUBSCRIBERS == 0)
+        self.has_subscribers || self.link.is_none()
     }
 }
 
@@ -220,8 +215,7 @@ impl Peers {
         peer.catch_up.clear();
         peer.ack_clock.interrupt();
         peer.checkpoint.interrupt();
-        if let Some(link) = state.connected {
-            peer.lacks_workers = link.features & FEATURE_WORKERS == 0;
+        if state.connected.is_some() {
             peer.linked_ns = now_ns;
             peer.dial_error = None;
         }

@@ -13,7 +13,6 @@ use crate::agent::batcher::members::Members;
 use crate::agent::rings::commands::{CatchUpPurpose, CatchUpRequest, SenderCommand};
 use crate::base::ids::{LogIndex, NodeId};
 use crate::entry::Entry;
-use crate::protocol::frame::FEATURE_SUBSCRIBERS;
 use crate::protocol::peer::Report;
 use crate::raft::{Message, SendPlan};
 
@@ -37,10 +36,10 @@ impl Peers {
         }
     }
 
-    /// Sends the command if the peer is connected and understands it.
-    pub fn send_if_supported(&mut self, slot: usize, feature: u64, command: SenderCommand, cx: &Context) {
-        if self.slots[slot].link.is_some_and(|link| link.features & feature != 0) {
-            self.send(slot, command, cx);
+    /// Sends the report if the peer is connected.
+    pub fn report(&mut self, slot: usize, report: Report, cx: &Context) {
+        if self.slots[slot].link.is_some() {
+            self.send(slot, SenderCommand::Report(report), cx);
         }
     }
 
@@ -48,8 +47,7 @@ impl Peers {
     pub fn report_subscribers(&mut self, cx: &Context) {
         let has_subscribers = cx.rings.subscribers.open() > 0;
         for peer in &mut self.slots {
-            let is_supported = peer.link.is_some_and(|link| link.features & FEATURE_SUBSCRIBERS != 0);
-            if !is_supported || peer.reported_subscribers == Some(has_subscribers) {
+            if peer.link.is_none() || peer.reported_subscribers == Some(has_subscribers) {
                 continue;
             }
             let command = SenderCommand::Report(Report::Subscribers { has_subscribers });

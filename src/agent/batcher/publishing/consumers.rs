@@ -166,7 +166,6 @@ impl<C: Clock> Publishing<C> {
         match admit {
             _ if events.is_empty() => {
                 let AdvanceFrame { position, attempts, .. } = *frame;
-                self.warn_of_own_start(id, position, cx.now_ns);
                 self.add_position(reply_to, ConsumerPosition { id, epoch, position, attempts }, cx);
                 return None;
             }
@@ -193,7 +192,7 @@ impl<C: Clock> Publishing<C> {
         Some(AdvanceOutcome::Done { first_offset })
     }
 
-    /// Whether the consumer would skip events that don't exist yet. Release 0.2 could store such a position, which then stays.
+    /// Whether the consumer would skip events that don't exist yet. Data of release 0.2 can have such a position, which then stays.
     fn is_beyond_end(&self, id: ProducerId, position: Offset) -> bool {
         let stored = || self.producers.find(self.producers.name_of(id)?)?.consumer;
         position > self.producers.tail_next_offset()

@@ -251,7 +251,6 @@ impl<C: Clock> Publishing<C> {
             cx.reply(BatcherReply::NotLeader { connection: frame.connection });
             return release(frame, cx);
         }
-        self.note_events_of(frame.connection, frame.producer_id);
         while at < frame.events.len() {
             // A transaction comes here only to be answered. It must not wait, because a gap before it could close meanwhile.
             if !self.has_capacity(cx) && !frame.is_transaction {

@@ -4,9 +4,8 @@
 //! partitions, some partitions would skip events that others handle. So a worker opens nothing before the leader has stored a start
 //! for all 64, and the first request decides.
 //!
-//! Each partition is opened and then reset to the start. A new kind of entry would stop `tercet backup` of release 0.4. A failover can
-//! keep only the first of these entries, and the next request then copies their start.
-//! For that reason, a deletion must leave no partitions either: a worker would copy their old positions.
+//! Each partition is opened and then reset to the start. A failover can keep only the first of these entries, and the next request then
+//! copies their start. For that reason, a deletion must leave no partitions either: a worker would copy their old positions.
 
 use super::producers::{check_name, consumer_row};
 use super::{Publishing, WaitingRequest, accepts_events};
@@ -14,7 +13,7 @@ use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{BatcherReply, ReplyTo};
 use crate::base::checksum::hash64;
 use crate::base::clock::{Clock, NS_PER_S};
-use crate::base::ids::{LogIndex, Offset, ProducerId};
+use crate::base::ids::{LogIndex, Offset};
 use crate::base::shell::reset_command;
 use crate::entry::{
     OpenProducer, PARTITIONS, Passing, consumer_of, encode_delete_producer, encode_open_producer,
@@ -26,7 +25,7 @@ use crate::stream::{ConsumerState, KnownProducer, TopicFilter};
 /// The shortest time between two warnings about one consumer and filter, or state.
 const WARNING_INTERVAL_NS: u64 = 10 * NS_PER_S;
 
-/// A recent warning that a consumer may have dropped a topic, has changed its state, or may have several starts.
+/// A recent warning that a consumer may have dropped a topic, or has changed its state.
 pub(super) struct OpeningWarning {
     /// The offset for the reset that it has advised.
     position: Offset,
@@ -104,7 +103,7 @@ impl<C: Clock> Publishing<C> {
 
     /// Whether an uncommitted entry can have a position for this consumer, which a second start would replace.
     fn may_get_position(&self, known: &KnownProducer<'_>, cx: &Context) -> bool {
-        // A worker of release 0.4 opens a partition first, and then sends its start to this leader or to the previous one.
+        // A client can open a name without a position, and then send one to this leader or to the previous one.
         let may_have_sent = self.programs.has_request(known.id) || !cx.has_applied_own_term();
         known.consumer.is_some()
             && !known.is_service
@@ -154,38 +153,9 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Warns if a worker stores the first position of a partition. Workers of release 0.4 do that without a warning of their own.
-    pub(super) fn warn_of_own_start(&mut self, id: ProducerId, start: Offset, now_ns: u64) {
-        let Some(name) = self.producers.name_of(id) else { return };
-        let consumer = consumer_of(name);
-        if consumer == name || self.producers.find(name).as_ref().and_then(placed_state).is_some() {
-            return;
-        }
-        // The other start can be from the time of another leader, and then this log has no warning of it.
-        let states = partition_names(consumer).filter_map(|name| placed_state(&self.producers.find(&name)?));
-        let other = states.map(|state| state.position).filter(|position| *position != start).min();
-        let advice = match other {
-            Some(other) => format!(
-                "but other partitions are at offset {other}. So some may skip the events in between. To handle those, run `{}`; \
-                 that also repeats later events. If a partition has handled events already, use the offset at which it started",
-                reset_command(consumer, other.min(start))
-            ),
-            // A start that is not committed yet has its own warning.
-            None => "because the worker or the cluster version is old. If a warning from the same moment names another offset, some \
-                     partitions skip the events in between; then reset the consumer to the lower offset"
-                .to_owned(),
-        };
-        let warning = format!(
-            "a worker starts its partitions of the consumer '{consumer}' at offset {start}, {advice}"
-        );
-        if self.note_warning(hash_texts(&[&warning]), Offset::ZERO, now_ns) {
-            tracing::warn!("{warning}");
-        }
-    }
-
     /// Warns if a program opens this name with another state than the stored one, or with a first one. `table` is empty for no state.
     ///
-    /// The program warns too, unless it is old, may not read the stored table, or has started together with the other program.
+    /// The program warns too, unless it may not read the stored table, or has started together with the other program.
     pub fn warn_of_replaced_state(&mut self, name: &str, table: &str, now_ns: u64) {
         let Some(known) = self.producers.find(name) else { return };
         let stored = self.producers.state_of(known.id).unwrap_or("");

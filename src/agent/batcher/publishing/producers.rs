@@ -70,9 +70,6 @@ impl<C: Clock> Publishing<C> {
         // Offset zero opens a consumer without a reset. Its last attempt may not be the event's fault, and is then not counted.
         let known = self.producers.find(open.name).filter(|_| open.consumer == Some(Offset::ZERO));
         let uncounted = known.is_some_and(|known| !self.programs.open(known.id, cx.now_ns));
-        // Older releases refuse an entry with `is_anonymous`, so the flag is stored only in a cluster that remembers names.
-        let is_anonymous = open.is_anonymous && self.producers.remembers_names();
-        let open = OpenProducer { is_anonymous, ..open };
         let appended = self
             .append_request(cx, |context| encode_open_producer(context, open).expect("the name is valid"));
         match appended {
@@ -166,19 +163,11 @@ impl<C: Clock> Publishing<C> {
         self.connected.insert(connection, name.into());
     }
 
-    /// Older clients show only by their events which producer they use.
-    pub(super) fn note_events_of(&mut self, connection: ConnectionId, id: ProducerId) {
-        if !self.connected.contains_key(&connection) {
-            self.connected.extend(self.producers.name_of(id).map(|name| (connection, name.into())));
-        }
-    }
-
     pub fn note_closed_publisher(&mut self, connection: ConnectionId) {
         self.connected.remove(&connection);
     }
 
     pub fn delete_producer(&mut self, reply_to: ReplyTo, name: &str, cx: &mut Context) {
-        // Older clients don't know the code `OtherKindOfName`.
         let refusal = WrongKind {
             code: RequestErrorCode::BadProducerName,
             text: "it is a consumer; use `tercet consumer delete`",
@@ -246,13 +235,8 @@ impl<C: Clock> Publishing<C> {
 
     /// Why this leader can't append an entry now. This is for requests that are refused, and don't wait.
     pub(super) fn obstacle(&self, cx: &Context) -> Option<&'static str> {
-        match () {
-            () if !self.producers.remembers_names() => Some("the leader is not ready yet"),
-            () if !self.has_capacity(cx) => {
-                Some("the leader accepts no entries now: it transfers leadership, or its disk is behind")
-            }
-            () => None,
-        }
+        (!self.has_capacity(cx))
+            .then_some("the leader accepts no entries now: it transfers leadership, or its disk is behind")
     }
 
     pub fn list_producers(

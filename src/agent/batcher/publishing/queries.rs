@@ -89,7 +89,7 @@ fn finish(reply_to: ReplyTo, query: Query, is_confirmed: bool, cx: &mut Context)
                 "position {position} is beyond the end of the log: the last event is {last}, so the cluster has lost events; \
                  open the consumer again"
             );
-            // Clients of all releases end at this code.
+            // A consumer ends at this code.
             cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
         }
     }

@@ -117,7 +117,6 @@ impl<C: Clock> Publishing<C> {
     /// Adds all events to one batch. After an error, it has added none.
     fn add_transaction(&mut self, frame: &PublishFrame, cx: &mut Context) -> Result<(), PublishErrorCode> {
         let id = frame.producer_id;
-        self.note_events_of(frame.connection, id);
         if frame.rows != Rows::None {
             self.begin_tables(cx);
         }

@@ -10,11 +10,10 @@
 use std::collections::BTreeMap;
 
 use crate::agent::batcher::Batcher;
-use crate::agent::rings::commands::{ArchiveTask, SenderCommand};
+use crate::agent::rings::commands::ArchiveTask;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{NodeId, Offset};
 use crate::entry::{CopiedList, Place};
-use crate::protocol::frame::FEATURE_LIST_COPIES;
 use crate::protocol::peer::Report;
 
 /// A peer that makes no progress for this time has all the lists that it can get.
@@ -80,7 +79,7 @@ impl<C: Clock> Batcher<C> {
 
     fn request_list(&mut self) {
         if let ListCopies { wanted: Some(end), source: Some(peer), .. } = self.list_copies {
-            self.send_for_lists(peer, Report::FetchTopicList(end));
+            self.send_report(peer, Report::FetchTopicList(end));
         }
     }
 
@@ -90,13 +89,7 @@ impl<C: Clock> Batcher<C> {
         if list.is_unfinished() || served.get(&peer).is_none_or(|last| last.start != Some(list.start)) {
             served.insert(peer, Served { start: Some(list.start), sent_ns: self.cx.now_ns });
         }
-        self.send_for_lists(peer, Report::TopicList(list));
-    }
-
-    fn send_for_lists(&mut self, peer: NodeId, report: Report) {
-        if let Some(slot) = self.peers.slot_of(peer) {
-            self.peers.send_if_supported(slot, FEATURE_LIST_COPIES, SenderCommand::Report(report), &self.cx);
-        }
+        self.send_report(peer, Report::TopicList(list));
     }
 
     /// Handles a peer's report about topic lists. Returns any other report to the caller.

@@ -19,7 +19,7 @@ pub enum VoterSettings {
     Known(RetentionSettings),
     /// It will send them, or has just gone down.
     Expected,
-    /// It is down, or of a release that does not send them.
+    /// It is down.
     Ignored,
 }
 
@@ -28,8 +28,6 @@ pub enum VoterSettings {
 pub struct VoterLink {
     /// The start of the voter's process.
     pub start: StartId,
-    /// False for releases that don't report their settings.
-    pub sends_settings: bool,
     pub linked_ns: u64,
 }
 
@@ -44,7 +42,6 @@ pub fn judge_voter(
     let sent = sent.filter(|sent| link.is_none_or(|link| link.start == sent.start));
     match (sent, link) {
         (Some(sent), _) if is_recent(sent.received_ns) => VoterSettings::Known(sent.settings),
-        (_, Some(link)) if !link.sends_settings => VoterSettings::Ignored,
         (_, Some(link)) if is_recent(link.linked_ns) => VoterSettings::Expected,
         (None, None) if is_recent(started_ns) => VoterSettings::Expected,
         _ => VoterSettings::Ignored,
@@ -111,8 +108,7 @@ mod tests {
     #[test]
     fn voter_counts_while_it_is_connected_or_restarts() {
         let sent = Some(PeerRetention { start: start(1), settings: keep(1), received_ns: 100 });
-        let linked =
-            |count, linked_ns| Some(VoterLink { start: start(count), sends_settings: true, linked_ns });
+        let linked = |count, linked_ns| Some(VoterLink { start: start(count), linked_ns });
         let soon = 100 + ABSENCE_NS_MAX - 1;
         let late = 100 + ABSENCE_NS_MAX;
         assert_eq!(judge_voter(sent, linked(1, 0), 0, soon), VoterSettings::Known(keep(1)));
@@ -139,11 +135,10 @@ mod tests {
     fn new_leader_waits_for_settings_of_voters() {
         let soon = 50 + ABSENCE_NS_MAX - 1;
         let late = 50 + ABSENCE_NS_MAX;
-        let linked = |sends_settings| Some(VoterLink { start: start(1), sends_settings, linked_ns: 60 });
+        let linked = Some(VoterLink { start: start(1), linked_ns: 60 });
         assert_eq!(judge_voter(None, None, 50, soon), VoterSettings::Expected, "it may still connect");
         assert_eq!(judge_voter(None, None, 50, late), VoterSettings::Ignored);
-        assert_eq!(judge_voter(None, linked(true), 50, late), VoterSettings::Expected);
-        assert_eq!(judge_voter(None, linked(false), 50, soon), VoterSettings::Ignored, "an old release");
+        assert_eq!(judge_voter(None, linked, 50, late), VoterSettings::Expected);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::NodeId;
 use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{Entry, SERVICES_SINCE, StatePart};
+use crate::entry::{Entry, StatePart};
 use crate::protocol::peer::ServiceReport;
 use crate::stream::StoredService;
 
@@ -42,7 +42,7 @@ pub(super) struct SaveSchedule {
     /// Bytes of other entries since the last valid state, or since this node's start.
     grown_bytes: u64,
     /// No snapshot is requested before this time, so failing snapshots can't keep all nodes busy, or crash them together. Each request and
-    /// each applied part restarts the pause, because older releases show only by their parts that they save.
+    /// each applied part restarts the pause.
     pause_end_ns: u64,
     /// The request that no save has followed yet.
     request: Option<SaveRequest>,
@@ -144,7 +144,6 @@ impl Services {
     pub fn find_new_service(&self, view: &View<'_>) -> Option<String> {
         let is_possible = view.cx.raft.is_leader()
             && self.kind == ServiceKind::Program
-            && view.members.configurations().newest().cluster_version >= SERVICES_SINCE
             && view.producers.find_service().is_none()
             && view.retention.trim_in_progress().is_none()
             && view.confirmed_commit().is_some();

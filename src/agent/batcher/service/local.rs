@@ -16,7 +16,7 @@ use super::{Services, View, has_later_state};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::batcher::peers::Peers;
 use crate::agent::batcher::publishing::Publishing;
-use crate::agent::rings::commands::{ReplyTo, SenderCommand};
+use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{
     BatcherServiceRings, Phase, ProgressView, Question, SaveOrder, ServiceAssignment, ServiceEvent,
 };
@@ -24,9 +24,8 @@ use crate::base::checksum::fold64;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset, Sequence};
 use crate::base::service::{ServiceCondition, ServiceKind};
-use crate::entry::{ClockTimes, Entry, SERVICES_SINCE, StatePart, TIMES_SINCE};
+use crate::entry::{ClockTimes, Entry, StatePart};
 use crate::protocol::client::PublishErrorCode;
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_4;
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::Producers;
 use crate::tables::{Expiry, Tables, TotalSize};
@@ -67,7 +66,6 @@ pub(super) struct LocalService {
     /// For the gauge of waiting outputs: the sequence that the log must reach. The next field has the start of that wait.
     awaited_output: Sequence,
     output_awaited_since_ns: u64,
-    has_warned_of_upgrade: bool,
     queries: WaitingQueries,
     /// The number of the leader's last request to save.
     last_request: u64,
@@ -125,7 +123,6 @@ impl LocalService {
             lag: Lag::default(),
             awaited_output: Sequence::ZERO,
             output_awaited_since_ns: 0,
-            has_warned_of_upgrade: false,
             queries: WaitingQueries::default(),
             last_request: 0,
             save_at: None,
@@ -136,24 +133,6 @@ impl LocalService {
 
     const fn takes_entries(&self) -> bool {
         self.assignment.is_some() && self.defect.is_none()
-    }
-
-    /// Whether the next outputs have a due time, which nodes of an older cluster version would ignore.
-    fn awaits_upgrade(&mut self, producers: &Producers, cx: &Context) -> bool {
-        let awaits = !producers.may_have_times()
-            && self
-                .rings
-                .outputs
-                .peek()
-                .is_some_and(|(term, it)| *term == cx.raft.term() && it.has_times(&self.name));
-        if awaits && !self.has_warned_of_upgrade {
-            self.has_warned_of_upgrade = true;
-            tracing::warn!(
-                "the outputs of the service wait: timers need cluster version {TIMES_SINCE}; upgrade all nodes, and remove \
-                 cluster_version_max from their settings"
-            );
-        }
-        awaits
     }
 
     fn is_full_leader(&self, cx: &Context) -> bool {
@@ -250,7 +229,6 @@ impl Services {
         let mut work = 0;
         while work < cx.settings.limits.requests_limit
             && publishing.has_capacity(cx)
-            && !local.awaits_upgrade(publishing.producers(), cx)
             && let Some((term, outputs)) = local.rings.outputs.pop()
         {
             work += 1;
@@ -305,10 +283,7 @@ impl Services {
         let work = due.parts.len();
         for SnapshotPart { part, bytes } in due.parts {
             match leader.and_then(|(leader, _)| peers.slot_of(leader)) {
-                Some(slot) => {
-                    let command = SenderCommand::Report(Report::StatePart { part: Box::new(part), bytes });
-                    peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_4, command, cx);
-                }
+                Some(slot) => peers.report(slot, Report::StatePart { part: Box::new(part), bytes }, cx),
                 // Parts are due only while there is a leader. It is no peer, so this node leads.
                 None => self.receive_part(part, bytes),
             }
@@ -500,12 +475,7 @@ fn diagnose_service(local: &LocalService, phase: Phase, view: &View<'_>) -> Diag
                      delete`"
             )
         }
-        (None, _) => {
-            let obstacle = view.members.obstacle_to("services", SERVICES_SINCE, view.peers, view.cx);
-            let obstacle = obstacle.filter(|_| view.confirmed_commit().is_some());
-            let problem = obstacle.map(|refusal| refusal.text);
-            return Diagnosis { condition: ServiceCondition::Waiting, problem };
-        }
+        (None, _) => return Diagnosis { condition: ServiceCondition::Waiting, problem: None },
         (Some(_), _) => {
             let condition = match phase {
                 Phase::Idle if view.lacks_state() => ServiceCondition::LacksState,

@@ -35,7 +35,7 @@ use super::members::Members;
 use super::peers::{PeerService, Peers};
 use super::retention::log_start::Retention;
 use crate::agent::connections::access::LimitedClient;
-use crate::agent::rings::commands::{ReplyTo, SenderCommand};
+use crate::agent::rings::commands::ReplyTo;
 use crate::agent::service::{BatcherServiceRings, Question, ServiceLimits};
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{COUNTER_MAX, LogIndex, NodeId, Offset};
@@ -43,7 +43,6 @@ use crate::base::service::{ServiceCondition, ServiceKind};
 use crate::entry::{Entry, EntryKind, StatePart};
 use crate::metrics::{Counter, Counters, names, split_text};
 use crate::protocol::client::{QueryOutcome, ServerMessage};
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_4, FEATURE_CLUSTER_VERSION_7};
 use crate::protocol::peer::{Report, ServiceReport};
 use crate::stream::{Producers, StoredService};
 
@@ -325,15 +324,11 @@ impl Services {
         if has_changed || (cx.now_ns >= *next_report_ns && report != ServiceReport::default()) {
             *next_report_ns = cx.now_ns + REPORT_EVERY_NS;
             for slot in 0..peers.len() {
-                let (feature, report) = match self.kind {
-                    ServiceKind::Program => {
-                        (FEATURE_CLUSTER_VERSION_4, Report::Service(Box::new(report.clone())))
-                    }
-                    ServiceKind::Tables => {
-                        (FEATURE_CLUSTER_VERSION_7, Report::Tables(Box::new(report.clone())))
-                    }
+                let report = match self.kind {
+                    ServiceKind::Program => Report::Service(Box::new(report.clone())),
+                    ServiceKind::Tables => Report::Tables(Box::new(report.clone())),
                 };
-                peers.send_if_supported(slot, feature, SenderCommand::Report(report), cx);
+                peers.report(slot, report, cx);
             }
         }
         *last = report;

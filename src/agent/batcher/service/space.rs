@@ -25,7 +25,7 @@ pub(super) struct Space {
     other: Option<LogClaim>,
     /// The bytes that stay in the log only for this service.
     freed_bytes: u64,
-    /// The disks of the connected voters. Nodes of release 0.3.1 don't report theirs.
+    /// The disks of the connected voters. `None`: the voter has not reported its disk yet.
     disks: Vec<Option<DiskSpace>>,
 }
 

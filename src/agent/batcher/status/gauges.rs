@@ -9,11 +9,10 @@
 
 use crate::agent::batcher::{Batcher, Peer};
 use crate::agent::counter_set::counter_set;
-use crate::agent::rings::commands::{DialError, SenderCommand};
+use crate::agent::rings::commands::DialError;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Term};
 use crate::metrics::{ConsumerGauges, Counters, names};
-use crate::protocol::frame::FEATURE_CLOCK_TIME;
 use crate::protocol::peer::{DiskSpace, Report};
 use crate::raft::Message;
 
@@ -57,6 +56,7 @@ counter_set!(GaugeCounters {
     ids_max = names::IDS_MAX,
     ids_remembered_ms = names::IDS_REMEMBERED_MS,
     clients = names::CLIENTS,
+    clients_previous_protocol = names::CLIENTS_PREVIOUS_PROTOCOL,
     clients_shared_memory = names::CLIENTS_SHARED_MEMORY,
     // As leader: the longest time behind and the most attempts of a consumer.
     consumer_behind_ms = names::CONSUMER_BEHIND_MS,
@@ -139,8 +139,7 @@ impl<C: Clock> Batcher<C> {
         let unix_ns = self.publishing.clock().unix_ns();
         self.cx.disk_space = read_disk_space(&self.cx.registry);
         for slot in 0..self.peers.len() {
-            let command = SenderCommand::Report(Report::ClockTime { unix_ns });
-            self.peers.send_if_supported(slot, FEATURE_CLOCK_TIME, command, &self.cx);
+            self.peers.report(slot, Report::ClockTime { unix_ns }, &self.cx);
             self.send_retention(slot);
             self.send_standby_report(slot);
             self.send_disk_space(slot);
@@ -190,11 +189,9 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// Sets the gauges. It also notifies the dispatcher of a member with an old release, and decides whether publishers wait for disk
-    /// space.
+    /// Sets the gauges. It also decides whether publishers wait for disk space.
     pub(in super::super) fn update_gauges_now(&mut self) {
         self.gauges.next_update_ns = self.cx.now_ns + UPDATE_EVERY_NS;
-        self.announce_old_node();
         self.check_disks_of_voters();
         let term = self.cx.raft.term();
         let leader = self.cx.raft.leader();
@@ -229,6 +226,7 @@ impl<C: Clock> Batcher<C> {
         counters.producers_max.set(active_max.into());
         counters.producers_names_max.set(names_max.into());
         counters.clients.set(self.cx.rings.clients.open() as u64);
+        counters.clients_previous_protocol.set(self.cx.rings.clients.with_previous_protocol() as u64);
         counters.clients_shared_memory.set(self.cx.rings.clients.in_shared_memory() as u64);
         counters.updates.increment();
         self.update_id_gauges();
@@ -252,8 +250,7 @@ impl<C: Clock> Batcher<C> {
         gauges.is_member.set(self.cx.raft.membership().contains(id).into());
         gauges.dial_error.set(dial_error.map_or(0, DialError::code));
         let silent_ns = self.cx.now_ns.saturating_sub(*last_message_ns.max(linked_ns));
-        let is_dead = sends_clock(&self.peers[slot]) && silent_ns >= SILENCE_NS_MAX;
-        let is_connected = self.members.is_linked(&self.peers[slot]) && !is_dead;
+        let is_connected = self.members.is_linked(&self.peers[slot]) && silent_ns < SILENCE_NS_MAX;
         gauges.is_connected.set(is_connected.into());
         // Until a peer answers a new leader, nobody knows what it has.
         let progress =
@@ -273,9 +270,4 @@ fn read_disk_space(counters: &Counters) -> Option<DiskSpace> {
         free_bytes: (new + counters.value(names::SPARE_SEGMENTS)?) * segment_bytes,
         segment_bytes,
     })
-}
-
-/// Whether the peer is connected, and its release sends its clock.
-fn sends_clock(peer: &Peer) -> bool {
-    peer.link.is_some_and(|link| link.features & FEATURE_CLOCK_TIME != 0)
 }

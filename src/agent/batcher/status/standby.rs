@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use crate::agent::batcher::Batcher;
-use crate::agent::rings::commands::SenderCommand;
 use crate::base::clock::Clock;
 use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind;
@@ -14,7 +13,6 @@ use crate::metrics::{Counter, Counters, names};
 use crate::protocol::client::standby_counters::{
     BEHIND_US, CAN_BE_RESTORED, EVENTS_BEHIND, IS_KNOWN, IS_STANDBY,
 };
-use crate::protocol::frame::FEATURE_CLUSTER_VERSION_8;
 use crate::protocol::peer::{Report, StandbyReport};
 
 /// The gauges of one peer. Only a leader with a report of that peer knows more than `is_standby`.
@@ -88,8 +86,7 @@ impl<C: Clock> Batcher<C> {
 
     pub(super) fn send_standby_report(&mut self, slot: usize) {
         if let Some(report) = self.standby_report() {
-            let command = SenderCommand::Report(Report::Standby(report));
-            self.peers.send_if_supported(slot, FEATURE_CLUSTER_VERSION_8, command, &self.cx);
+            self.peers.report(slot, Report::Standby(report), &self.cx);
         }
     }
 

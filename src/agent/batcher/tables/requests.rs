@@ -11,29 +11,18 @@ use crate::agent::batcher::context::Refusal;
 use crate::agent::batcher::publishing::Query;
 use crate::agent::batcher::{Batcher, Publishing};
 use crate::agent::connections::access::LimitedClient;
-use crate::agent::rings::commands::{PublishFrame, ReplyTo, Rows};
+use crate::agent::rings::commands::{IdLengths, PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX};
+use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::base::service::ServiceKind::Tables;
-use crate::entry::{
-    ID_ATTRIBUTE, TABLES_SINCE, TRANSACTIONS_SINCE, check_key, checked_events, consumer_of, validate_topic,
-};
+use crate::entry::{ID_ATTRIBUTE, check_key, checked_events, consumer_of, validate_topic};
 use crate::protocol::client::{
-    Condition, EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, RequestErrorCode, ServerMessage,
-    TableRead, encode_list,
+    Condition, EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, ServerMessage, TableRead,
+    encode_list,
 };
 use crate::tables::ClientRead;
-
-fn for_publisher(refusal: Refusal<RequestErrorCode>) -> Refusal<PublishErrorCode> {
-    let code = match refusal.code {
-        RequestErrorCode::NotAllowed => PublishErrorCode::BadTime,
-        RequestErrorCode::NeedsUpgrade => PublishErrorCode::NeedsUpgrade,
-        _ => PublishErrorCode::TablesBehind,
-    };
-    Refusal { code, text: refusal.text }
-}
 
 /// Checks the rules that only transactions have.
 fn check_transaction(events: &[u8], conditions: &[Condition]) -> Result<(), String> {
@@ -53,36 +42,36 @@ fn check_transaction(events: &[u8], conditions: &[Condition]) -> Result<(), Stri
     })
 }
 
+/// Why a leader refuses a frame whose ids have these lengths.
+fn obstacle_to_ids(IdLengths { least, most }: IdLengths) -> Option<Refusal<PublishErrorCode>> {
+    let refusal = || Refusal {
+        code: PublishErrorCode::Malformed,
+        text: format!("an id must have 1 to {ID_BYTES_MAX} bytes"),
+    };
+    (least == 0 || most > ID_BYTES_MAX).then(refusal)
+}
+
 impl<C: Clock> Batcher<C> {
-    /// Why this leader has no tables yet.
-    pub(in super::super) fn obstacle_to_tables(&self) -> Option<Refusal<RequestErrorCode>> {
-        let obstacle = self.members.obstacle_to("tables", TABLES_SINCE, &self.peers, &self.cx);
-        obstacle.filter(|_| self.cx.raft.is_leader())
-    }
-
-    /// Why this leader refuses well-formed rows. For a frame without rows or with a bad key, the result is `None`.
-    pub(in super::super) fn obstacle_to_valid_rows(
-        &mut self,
-        frame: &PublishFrame,
-    ) -> Option<Refusal<RequestErrorCode>> {
-        if !frame.rows.are_valid() {
-            return None;
-        }
-        self.obstacle_to_times(frame).or_else(|| self.obstacle_to_tables())
-    }
-
-    /// Why this leader refuses the rows of a frame.
-    pub(in super::super) fn obstacle_to_rows(
+    /// Why this leader refuses the ids or the rows of a frame.
+    pub(in super::super) fn obstacle_to_events(
         &mut self,
         frame: &PublishFrame,
     ) -> Option<Refusal<PublishErrorCode>> {
+        frame.id_bytes.and_then(obstacle_to_ids).or_else(|| self.obstacle_to_rows(frame))
+    }
+
+    /// Why this leader refuses the rows of a frame.
+    fn obstacle_to_rows(&mut self, frame: &PublishFrame) -> Option<Refusal<PublishErrorCode>> {
         match frame.rows {
-            Rows::None => None,
+            Rows::None | Rows::Valid => None,
             Rows::BadKey => Some(Refusal {
                 code: PublishErrorCode::Malformed,
                 text: format!("a row needs the attribute `key` with 1 to {KEY_BYTES_MAX} bytes"),
             }),
-            Rows::Valid | Rows::Timed => self.obstacle_to_valid_rows(frame).map(for_publisher),
+            Rows::Timed => {
+                let Refusal { text, .. } = self.obstacle_to_times(frame)?;
+                Some(Refusal { code: PublishErrorCode::BadTime, text })
+            }
         }
     }
 
@@ -107,9 +96,7 @@ impl<C: Clock> Batcher<C> {
         if let Err(text) = check_transaction(&frame.events, conditions) {
             return Some(Refusal { code: PublishErrorCode::Malformed, text });
         }
-        let old_version = self.members.obstacle_to("transactions", TRANSACTIONS_SINCE, &self.peers, &self.cx);
-        let old_version = old_version.filter(|_| self.cx.raft.is_leader()).map(for_publisher);
-        old_version.or_else(|| self.obstacle_to_ids(frame.id_bytes?)).or_else(|| self.obstacle_to_rows(frame))
+        self.obstacle_to_events(frame)
     }
 
     /// Passes questions and answers between the conditions and the tables.
@@ -133,9 +120,6 @@ impl<C: Clock> Batcher<C> {
         read: TableRead<'_>,
         limited: Option<&LimitedClient>,
     ) {
-        if let Some(Refusal { code, text }) = self.obstacle_to_tables() {
-            return self.cx.refuse(reply_to, code, &text);
-        }
         if read.kind == ReadKind::Owners {
             // Only a confirmed leader knows all writes.
             let asks_for_writes = offset.is_none()

@@ -22,7 +22,7 @@ use crate::agent::service::Question;
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::NodeId;
 use crate::base::service::ServiceKind::Tables;
-use crate::entry::{ClockTimes, TIMES_SINCE};
+use crate::entry::ClockTimes;
 use crate::protocol::client::RequestErrorCode;
 
 /// The answer takes up to one commit, so it also has the rows that can become due meanwhile.
@@ -79,11 +79,6 @@ impl<C: Clock> Batcher<C> {
             self.publishing.note_due_rows(reply.number, reply.answer);
         }
         let work = self.publishing.expire_rows(now, &mut self.cx);
-        // No timer fires before the cluster version supports due times.
-        if !self.publishing.producers().may_have_times() {
-            return work;
-        }
-
         let waits_ns = first_due.iter().filter_map(|due| Some(due.ns.saturating_sub(now.get(due.clock)?)));
         match waits_ns.min() {
             Some(0) => self.ask_due_rows(now.plus(LOOKAHEAD_NS)),
@@ -128,17 +123,18 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// Why this leader refuses the due times of a frame.
-    pub(super) fn obstacle_to_times(&mut self, frame: &PublishFrame) -> Option<Refusal<RequestErrorCode>> {
+    pub(in super::super) fn obstacle_to_times(
+        &mut self,
+        frame: &PublishFrame,
+    ) -> Option<Refusal<RequestErrorCode>> {
         if frame.rows != Rows::Timed || !self.cx.raft.is_leader() {
             return None;
         }
         // A delay counts from its entry, and the request may have arrived during a pause after this turn began.
         self.cx.now_ns = self.publishing.clock().now_ns().max(self.cx.now_ns);
         let rows = self.publishing.list_timed_rows(frame);
-        let old_version = self.members.obstacle_to("timers", TIMES_SINCE, &self.peers, &self.cx);
         let invalid = rows.iter().find_map(|(event, row)| self.publishing.check_timed_row(event, row).err());
-        let invalid = invalid.map(|text| Refusal { code: RequestErrorCode::NotAllowed, text });
-        old_version.filter(|_| !rows.is_empty()).or(invalid)
+        invalid.map(|text| Refusal { code: RequestErrorCode::NotAllowed, text })
     }
 }
 

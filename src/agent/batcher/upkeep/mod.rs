@@ -17,13 +17,12 @@ use self::archive_transfer::{ArchiveTransfer, VoterArchive};
 use self::space::{Needs, Space, VoterDisks};
 use super::Batcher;
 use crate::agent::counter_set::counter_set;
-use crate::agent::rings::commands::{LogCommand, SenderCommand};
+use crate::agent::rings::commands::LogCommand;
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::NodeId;
 use crate::entry::{Span, encode_noop};
 use crate::log::{DiskErrorKind, PurgeRequest};
 use crate::metrics::{Counters, names};
-use crate::protocol::frame::FEATURE_DISK_SPACE;
 use crate::protocol::peer::{DiskSpace, Report};
 
 /// Members get this long to delete their files after a trim. The time doubles with each further trim that doesn't help.
@@ -213,8 +212,7 @@ impl<C: Clock> Batcher<C> {
             (None, Some(measured)) => measured,
             (None, None) => return,
         };
-        let command = SenderCommand::Report(Report::DiskSpace(space));
-        self.peers.send_if_supported(slot, FEATURE_DISK_SPACE, command, &self.cx);
+        self.peers.report(slot, Report::DiskSpace(space), &self.cx);
     }
 
     /// Decides whether publishers must wait for disk space, and logs each change.

@@ -7,7 +7,7 @@
 //!
 //! These functions change only the caller's copy of the rules, and delete no files. The leader then appends that copy to the log.
 //!
-//! From cluster version 9 on, rules have a *history*: the indexes of the last changes that removed events. A rule's `raised` is the index
+//! The rules that these functions get have a *history*: the indexes of the last changes that removed events. A rule's `raised` is the index
 //! at which its first offset last moved forward. The age `REMNANT_NS` marks a remnant, so each other rule has a greater one.
 
 use crate::base::ids::{LogIndex, Offset};
@@ -105,13 +105,7 @@ fn count_own_rules(rules: &ArchiveRules) -> usize {
 }
 
 fn check_limits(rules: &ArchiveRules, what: &str) -> Result<(), String> {
-    match rules.history {
-        _ if rules.is_within_limits() => Ok(()),
-        None => {
-            Err("this needs cluster version 9; upgrade all nodes, and remove cluster_version_max".to_owned())
-        }
-        Some(_) => Err(format!("the cluster can't store more {what}")),
-    }
+    if rules.is_within_limits() { Ok(()) } else { Err(format!("the cluster can't store more {what}")) }
 }
 
 /// A new rule begins at the log's start, or where a wider one does, which has archived its events already.
@@ -143,10 +137,6 @@ fn take_over(rules: &mut ArchiveRules, pattern: &str, age_ns: u64) {
 
 /// This rule is about to delete the events that are older than `age_ns`. Leaves remnants for those that it shares with a longer rule.
 fn leave_intersections(rules: &mut ArchiveRules, deleting: &KeepRule, age_ns: u64) {
-    // Rules without a history must stay readable for release 0.4, which doesn't know the patterns of intersections.
-    if rules.history.is_none() {
-        return;
-    }
     let lacks_events = |other: &&KeepRule| {
         !other.is_remnant()
             && other.keeping.age_ns > age_ns
@@ -210,13 +200,12 @@ pub(super) fn give_up(next: &mut ArchiveRules, lost: &[Span], place: Place) -> R
 pub(super) fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
     assert_eq!(aged.len(), next.rules.len(), "the offsets are those of these rules");
     let mut deleting = Vec::new();
-    let raised = next.history.map_or(LogIndex::ZERO, |_| place.index);
     for (rule, aged) in next.rules.iter_mut().zip(aged) {
         let first_offset = place.log_start.min(*aged);
         if first_offset > rule.keeping.first_offset {
             deleting.push(rule.clone());
             rule.keeping.first_offset = first_offset;
-            rule.raised = raised;
+            rule.raised = place.index;
         }
     }
     for rule in deleting {

@@ -30,8 +30,6 @@ impl Member<'_> {
 /// Why the rules have no room for another record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Obstacle {
-    /// The rules can't store the index of a record that goes.
-    NoHistory,
     /// The leader has no recent report of this member.
     Silent(NodeId),
     /// The member's log files still have events from before the oldest erasure.
@@ -44,9 +42,6 @@ impl Obstacle {
     /// A line for the client.
     pub fn explain(self, limits: &ErasureLimits) -> String {
         let reason = match self {
-            Self::NoHistory => {
-                "it can drop the oldest one only from cluster version 9 on; upgrade all nodes".to_owned()
-            }
             Self::Silent(node) => format!(
                 "node {node} has not reported that it is clean of the oldest one; start it, or remove it"
             ),
@@ -107,7 +102,7 @@ fn forget_oldest(
     members: &[Member<'_>],
     limits: &ErasureLimits,
 ) -> Result<(), Obstacle> {
-    let history = rules.history.as_mut().ok_or(Obstacle::NoHistory)?;
+    let history = rules.history.as_mut().expect("a leader changes only rules with a history");
     let oldest = rules.erasures[0];
     // In a restart, a member can forget that it is clean of its last `lag` erasures. So it must be that far ahead of the oldest record, or
     // it would then refuse its own files.

@@ -5,7 +5,7 @@
 //! far the log may be trimmed, `changes` and `erasures` make the next rules, and `readers` says what clients can read.
 //!
 //! This file changes [`ArchiveTracker`], and as leader appends new rules when events have become too old. Rules with the index zero mean
-//! that the cluster has never had any. Their *history* (from cluster version 9 on) has the indexes of the last changes that removed events.
+//! that the cluster has never had any. Their *history* has the indexes of the last changes that removed events.
 //!
 //! It also shares the committed rules with the other agents, and fetches *pieces* (spans of archived events) from peers to fill gaps. Each
 //! report of the reader starts the work of `upkeep/`. On a full disk, the log writer is asked to free space.
@@ -25,17 +25,13 @@ use self::stale_reads::StaleReads;
 use crate::agent::batcher::Batcher;
 use crate::agent::batcher::peers::PeerArchive;
 use crate::agent::counter_set::counter_set;
-use crate::agent::rings::commands::{
-    ArchiveAsker, ArchiveEvent, ArchiveQuery, ArchiveTask, LogCommand, SenderCommand,
-};
-use crate::archive::describe_unrecorded_origin;
+use crate::agent::rings::commands::{ArchiveAsker, ArchiveEvent, ArchiveQuery, ArchiveTask, LogCommand};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, HISTORY_SINCE, NEVER, Span};
+use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, NEVER, Span};
 use crate::log::DiskErrorKind;
 use crate::metrics::{Counters, names};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_8, FEATURE_COPIES};
 use crate::protocol::peer::Report;
 
 /// Nodes report every second. An older report may hide damage that was found since.
@@ -66,7 +62,6 @@ pub(in super::super) struct ArchiveTracker {
     /// When `age_archive` has last appended rules. No deadline is stored instead, because `step_ns` can shrink meanwhile.
     last_ageing_ns: Option<u64>,
     stale_reads: StaleReads,
-    has_warned_of_old_source: bool,
     counters: ArchiveCounters,
 }
 
@@ -79,7 +74,6 @@ impl ArchiveTracker {
             aged: Vec::new(),
             step_ns: None,
             last_ageing_ns: None,
-            has_warned_of_old_source: false,
             counters: ArchiveCounters::new(counters),
         }
     }
@@ -175,14 +169,9 @@ impl<C: Clock> Batcher<C> {
         work
     }
 
-    fn send_report(&mut self, peer: NodeId, report: Report) {
+    pub(super) fn send_report(&mut self, peer: NodeId, report: Report) {
         if let Some(slot) = self.peers.slot_of(peer) {
-            self.peers.send_if_supported(
-                slot,
-                FEATURE_CLUSTER_VERSION_8,
-                SenderCommand::Report(report),
-                &self.cx,
-            );
+            self.peers.report(slot, report, &self.cx);
         }
     }
 
@@ -261,7 +250,6 @@ impl<C: Clock> Batcher<C> {
             (self.cx.raft.membership().is_standby(*node), self.cx.raft.leader() == Some(*node))
         });
         if let Some(holder) = holders.get(turn % holders.len().max(1)) {
-            self.warn_of_old_source(*holder);
             return self.send_report(*holder, Report::FetchArchive(request));
         }
         // No peer has the piece. The reader gets an empty one, with the next offset at which a peer has events.
@@ -269,16 +257,6 @@ impl<C: Clock> Batcher<C> {
         let boundary = gaps.filter(|gap| gap.contains(first)).map(|gap| gap.next).min().unwrap_or(NEVER);
         let none = Piece { span: Span::new(first, first), boundary, ..Piece::default() };
         let _ = self.cx.rings.archive.sender.push(ArchiveTask::Piece(Box::new(none)));
-    }
-
-    /// Only nodes since release 0.5 say whether a piece has an unknown origin.
-    fn warn_of_old_source(&mut self, node: NodeId) {
-        let link = self.peers.find(node).and_then(|peer| peer.link);
-        let is_old = link.is_some_and(|link| link.features & FEATURE_COPIES == 0);
-        if is_old && !self.archiving.has_warned_of_old_source {
-            self.archiving.has_warned_of_old_source = true;
-            tracing::warn!("{}", describe_unrecorded_origin(format_args!("the archive of node {node}")));
-        }
     }
 
     /// Whether the log needs an entry that only moves its time on.
@@ -297,19 +275,17 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
-    /// A copy of the newest rules. It has a history if the cluster version allows that.
+    /// A copy of the newest rules. It has a history, even if the stored rules are too old for one.
     fn copy_newest_rules(&self) -> ArchiveRules {
-        let newest = self.members.configurations().newest();
-        let may_have_history = newest.cluster_version >= HISTORY_SINCE;
-        let history = may_have_history.then(|| newest.archive.history_or_worst_case());
-        ArchiveRules { history, ..ArchiveRules::clone(&newest.archive) }
+        let newest = &self.members.configurations().newest().archive;
+        ArchiveRules { history: Some(newest.history_or_worst_case()), ..ArchiveRules::clone(newest) }
     }
 
     /// Whether the next erasure has to wait until the rules have a history, and the members have reported under it.
     fn needs_history(&self) -> bool {
         let newest = self.members.configurations().newest();
         let is_full = newest.archive.erasures.len() >= self.cx.settings.limits.erasures.records_max;
-        is_full && newest.archive.history.is_none() && newest.cluster_version >= HISTORY_SINCE
+        is_full && newest.archive.history.is_none()
     }
 
     fn list_member_reports(&self) -> Vec<erasures::Member<'_>> {

@@ -9,10 +9,8 @@ use crate::agent::batcher::Batcher;
 use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::base::shell::reset_command;
-use crate::entry::{HISTORY_SINCE, NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};
+use crate::entry::{NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};
 use crate::protocol::client::{ClientMessage, RequestErrorCode};
-use crate::protocol::frame::{FEATURE_CLUSTER_VERSION_8, FEATURE_STORED};
 use crate::stream::{ConsumerState, join_filter};
 
 /// The missing events that one subscription may skip for all these consumers. None of them reads the events before its own position.
@@ -66,45 +64,6 @@ impl<C: Clock> Batcher<C> {
         Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)).count()
     }
 
-    /// A client of release 0.3 takes the log's start for the earliest event. Such a reset must not skip unread events of the archive.
-    pub(in super::super::super) fn correct_old_reset(
-        &self,
-        consumer: &str,
-        reset_to: Offset,
-        features: u64,
-    ) -> Offset {
-        let producers = self.publishing.producers();
-        if features & FEATURE_STORED == 0 {
-            self.warn_of_skipped_events(consumer, reset_to);
-        }
-        let is_old = features & FEATURE_CLUSTER_VERSION_8 == 0;
-        if !is_old || reset_to != self.retention.log_start().offset {
-            return reset_to;
-        }
-        // The offsets of Kafka's groups have no filter, and their gateway means exactly that offset.
-        let known = producers.find(consumer).filter(|known| producers.filter_of(known.id).is_some());
-        let position = known.and_then(|known| known.consumer).map_or(reset_to, |state| state.position);
-        self.archive_start_for(consumer, position).min(reset_to)
-    }
-
-    /// Warns if a reset skips kept events. An older client takes the offset after all missing events for the earliest one. Its program
-    /// can't pass missing events, so the leader must not correct that offset.
-    fn warn_of_skipped_events(&self, consumer: &str, reset_to: Offset) {
-        let producers = self.publishing.producers();
-        let Some(known) = producers.find(consumer) else { return };
-        let Some((filter, state)) = producers.filter_of(known.id).zip(known.consumer) else { return };
-        let stored =
-            self.archiving.rules.find_stored(filter, state.position, self.retention.log_start().offset);
-        if !stored.passing.is_none() && reset_to == stored.passing.before {
-            tracing::warn!(
-                "an older client resets consumer '{consumer}' to offset {reset_to}, which can skip kept events from offset {} on; to \
-                 get them, upgrade its program, and run `{}` of this release",
-                stored.first,
-                reset_command(consumer, stored.first)
-            );
-        }
-    }
-
     /// Creates a consumer, or resets it to a position from which it passes missing events.
     pub(in super::super::super) fn place_consumer(&mut self, reply_to: ReplyTo, request: &ClientMessage<'_>) {
         let ClientMessage::PlaceConsumer {
@@ -120,17 +79,10 @@ impl<C: Clock> Batcher<C> {
         }
         let filter = &join_filter(filter, table);
         let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
-        let what = match open.passing.is_none() {
-            true => "common starts for all workers",
-            false => "consumers that pass missing events",
-        };
-        let obstacle = self.members.obstacle_to(what, HISTORY_SINCE, &self.peers, &self.cx);
-        match obstacle.filter(|_| self.cx.raft.is_leader()) {
-            // `NotReady` would let the client wait for a node that is down. After `NeedsUpgrade`, a new consumer stores its start
-            // itself, after all missing events.
-            Some(refusal) => self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &refusal.text),
-            None if is_new => self.publishing.create_consumer(reply_to, open, is_shared, &mut self.cx),
-            None => self.publishing.open_consumer(reply_to, open, &mut self.cx),
+        if is_new {
+            self.publishing.create_consumer(reply_to, open, is_shared, &mut self.cx);
+        } else {
+            self.publishing.open_consumer(reply_to, open, &mut self.cx);
         }
     }
 }

@@ -6,14 +6,13 @@
 //! A change (keep, erase, or accept a loss) makes new rules, which the leader appends in a configuration entry. The leader first seals the
 //! open batch, so that its events come before the new rules.
 //!
-//! Questions change no state. `limited` has the permissions of a restricted client. A client without `FEATURE_STORED` is of an older
-//! release, and gets the rules without their *history*: the indexes of the last changes that removed events.
+//! Questions change no state. `limited` has the permissions of a restricted client.
 
 use std::sync::Arc;
 
 use super::changes::{self, Keep};
 use super::copies;
-use super::erasures::{self, Obstacle};
+use super::erasures::{self};
 use crate::agent::batcher::Batcher;
 use crate::agent::batcher::context::Refusal;
 use crate::agent::batcher::members::ConfigurationChange;
@@ -22,12 +21,11 @@ use crate::agent::rings::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, Bat
 use crate::archive::list_selectors;
 use crate::base::clock::{CLOCK_ERROR_NS_MAX, Clock};
 use crate::base::ids::Offset;
-use crate::entry::{ARCHIVE_SINCE, ArchiveRules, Erasure, NEVER, Passing, Span, Stored};
+use crate::entry::{ArchiveRules, Erasure, NEVER, Passing, Span, Stored};
 use crate::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
 };
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
-use crate::protocol::frame::FEATURE_STORED;
 use crate::protocol::peer::RetentionSettings;
 use crate::stream::{StepQuestion, TopicFilter};
 
@@ -46,13 +44,11 @@ fn describe_permissions(limited: Option<&LimitedClient>, topic: &str) -> Archive
 }
 
 impl<C: Clock> Batcher<C> {
-    /// `features` are those of the client.
     pub(in super::super::super) fn ask_archive(
         &mut self,
         reply_to: ReplyTo,
         question: ArchiveQuestion<'_>,
         limited: Option<Arc<LimitedClient>>,
-        features: u64,
     ) {
         let needs_leader =
             !matches!(question, ArchiveQuestion::Topics { .. } | ArchiveQuestion::Events { .. });
@@ -65,7 +61,7 @@ impl<C: Clock> Batcher<C> {
         }
         let client = limited.as_deref();
         let handled = match question {
-            ArchiveQuestion::State {} => Handled::Answer(self.describe_archive(client, features)),
+            ArchiveQuestion::State {} => Handled::Answer(self.describe_archive(client)),
             ArchiveQuestion::Start { filter, consumer, unix_ns } => {
                 self.handle_start_question(self.choose_filter(filter, consumer, client), unix_ns)
             }
@@ -207,11 +203,8 @@ impl<C: Clock> Batcher<C> {
         voters.fold(self.cx.settings.retention, |all, (_, one)| all.max(one))
     }
 
-    fn describe_archive(&self, limited: Option<&LimitedClient>, features: u64) -> ArchiveAnswer {
-        let mut shown = match features & FEATURE_STORED {
-            0 => self.archiving.rules.without_history(),
-            _ => ArchiveRules::clone(&self.archiving.rules),
-        };
+    fn describe_archive(&self, limited: Option<&LimitedClient>) -> ArchiveAnswer {
+        let mut shown = ArchiveRules::clone(&self.archiving.rules);
         if let Some(client) = limited.filter(|client| !client.may_read_all()) {
             shown.rules.retain(|rule| client.may_see(rule));
             shown.stops.clear();
@@ -233,21 +226,12 @@ impl<C: Clock> Batcher<C> {
     }
 
     /// An administrator changes the rules. The reply follows their commit.
-    pub(in super::super::super) fn change_archive(
-        &mut self,
-        reply_to: ReplyTo,
-        change: ArchiveChange<'_>,
-        features: u64,
-    ) {
-        let obstacle = self.members.obstacle_to("kept topics", ARCHIVE_SINCE, &self.peers, &self.cx);
-        if let Some(Refusal { code, text }) = obstacle.filter(|_| self.cx.raft.is_leader()) {
-            return self.cx.refuse(reply_to, code, &text);
-        }
+    pub(in super::super::super) fn change_archive(&mut self, reply_to: ReplyTo, change: ArchiveChange<'_>) {
         // A new rule begins at the log's start, so that must not be moving.
         let is_steady = self.retention.trim_in_progress().is_none() && self.cx.has_applied_own_term();
         let checked = self.check_may_change().and(is_steady.then_some(()).ok_or(ChangeOutcome::NotReady));
         let next = match checked.map(|()| self.seal_before_rules()) {
-            Ok(place) => match self.apply_change(change, place, features) {
+            Ok(place) => match self.apply_change(change, place) {
                 Ok(rules) => Ok(self
                     .with_rules(rules, place)
                     .map(|next| ConfigurationChange { next, description: "have changed" })),
@@ -264,7 +248,6 @@ impl<C: Clock> Batcher<C> {
         &self,
         change: ArchiveChange<'_>,
         place: changes::Place,
-        features: u64,
     ) -> Result<ArchiveRules, Refusal<RequestErrorCode>> {
         let mut next = self.copy_newest_rules();
         let changed = match change {
@@ -274,10 +257,6 @@ impl<C: Clock> Batcher<C> {
             ArchiveChange::Erase { topic_crc, selector: [low, high] } => {
                 let selector = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
                 let erasure = Erasure { topic_crc, selector, before: place.next_offset, since: place.index };
-                // A client of release 0.4 doesn't check whether snapshots of the tables have a copy. The history records such erasures.
-                if let Some(history) = next.history.as_mut().filter(|_| features & FEATURE_STORED == 0) {
-                    history.unchecked = place.index;
-                }
                 return self.add_erasure(next, erasure, place);
             }
             ArchiveChange::AcceptLoss {} => {
@@ -306,9 +285,6 @@ impl<C: Clock> Batcher<C> {
         erasures::drop_obsolete(&mut next, place.log_start, &members, limits);
         match erasures::add(&mut next, erasure, &members, limits) {
             Ok(()) => Ok(next),
-            Err(obstacle @ Obstacle::NoHistory) => {
-                Err(Refusal { code: RequestErrorCode::BadFilter, text: obstacle.explain(limits) })
-            }
             Err(obstacle) => {
                 Err(Refusal { code: RequestErrorCode::NotReady, text: obstacle.explain(limits) })
             }
