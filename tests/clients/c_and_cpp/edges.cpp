@@ -100,7 +100,7 @@ static std::string read_to_end(const tercet::cluster &cluster, const std::vector
 static void check_batches(const tercet::cluster &cluster) {
   auto publisher = cluster.anonymous_publisher();
   const auto now = std::chrono::system_clock::now();
-  const auto start = cluster.offset_at_strict(now);
+  const auto start = cluster.offset_at(now);
   expect(cluster.offset_since_in({"rows.a", "rows.b"}, now) == start, "a filter finds the same start");
   for (const char *body : {"1", "x", "3", "4", "5", "6"})
     publisher.publish(*body == '3' ? "rows.a" : "rows.b", body);

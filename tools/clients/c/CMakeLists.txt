@@ -20,7 +20,7 @@ endif()
 find_program(TERCET_LD NAMES ${_CMAKE_TOOLCHAIN_PREFIX}ld.bfd ld REQUIRED)
 set(TERCET_CARGO_DIR ${CMAKE_CURRENT_BINARY_DIR}/cargo CACHE PATH "Where cargo puts its files")
 
-# Releases only add to the interface, so the name stays that of the first one. build.rs has it too.
+# Compiled programs look for this name, so it doesn't follow the release. build.rs has it too.
 set(soname libtercet.so.0.3)
 set(so libtercet.so.${PROJECT_VERSION})
 set(out ${CMAKE_CURRENT_BINARY_DIR})

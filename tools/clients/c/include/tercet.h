@@ -191,9 +191,8 @@ int tercet_cluster_last_offset(tercet_cluster *cluster, uint64_t *offset);
 /* The offset of the first event that was written at this time or later. If retention has deleted events of that
  * time, this logs a warning, and returns the oldest event. */
 int tercet_cluster_offset_at(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
-/* The same, but deleted events are the error TERCET_NOT_FOUND. Use it for a start. */
-int tercet_cluster_offset_at_strict(tercet_cluster *cluster, uint64_t unix_ns, uint64_t *offset);
-/* The same for a reader of 1 to 32 filters. It also finds the events of kept topics in the archive. */
+/* The same for the start of a reader of 1 to 32 filters. It also finds the events of kept topics in the archive.
+ * Deleted events are the error TERCET_NOT_FOUND. */
 int tercet_cluster_offset_since_in(tercet_cluster *cluster, const char *const *filters, size_t count,
                                    uint64_t unix_ns, uint64_t *offset);
 /* Asks the service that runs in the nodes. The answer includes the event at `offset`; with 0, all events that

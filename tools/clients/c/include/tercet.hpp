@@ -839,13 +839,8 @@ public:
     detail::check(tercet_cluster_offset_at(handle_.get(), detail::unix_ns(time), &offset));
     return offset;
   }
-  /// The same, but deleted events are the error `not_found`. Use it for a start.
-  std::uint64_t offset_at_strict(std::chrono::system_clock::time_point time) const {
-    std::uint64_t offset = 0;
-    detail::check(tercet_cluster_offset_at_strict(handle_.get(), detail::unix_ns(time), &offset));
-    return offset;
-  }
-  /// The same for a reader of these filters. It also finds the events of kept topics in the archive.
+  /// The same for the start of a reader of these filters. It also finds the events of kept topics in the archive.
+  /// Deleted events are the error `not_found`.
   std::uint64_t offset_since_in(const std::vector<std::string> &filters,
                                 std::chrono::system_clock::time_point time) const {
     std::uint64_t offset = 0;

@@ -188,18 +188,6 @@ extern "C" fn tercet_cluster_offset_at(cluster: Option<&Cluster>, unix_ns: u64, 
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn tercet_cluster_offset_at_strict(
-    cluster: Option<&Cluster>,
-    unix_ns: u64,
-    offset: Out<u64>,
-) -> c_int {
-    guard(|| {
-        put(offset, Cluster::get(cluster)?.offset_since(UNIX_EPOCH + Duration::from_nanos(unix_ns))?);
-        Ok(0)
-    })
-}
-
-#[unsafe(no_mangle)]
 extern "C" fn tercet_cluster_offset_since_in(
     cluster: Option<&Cluster>,
     filters: *const Text,

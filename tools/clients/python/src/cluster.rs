@@ -292,7 +292,10 @@ impl Cluster {
     /// If retention has deleted events of that time, this logs a warning. With `strict`, it raises `NotFound`.
     #[pyo3(signature = (time, *, strict=false))]
     fn offset_at(&self, py: Python<'_>, time: Time, strict: bool) -> PyResult<u64> {
-        call(py, || if strict { self.cluster.offset_since(time.0) } else { self.cluster.offset_at(time.0) })
+        call(py, || match strict {
+            true => self.cluster.offset_since_in(&["*"], time.0),
+            false => self.cluster.offset_at(time.0),
+        })
     }
 
     /// All consumers that the cluster knows, sorted by name.
