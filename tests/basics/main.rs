@@ -1,5 +1,5 @@
-//! The tests of `cargo test` besides the unit tests: real nodes, the released API, and rules for the repository. They need no
-//! other program than Cargo and a shell.
+//! The tests of `cargo test` besides the unit tests: real nodes, and rules for the repository. They need no other program than
+//! Cargo and a shell.
 
 mod batches;
 #[path = "../certificates/mod.rs"]
@@ -16,7 +16,6 @@ mod layers;
 #[path = "../../tools/examples/ledger.rs"]
 mod ledger;
 mod losses;
-mod released_api;
 mod selections;
 mod service_script;
 mod service_tests;

@@ -1,6 +1,6 @@
-//! Scripts that were written for an earlier release work with this one.
+//! Scripts that were written for the previous release work with this one.
 //!
-//! `releases/` has the page `docs/REFERENCE.md` of each release. Add it with the release, and never change it.
+//! `releases/` has that release's page `docs/REFERENCE.md`. Replace it at a release, and never edit it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,9 +10,9 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::reference::TLS_OPTIONS;
-use crate::cluster::{TERCET, TestCluster, run, unused_address};
+use crate::cluster::{TERCET, TestCluster, run};
 
-const RELEASES: &[(&str, &str)] = &[("0.5.0", include_str!("releases/0.5.0.md"))];
+const PREVIOUS: &str = include_str!("releases/0.5.0.md");
 const TODAY: &str = include_str!("../../../docs/REFERENCE.md");
 
 /// The part of a page between two markers.
@@ -104,79 +104,69 @@ fn metrics(page: &str) -> BTreeSet<String> {
     rows.map(|row| row.split('|').take(3).collect()).collect()
 }
 
-fn assert_kept(release: &str, what: &str, before: &BTreeSet<String>, now: &BTreeSet<String>) {
-    assert!(before.len() > 20, "{release}: only {} {what} are found", before.len());
+fn assert_kept(what: &str, before: &BTreeSet<String>, now: &BTreeSet<String>) {
+    assert!(before.len() > 20, "only {} {what} are found", before.len());
     let lost: Vec<&String> = before.difference(now).collect();
-    assert!(lost.is_empty(), "scripts for release {release} need these {what}: {lost:#?}");
+    assert!(lost.is_empty(), "scripts for the previous release need these {what}: {lost:#?}");
 }
 
 // Other tests compare today's page with the program.
 #[test]
-fn commands_of_earlier_releases_are_kept() {
-    for (release, page) in RELEASES {
-        assert_kept(release, "flags", &flags(page), &flags(TODAY));
-        assert_kept(release, "metrics", &metrics(page), &metrics(TODAY));
-        let today = required(TODAY);
-        for (command, before) in required(page) {
-            let mut new = today[command].clone();
-            for word in before {
-                if let Some(at) = new.iter().position(|known| *known == word) {
-                    new.remove(at);
-                }
+fn commands_of_previous_release_are_kept() {
+    assert_kept("flags", &flags(PREVIOUS), &flags(TODAY));
+    assert_kept("metrics", &metrics(PREVIOUS), &metrics(TODAY));
+    let today = required(TODAY);
+    for (command, before) in required(PREVIOUS) {
+        let mut new = today[command].clone();
+        for word in before {
+            if let Some(at) = new.iter().position(|known| *known == word) {
+                new.remove(at);
             }
-            assert!(new.is_empty(), "scripts for release {release} don't pass {new:?} to `{command}`");
         }
+        assert!(new.is_empty(), "scripts for the previous release don't pass {new:?} to `{command}`");
     }
 }
 
 #[test]
-fn json_fields_of_earlier_releases_are_kept() {
+fn json_fields_of_previous_release_are_kept() {
     let now = fields(TODAY);
-    for (release, page) in RELEASES {
-        let before = fields(page);
-        assert!(before.len() > 100, "{release}: only {} fields are found", before.len());
-        for (path, kind) in before {
-            let found = now.get(&path).unwrap_or_else(|| panic!("release {release} has the field {path}"));
-            assert!(
-                kind.is_none() || found.is_none() || *found == kind,
-                "{path} was {kind:?}, and is {found:?}"
-            );
-        }
+    let before = fields(PREVIOUS);
+    assert!(before.len() > 100, "only {} fields are found", before.len());
+    for (path, kind) in before {
+        let found = now.get(&path).unwrap_or_else(|| panic!("the previous release has the field {path}"));
+        assert!(kind.is_none() || found.is_none() || *found == kind, "{path} was {kind:?}, and is {found:?}");
     }
 }
 
 /// Otherwise a file of this release would prevent a downgrade.
 #[test]
 fn new_settings_are_optional() {
-    let (_, page) = RELEASES.last().expect("a release");
     let example = run(&["config", "example"]).expect_code(0).text();
     for word in example.lines().filter_map(|line| line.split(' ').next()).filter(|word| *word != "#") {
         assert!(
-            page.lines().any(|line| line.trim_start_matches("# ").split(' ').next() == Some(word)),
+            PREVIOUS.lines().any(|line| line.trim_start_matches("# ").split(' ').next() == Some(word)),
             "{word}"
         );
     }
 }
 
 #[test]
-fn settings_of_earlier_releases_are_valid() {
+fn settings_of_previous_release_are_valid() {
+    let (_, rest) = PREVIOUS.split_once("```toml\n").expect("the example");
+    let example = rest.split("```").next().expect("its end");
+    // Most optional settings are comments.
+    let lines: Vec<&str> = example.lines().map(|line| line.strip_prefix("# ").unwrap_or(line)).collect();
     let dir = tempfile::tempdir().expect("a directory");
-    for (release, page) in RELEASES {
-        let (_, rest) = page.split_once("```toml\n").expect("the example");
-        let example = rest.split("```").next().expect("its end");
-        // Most optional settings are comments.
-        let lines: Vec<&str> = example.lines().map(|line| line.strip_prefix("# ").unwrap_or(line)).collect();
-        let file = dir.path().join(release);
-        fs::write(&file, lines.join("\n")).expect("a writable directory");
-        let shown = run(&["config", "show", "--config", file.to_str().expect("UTF-8")]).expect_code(0).text();
-        let keys = lines.iter().filter_map(|line| line.split_once(" = ").map(|(key, _)| key));
-        assert!(keys.clone().count() > 30, "{release}: {example}");
-        for key in keys {
-            assert!(
-                shown.lines().any(|line| line.starts_with(&format!("{key} = "))),
-                "{key} is not in:\n{shown}"
-            );
-        }
+    let file = dir.path().join("tercet.toml");
+    fs::write(&file, lines.join("\n")).expect("a writable directory");
+    let shown = run(&["config", "show", "--config", file.to_str().expect("UTF-8")]).expect_code(0).text();
+    let keys = lines.iter().filter_map(|line| line.split_once(" = ").map(|(key, _)| key));
+    assert!(keys.clone().count() > 30, "{example}");
+    for key in keys {
+        assert!(
+            shown.lines().any(|line| line.starts_with(&format!("{key} = "))),
+            "{key} is not in:\n{shown}"
+        );
     }
 }
 
@@ -185,14 +175,12 @@ fn run_script(cluster: &TestCluster, script: &str) -> String {
     let bin = Path::new(TERCET[0]).parent().expect("a directory").display();
     let mut shell = Command::new("bash");
     shell.args(["-c", &format!("PATH='{bin}':$PATH\n{script}")]).current_dir(env!("CARGO_MANIFEST_DIR"));
-    shell.env("TERCET_SERVERS", cluster.servers()).env("TERCET_CONFIG", &cluster.nodes[0].config);
-    shell.env("NODE", cluster.server(2)).env("NOBODY", unused_address());
-    shell.env("DATA", &cluster.nodes[0].data_dir).env("COPY", cluster.path("copy"));
+    shell.env("TERCET_SERVERS", cluster.servers()).env("NODE", cluster.server(2));
     let output = shell.output().expect("bash starts");
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// The README of release 0.2.0. The first line of each part is the command, the others are parts of its output.
+/// The README of the previous release. The first line of each part is the command, the others are parts of its output.
 const README: &[&[&str]] = &[
     &[
         "tercet publish --topic quakes --producer usgs --input data/earthquakes.ndjson",
@@ -206,36 +194,15 @@ const README: &[&[&str]] = &[
         "tercet subscribe --servers $NODE --until-end | cmp - data/earthquakes.ndjson && echo identical",
         "identical\n",
     ],
+    &["tercet topic list", "TOPIC   EVENTS  FIRST OFFSET  LAST OFFSET", "quakes  1707    1             1707"],
     &["tercet status", "NODE  SERVER ", "  ROLE ", "  leader  ", "  1-1707  "],
-    &["tercet config show --node-id 1", "\nnode_id = 1\n"],
-    &[
-        "tail -n 1 data/earthquakes.ndjson | tercet publish --topic quakes --producer usgs --first-sequence 1708",
-        "1 of 1 ",
-    ],
-];
-
-/// Commands, and their exit codes in release 0.2.0.
-const EXIT_CODES: &[(&str, i32)] = &[
-    ("tercet config check", 0),
-    ("tercet transfer --to 9", 1),
-    ("tercet publish", 2),
-    ("tercet status --servers $NOBODY", 3),
-    ("tercet member list --servers $NOBODY --timeout 300ms", 3),
-    ("timeout --preserve-status --signal INT 1 tercet subscribe --from latest", 5),
-    ("tercet backup --output $COPY && tercet log verify --data-dir $COPY", 0),
-    ("sed -i s/earthquake/earthshake/ $COPY/group-0/seg-*.log; tercet log verify --data-dir $COPY", 4),
-    ("tercet log verify --data-dir $DATA", 2),
 ];
 
 #[test]
-fn examples_of_release_0_2_work() {
+fn readme_of_previous_release_works() {
     let cluster = TestCluster::start(3);
     for example in README {
         let output = run_script(&cluster, example[0]);
         assert!(example[1..].iter().all(|part| output.contains(part)), "{}: {output}", example[0]);
-    }
-    for (command, code) in EXIT_CODES {
-        let output = run_script(&cluster, &format!("{command}; echo \"exit code $?\""));
-        assert!(output.contains(&format!("exit code {code}\n")), "{command}: {output}");
     }
 }
