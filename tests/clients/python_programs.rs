@@ -42,6 +42,13 @@ fn consumers_warn_of_mistakes() {
 }
 
 #[test]
+fn caught_errors_store_nothing() {
+    let mut program = program(&root().join("tests/clients/caught_errors.py"));
+    let cluster = TestCluster::start(1);
+    spawn_program(program.env("TERCET_SERVERS", cluster.servers())).wait().expect_code(0);
+}
+
+#[test]
 fn edges_of_python() {
     let mut program = program(&root().join("tests/clients/edges.py"));
     let cluster = TestCluster::start(1);

@@ -1,12 +1,10 @@
 """A consumer warns of each mistake that its program could overlook. `python_programs.rs` starts the node."""
 
-import inspect
 import logging
 import os
 import subprocess
 import sys
 import unittest
-from collections.abc import Callable, Iterator
 
 import tercet
 
@@ -41,68 +39,6 @@ def run_program(name: str, ending: str) -> subprocess.CompletedProcess[str]:
 
 def read_bodies(topic: str) -> list[bytes]:
     return [event.body for event in CLUSTER.subscribe(topic, start="earliest", until_end=True)]
-
-
-class CaughtErrors(unittest.TestCase):
-    def test_commit_warns_of_each_caught_error(self) -> None:
-        mistakes: list[Callable[[tercet.Outputs], object]] = [
-            lambda outputs: outputs.send("t", None),  # type: ignore[arg-type]
-            lambda outputs: outputs.send("t"),  # type: ignore[call-arg]
-            lambda outputs: outputs.send("t", "", priority=256),
-            lambda outputs: outputs.send("t", "\udcff secret"),
-            lambda outputs: outputs.send_later("t", "", after=-1),
-            lambda outputs: outputs.send_later("t", ""),
-            lambda outputs: outputs.cancel("t", 1),  # type: ignore[arg-type]
-            lambda outputs: outputs.get("t", 1),  # type: ignore[arg-type]
-            lambda outputs: outputs.put("t", "k", "", expire=-1),
-            lambda outputs: outputs.delete("t", 1),  # type: ignore[arg-type]
-        ]
-        with CLUSTER.consumer("careless", "careless") as consumer, CLUSTER.publisher() as publisher:
-            for mistake in mistakes:
-                publisher.publish("careless", "x")
-                attempt = consumer.begin()
-                assert attempt
-                event, outputs = attempt
-                outputs.send("partial", "x")
-                self.assertRaises((tercet.BadInput, TypeError, OverflowError, UnicodeError), mistake, outputs)
-                with self.assertLogs("tercet") as logs:
-                    consumer.commit(outputs)
-                self.assertRegex(logs.output[0], f"offset {event.offset}, .* an output can be missing: .")
-                self.assertNotIn("secret", logs.output[0])
-        self.assertEqual(len(read_bodies("partial")), len(mistakes))
-
-    def test_warning_names_the_event_of_a_batch(self) -> None:
-        def handle(batch: list[tuple[tercet.Event, tercet.Outputs]]) -> None:
-            self.assertRaises(tercet.BadInput, batch[1][1].send_later, "t", "", after=-1)
-            consumer.stop()
-
-        with CLUSTER.consumer("batches", "batches") as consumer, CLUSTER.publisher() as publisher:
-            offsets = [publisher.publish("batches", "x").offset for _ in range(3)]
-            with self.assertLogs("tercet") as logs:
-                consumer.run_batch(handle, size=3, wait=3600)
-        self.assertEqual(len(logs.output), 1)
-        self.assertIn(f"offset {offsets[1]},", logs.output[0])
-
-    def test_transaction_warns_of_a_caught_error(self) -> None:
-        transaction = tercet.Transaction()
-        transaction.send("unchecked", "x")
-        self.assertRaises(TypeError, transaction.require, "t", "k", "17")
-        with self.assertLogs("tercet") as logs:
-            CLUSTER.commit(transaction)
-        self.assertIn("a condition or a write can be missing: TypeError", logs.output[0])
-        self.assertEqual(read_bodies("unchecked"), [b"x"])
-
-    def test_any_exception_passes_unchanged(self) -> None:
-        def attributes() -> Iterator[tuple[str, str]]:
-            yield "a", "b"
-            raise LookupError("caf\udce9")
-
-        transaction = tercet.Transaction()
-        self.assertRaises(LookupError, transaction.send, "t", "", attributes=attributes())
-
-    def test_wrapped_methods_keep_their_help(self) -> None:
-        self.assertEqual(list(inspect.signature(tercet.Outputs.delete).parameters), ["self", "table", "key"])
-        self.assertIn("deletes a row", tercet.Outputs.delete.__doc__ or "")
 
 
 class States(unittest.TestCase):

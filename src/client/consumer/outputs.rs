@@ -4,7 +4,6 @@
 //! at the commit. It remembers the first error, so a handler that ignores an error can't commit a part of its outputs. `get` looks into
 //! this buffer first, and then into the consumer's state (`table/state.rs`), which also learns of each put.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -57,8 +56,6 @@ pub struct Outputs {
     last_at: usize,
     /// The first error of a call. It makes the attempt fail at its commit.
     error: Option<Error>,
-    /// The first error that a client in another language has found itself. It causes a warning at the commit.
-    failed_call: Option<String>,
     is_takeover: bool,
     /// The program has called `is_takeover`.
     was_asked: AtomicBool,
@@ -116,7 +113,6 @@ impl Outputs {
             count: 0,
             last_at: 0,
             error: None,
-            failed_call: None,
             is_takeover: false,
             was_asked: AtomicBool::new(false),
             has_rows: false,
@@ -187,18 +183,13 @@ impl Outputs {
 
     /// Makes the attempt fail at its commit if `result` is an error.
     fn note_error<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
-        result.inspect_err(|error| self.error = self.error.take().or_else(|| Some(error.clone())))
+        result.inspect_err(|error| self.fail_attempt(error))
     }
 
-    /// For clients in other languages, which refuse some arguments themselves. Released programs may catch such an error and continue,
-    /// so the attempt doesn't fail. Its commit logs a warning instead.
+    /// Makes the attempt fail at its commit. Clients in other languages call it too, because they refuse some arguments themselves.
     #[doc(hidden)]
-    pub fn note_failed_call(&mut self, error: impl Display) {
-        self.failed_call.get_or_insert_with(|| error.to_string());
-    }
-
-    pub(super) fn failed_call(&self) -> Option<&str> {
-        self.failed_call.as_deref()
+    pub fn fail_attempt(&mut self, error: &Error) {
+        self.error.get_or_insert_with(|| error.clone());
     }
 
     /// Adds an event that puts a row into a [table](crate::Table).
@@ -391,7 +382,7 @@ impl Outputs {
         self.count == 0
     }
 
-    /// The first error of [`send`](Self::send), which the handler may have ignored.
+    /// The first error of a call, which the handler may have ignored.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.error.clone().map_or(Ok(()), Err)
     }

@@ -124,8 +124,6 @@ static void check_batches(const tercet::cluster &cluster) {
       batch.outputs(place).send("inserted", last = batch[place].body);
       if (last == "x") throw tercet::reject("no number");
     }
-    expect(kind_of([&] { batch.outputs(batch.size()).send("t", ""); }) == tercet::error_kind::bad_input,
-           "there is no such place");
     if (last == "6") rows.wake();
   });
   expect(read_to_end(cluster, {"inserted"}) == "13456", "each output is written once");
@@ -140,7 +138,7 @@ static std::string take_log() {
   return lines;
 }
 
-// A program may ignore a bad argument, but it must not commit its other outputs without a warning.
+// A program may ignore a bad argument, but its commit must not store the other outputs.
 static void check_refused_outputs(const tercet::cluster &cluster) {
   const auto past = tercet::due::after(-1s);
   const std::function<void(const tercet::batch &)> mistakes[] = {
@@ -155,6 +153,7 @@ static void check_refused_outputs(const tercet::cluster &cluster) {
       [](auto &batch) { batch.outputs(0).get("\xff", "k"); },
   };
   auto consumer = cluster.consumer("careless", tercet::latest, "careless");
+  consumer.attempts(1);
   auto publisher = cluster.anonymous_publisher();
   for (const auto &mistake : mistakes) {
     publisher.publish("careless", "x");
@@ -162,22 +161,39 @@ static void check_refused_outputs(const tercet::cluster &cluster) {
     batch->outputs(0).send("partial", "x");
     expect(kind_of([&] { mistake(*batch); }) == tercet::error_kind::bad_input, "the mistake is accepted");
     consumer.commit();
-    expect(take_log().find("an output can be missing") != std::string::npos, "the commit has no warning");
   }
-
-  publisher.publish("careless", "x");
-  consumer.begin_batch(1, tercet::forever, tercet::forever);
-  consumer.outputs().send("partial", "x");
-  consumer.commit();
-  expect(take_log().find("use `batch.outputs(place)`") != std::string::npos, "outputs without a place get no warning");
   consumer.flush();
-  expect(read_to_end(cluster, {"partial"}).size() == std::size(mistakes) + 1, "an attempt has failed");
+  expect(read_to_end(cluster, {"partial"}).empty(), "a part of the outputs is stored");
+  expect(read_to_end(cluster, {"careless.dead-letter"}) == std::string(std::size(mistakes), 'x'),
+         "an attempt has not failed");
+}
+
+// Such an output would be written with the position of the first event, so a crash could double it.
+static void check_outputs_without_place(const tercet::cluster &cluster) {
+  auto consumer = cluster.consumer("placeless", tercet::latest, "placeless");
+  auto publisher = cluster.anonymous_publisher();
+  for (const char *body : {"1", "2"}) publisher.publish("placeless", body);
+  consumer.begin_batch(2, tercet::forever, tercet::forever)->outputs(0).send("placed", "failed");
+  expect(kind_of([&] { consumer.outputs().send("placed", "refused"); }) == tercet::error_kind::bad_input,
+         "a batch takes an output without a place");
+  expect(std::string(tercet_error_text()).find("`batch.outputs(place)`") != std::string::npos, "the error has no advice");
+  consumer.commit();
+  consumer.flush();
+  expect(read_to_end(cluster, {"placed"}).empty(), "the failed batch has stored an output");
+
+  const auto again = consumer.begin_batch(2, tercet::forever, tercet::forever);
+  for (std::size_t place = 0; place < again->size(); place++) again->outputs(place).send("placed", (*again)[place].body);
+  consumer.commit();
+  consumer.flush();
+  expect(read_to_end(cluster, {"placed"}) == "12", "the batch has not come again");
 }
 
 static void check_outputs_of_two_threads(const tercet::cluster &cluster) {
   auto consumer = cluster.table("threads-state").consumer("threads", tercet::latest, {"threads"});
+  consumer.attempts(1);
   cluster.anonymous_publisher().publish("threads", "x");
   consumer.begin(tercet::forever);
+  consumer.outputs().send("threads-partial", "x");
   std::atomic<bool> has_collided{false};
   const auto read_until_collision = [&] {
     try {
@@ -190,7 +206,10 @@ static void check_outputs_of_two_threads(const tercet::cluster &cluster) {
   read_until_collision();
   other.join();
   consumer.commit();
-  expect(take_log().find("two threads have used the consumer") != std::string::npos, "the commit has no warning");
+  consumer.flush();
+  expect(read_to_end(cluster, {"threads-partial"}).empty(), "a part of the outputs is stored");
+  expect(read_to_end(cluster, {"threads.dead-letter"}) == "x", "the attempt has not failed");
+  expect(take_log().find("two threads have used the consumer") != std::string::npos, "the log doesn't say why");
 }
 
 static void check_own_outputs(const tercet::cluster &cluster) {
@@ -479,6 +498,7 @@ int main(int, char **arguments) {
   check_open_attempt(arguments[1]);
   check_batches(cluster);
   check_refused_outputs(cluster);
+  check_outputs_without_place(cluster);
   check_outputs_of_two_threads(cluster);
   check_own_outputs(cluster);
   check_queries(arguments[3]);

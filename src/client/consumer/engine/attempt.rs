@@ -367,17 +367,8 @@ impl Engine {
         let mut due = 0;
         for (place, outputs) in all.into_iter().enumerate() {
             let found = self.held.events[place];
-            let name = self.leader.requests().worker().name();
-            // In C, the error of a bad place stands at the first event of a batch. So it counts even if that partition is lost.
-            if let Some(error) = outputs.failed_call() {
-                warn(format_args!(
-                    "the handler of consumer '{name}' has ignored an error of its outputs for the event at offset {}, so an output can \
-                     be missing: {error}",
-                    found.offset
-                ));
-            }
             if open & 1 << found.partition != 0 {
-                self.reports.on_success(name, found);
+                self.reports.on_success(self.leader.requests().worker().name(), found);
                 due |= self.finish(readers, found, outputs);
             }
         }

@@ -324,9 +324,7 @@ int tercet_consumer_send(tercet_consumer *consumer, tercet_bytes topic, tercet_b
  * or before its first one. So read the state that you keep in memory again. */
 int tercet_consumer_is_takeover(tercet_consumer *consumer);
 /* The cluster writes the outputs together with the new position, or not at all. If a call for the outputs has
- * returned an error, call `fail` instead. If you don't, this is `fail` too, with one exception. After a bad call,
- * it logs a warning and writes the other outputs: NULL, a name that is not UTF-8, a negative delay, a bad place, or a
- * call while another thread uses the consumer. */
+ * returned an error, this is `fail` with that error: nothing of the attempt is stored. */
 int tercet_consumer_commit(tercet_consumer *consumer);
 /* Drops the outputs. The event comes again after 0.1, 1, 5 and 10 seconds. */
 int tercet_consumer_fail(tercet_consumer *consumer, const char *error);

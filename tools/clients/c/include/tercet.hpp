@@ -291,7 +291,7 @@ public:
 };
 
 /// The events that a handler publishes for one event. Let the errors of these calls leave the handler. If you catch
-/// one, the attempt fails anyway, or its commit logs a warning: see `tercet_consumer_commit`.
+/// one, the attempt fails anyway, and stores nothing.
 class outputs {
 public:
   explicit outputs(tercet_consumer *consumer, std::size_t place = 0) : consumer_(consumer), place_(place) {}
@@ -445,7 +445,7 @@ public:
     if (size == 0) return std::nullopt;
     return tercet::batch(handle_.get(), static_cast<std::size_t>(size));
   }
-  /// The outputs of the current event. In a batch, use `batch.outputs(place)`: these belong to its first event.
+  /// The outputs of the current event. In a batch, their calls throw; use `batch.outputs(place)` there.
   tercet::outputs outputs() { return tercet::outputs(handle_.get(), detail::only_event); }
   /// The event is done, or the whole batch.
   void commit() { detail::check(tercet_consumer_commit(handle_.get())); }

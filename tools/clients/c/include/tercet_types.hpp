@@ -65,7 +65,7 @@ using duration = std::chrono::duration<double, std::nano>;
 
 namespace detail {
 
-/// The place that stands for the event of `begin`. In a batch, the library warns of this place.
+/// The place that stands for the event of `begin`. In a batch, the library refuses this place.
 inline constexpr std::size_t only_event = static_cast<std::size_t>(-1) / 2;
 
 inline int check(int result) {

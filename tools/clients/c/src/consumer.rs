@@ -8,7 +8,7 @@ use client::{Batch, Error, Outputs, Reject};
 
 use crate::cluster::{Cluster, filter_list, free, open, put, text, timeout, to_ns};
 use crate::error::{bad_input, bad_text, guard};
-use crate::handle::{Handle, Use, none};
+use crate::handle::{Handle, none};
 use crate::publisher::with_event;
 use crate::rows::{data, with_row};
 use crate::subscriber::{Shown, start_at};
@@ -24,11 +24,8 @@ pub struct Worker {
     attempt: Option<Attempt>,
     /// The last value of `get`.
     value: Vec<u8>,
-    /// The program was warned of using [`ONLY_EVENT`] in a batch.
-    has_warned_of_batch: bool,
 }
 
-#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each event")]
 enum Attempt {
     Event(Outputs),
     /// A batch, and its events as C sees them.
@@ -46,13 +43,8 @@ fn bad_place(place: usize) -> Error {
 impl Worker {
     pub fn wrap(consumer: client::Consumer) -> Box<Consumer> {
         let waker = consumer.waker();
-        let worker = Self {
-            consumer: Some(consumer),
-            shown: Shown::nothing(),
-            attempt: None,
-            value: Vec::new(),
-            has_warned_of_batch: false,
-        };
+        let worker =
+            Self { consumer: Some(consumer), shown: Shown::nothing(), attempt: None, value: Vec::new() };
         Handle::new(waker, worker)
     }
 
@@ -63,37 +55,33 @@ impl Worker {
     fn outputs(&mut self, place: usize) -> Result<&mut Outputs, Error> {
         let outputs = match self.attempt.as_mut().ok_or(Error::NotBegun)? {
             Attempt::Event(outputs) => matches!(place, 0 | ONLY_EVENT).then_some(outputs),
-            Attempt::Batch(batch, _) => {
-                // Released programs may do this, so it is no error.
-                if place == ONLY_EVENT && !std::mem::replace(&mut self.has_warned_of_batch, true) {
-                    tercet_common::warn(
-                        "warning: in a batch, `consumer.outputs()` belongs to the first event, so a crash can double the outputs for \
-                         later events; use `batch.outputs(place)`",
-                    );
-                }
-                batch.outputs(if place == ONLY_EVENT { 0 } else { place })
+            Attempt::Batch(..) if place == ONLY_EVENT => {
+                return Err(bad_input(
+                    "each event of a batch has its own outputs; use `batch.outputs(place)`, not `consumer.outputs()`",
+                ));
             }
+            Attempt::Batch(batch, _) => batch.outputs(place),
         };
         outputs.ok_or_else(|| bad_place(place))
     }
 
     /// Runs a call for the outputs at this place. They learn of each error, also of a bad argument. Otherwise a program that ignores the
-    /// error would commit a part of its outputs without a warning.
+    /// error would commit a part of its outputs.
     fn with_outputs<T>(
         &mut self,
         place: usize,
         work: impl FnOnce(&mut Outputs) -> Result<T, Error>,
     ) -> Result<T, Error> {
         match self.outputs(place) {
-            Ok(outputs) => work(outputs).inspect_err(|error| outputs.note_failed_call(error)),
+            Ok(outputs) => work(outputs).inspect_err(|error| outputs.fail_attempt(error)),
             Err(error) => Err(self.refuse_call(error)),
         }
     }
 
-    /// Returns the error of a call that belongs to no event. The first event of the attempt gets the warning for it.
+    /// Makes the attempt fail for a call that belongs to no event, and returns the error. A batch fails if its first event does.
     fn refuse_call(&mut self, error: Error) -> Error {
         if let Ok(outputs) = self.outputs(0) {
-            outputs.note_failed_call(&error);
+            outputs.fail_attempt(&error);
         }
         error
     }
@@ -129,11 +117,18 @@ impl Worker {
     }
 }
 
-/// For a call that begins an attempt. A collision in an earlier attempt doesn't concern the new one.
-fn lock_for_attempt(consumer: Option<&Consumer>) -> Result<Use<'_, Worker>, Error> {
-    let worker = Handle::lock(consumer)?;
-    consumer.ok_or_else(none)?.take_collision();
-    Ok(worker)
+/// The result of a C function that begins an attempt.
+fn begin_attempt(
+    consumer: Option<&Consumer>,
+    begin: impl FnOnce(&mut Worker) -> Result<c_int, Error>,
+) -> c_int {
+    guard(|| {
+        let mut worker = Handle::lock(consumer)?;
+        let begun = begin(&mut worker)?;
+        // The program doesn't have the events yet, so a collision until now must not make their attempt fail.
+        consumer.ok_or_else(none)?.take_collision();
+        Ok(begun)
+    })
 }
 
 /// The result of a C function that adds an output.
@@ -254,9 +249,7 @@ extern "C" fn tercet_consumer_begin_ns(
     timeout_ns: i64,
     event: Out<*const StoredEvent>,
 ) -> c_int {
-    guard(|| {
-        let mut worker = lock_for_attempt(consumer)?;
-        let Worker { consumer, shown, attempt, .. } = &mut *worker;
+    begin_attempt(consumer, |Worker { consumer, shown, attempt, .. }| {
         *attempt = None;
         let (found, empty) = consumer.as_mut().ok_or_else(none)?.begin(timeout(timeout_ns))?.unzip();
         *attempt = empty.map(Attempt::Event);
@@ -283,8 +276,7 @@ extern "C" fn tercet_consumer_begin_batch_ns(
     wait_ns: i64,
     timeout_ns: i64,
 ) -> c_int {
-    guard(|| {
-        let mut worker = lock_for_attempt(consumer)?;
+    begin_attempt(consumer, |worker| {
         let events_max = events_max.min(c_int::MAX as usize);
         let begun = worker.end_attempt()?.begin_batch(events_max, timeout(wait_ns), timeout(timeout_ns))?;
         let Some(batch) = begun else { return Ok(0) };
@@ -437,7 +429,7 @@ extern "C" fn tercet_consumer_commit(consumer: Option<&Consumer>) -> c_int {
         let mut worker = Handle::lock(consumer)?;
         if consumer.is_some_and(Handle::take_collision) {
             worker.refuse_call(bad_input(
-                "two threads have used the consumer at once, for this event or a later one of its batch; use one thread for all outputs",
+                "two threads have used the consumer at once; use one thread for all outputs",
             ));
         }
         match worker.attempt.take().ok_or(Error::NotBegun)? {

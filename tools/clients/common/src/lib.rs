@@ -4,4 +4,4 @@ mod pool;
 mod warnings;
 
 pub use pool::{Pool, Services};
-pub use warnings::{send_warnings_to, warn};
+pub use warnings::send_warnings_to;

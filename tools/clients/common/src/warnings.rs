@@ -13,11 +13,6 @@ pub fn send_warnings_to(write: fn(String)) {
     let _ = tracing::subscriber::set_global_default(Log(write));
 }
 
-/// Adds a line to the client's warnings.
-pub fn warn(text: &str) {
-    tracing::warn!("{text}");
-}
-
 struct Log(fn(String));
 
 impl Subscriber for Log {

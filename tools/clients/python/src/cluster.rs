@@ -259,7 +259,7 @@ impl Cluster {
     /// After `NotAcknowledged`, the transaction may be stored or not; with an id, it is safe to repeat. Any number
     /// of threads can commit at a time. The cluster keeps the connections, and a forked child opens its own.
     fn commit(&self, py: Python<'_>, transaction: &Transaction) -> PyResult<Committed> {
-        let transaction = transaction.prepare_commit();
+        let transaction = transaction.prepare_commit()?;
         let open = || Ok(self.cluster.transactions());
         call(py, || self.transactions.with("", open, |client| client.commit(transaction)))
             .map(Committed::from)

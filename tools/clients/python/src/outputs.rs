@@ -1,7 +1,6 @@
 //! `tercet.Outputs`.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError};
 
 use client::{Batch, Error};
 use pyo3::prelude::*;
@@ -13,7 +12,7 @@ use crate::selection::Time;
 use crate::time::{Delay, Expiry, due_of, timing_of};
 
 /// The events that a consumer publishes for one event. They are written together with its position, or not at
-/// all.
+/// all. If a call raises an exception, the attempt fails and stores nothing, even if you catch the exception.
 #[pyclass(frozen, module = "tercet")]
 pub struct Outputs(Owner);
 
@@ -27,13 +26,13 @@ enum Owner {
 struct Attempt<T> {
     /// `None`: the attempt has ended.
     outputs: Mutex<Option<T>>,
-    /// The first error for each place. It has its own lock, because a call also fails if `outputs` is locked.
-    failed_calls: Mutex<BTreeMap<usize, String>>,
+    /// The first exception of a call. It is not in `outputs`, because a call also fails if they are locked.
+    failed_call: OnceLock<Error>,
 }
 
 impl<T> Attempt<T> {
     const fn new(outputs: T) -> Self {
-        Self { outputs: Mutex::new(Some(outputs)), failed_calls: Mutex::new(BTreeMap::new()) }
+        Self { outputs: Mutex::new(Some(outputs)), failed_call: OnceLock::new() }
     }
 
     /// Never waits: the caller may have the global lock, which a waiting `get` needs.
@@ -49,10 +48,6 @@ impl<T> Attempt<T> {
 
     fn end(&self) -> Result<T, Error> {
         self.lock()?.take().ok_or(Error::NotBegun)
-    }
-
-    fn failed_calls(&self) -> MutexGuard<'_, BTreeMap<usize, String>> {
-        self.failed_calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -72,16 +67,16 @@ impl Outputs {
         match &self.0 {
             Owner::Event(attempt) => {
                 let mut outputs = attempt.end()?;
-                attempt.failed_calls().values().for_each(|error| outputs.note_failed_call(error));
+                if let Some(error) = attempt.failed_call.get() {
+                    outputs.fail_attempt(error);
+                }
                 consumer.commit(outputs)
             }
             Owner::Batch(attempt, _) => {
                 let mut batch = attempt.end()?;
-                for (place, error) in attempt.failed_calls().iter() {
-                    batch
-                        .outputs(*place)
-                        .expect("each object has a place of its batch")
-                        .note_failed_call(error);
+                if let Some(error) = attempt.failed_call.get() {
+                    // The whole batch fails, whichever event has the error.
+                    batch.outputs(0).expect("a batch is never empty").fail_attempt(error);
                 }
                 consumer.commit_batch(batch)
             }
@@ -175,11 +170,12 @@ impl Outputs {
 
     /// For `_failed_calls.py`.
     fn _note_failed_call(&self, error: Bound<'_, PyAny>) {
-        let error = describe(error);
-        let (mut failed_calls, place) = match &self.0 {
-            Owner::Event(attempt) => (attempt.failed_calls(), 0),
-            Owner::Batch(attempt, place) => (attempt.failed_calls(), *place),
+        // This can run code of the program, so it comes before `get_or_init`.
+        let error = Error::BadName(describe(error));
+        let failed_call = match &self.0 {
+            Owner::Event(attempt) => &attempt.failed_call,
+            Owner::Batch(attempt, _) => &attempt.failed_call,
         };
-        failed_calls.entry(place).or_insert(error);
+        failed_call.get_or_init(|| error);
     }
 }

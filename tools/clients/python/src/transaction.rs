@@ -14,7 +14,7 @@ use crate::table::Row;
 use crate::time::{Delay, Expiry, due_of};
 
 /// Up to 16 conditions and 64 writes, which `Cluster.commit` stores together or not at all. Nothing is sent
-/// before that call.
+/// before that call. If a method of the transaction has raised an exception, `commit` raises `BadInput`.
 ///
 /// With an `id`, the transaction is safe to repeat. The id counts in the topic or table of the first write.
 #[pyclass(module = "tercet")]
@@ -25,15 +25,14 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Warns if a call has failed. That is no error, because released programs may catch the exception and continue.
-    pub fn prepare_commit(&self) -> &client::Transaction {
-        if let Some(error) = self.failed_call.get() {
-            tercet_common::warn(&format!(
-                "the program commits a transaction although it has ignored an error of that transaction, so a condition or a write \
-                 can be missing: {error}"
-            ));
+    /// Fails if a call has failed. The program has then caught the exception, and a condition or a write is missing.
+    pub fn prepare_commit(&self) -> PyResult<&client::Transaction> {
+        match self.failed_call.get() {
+            Some(error) => Err(bad_input(format!(
+                "bad transaction: one of its calls has failed ({error}); build a new transaction"
+            ))),
+            None => Ok(&self.transaction),
         }
-        &self.transaction
     }
 }
 

@@ -427,7 +427,7 @@ class Subscriber(Iterator[Event], AsyncIterator[Event]):
 @final
 class Outputs:
     """The events that a consumer publishes for one event. They are written together with its position, or not at
-    all.
+    all. If a call raises an exception, the attempt fails and stores nothing, even if you catch the exception.
     """
     @property
     def is_takeover(self) -> bool:
@@ -681,7 +681,7 @@ class Change:
 @final
 class Transaction:
     """Up to 16 conditions and 64 writes, which `Cluster.commit` stores together or not at all. Nothing is sent
-    before that call.
+    before that call. If a method of the transaction has raised an exception, `commit` raises `BadInput`.
 
     With an `id`, the transaction is safe to repeat. The id counts in the topic or table of the first write.
     """

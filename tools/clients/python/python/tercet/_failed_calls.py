@@ -1,4 +1,4 @@
-"""Lets outputs and transactions learn of each exception of their calls, so that their commit can warn of it.
+"""Lets outputs and transactions learn of each exception of their calls, so that their commit stores nothing.
 
 Python refuses some arguments before the method in Rust runs, so only a wrapper sees all exceptions.
 """
