@@ -41,7 +41,7 @@ use crate::stream::TopicFilter;
 
 /// The first byte of a saved state.
 const STATE_VERSION: u8 = 1;
-/// The first byte of a state in which rows have due times. Release 0.3.1 can't load it.
+/// The first byte of a state in which rows have due times.
 const TIMED_STATE_VERSION: u8 = 2;
 /// The maximum number of rows that the leader deletes for one commit.
 const DUE_ROWS_MAX: usize = 1024;
@@ -264,18 +264,13 @@ impl Tables {
     pub fn answer_read(&self, read: &ClientRead, log_time_ns: u64) -> Vec<u8> {
         let request = read.request();
         let bytes_max = QUERY_BYTES_MAX.min(request.bytes_max as usize);
-        let has_times = request.kind != request.kind.without_times() && self.due.len() > 0;
-        let page_time_ns = has_times.then_some(log_time_ns);
+        let page_time_ns = (self.due.len() > 0).then_some(log_time_ns);
         match request.kind {
-            ReadKind::Row | ReadKind::TimedRow => {
+            ReadKind::Row => {
                 let row = self.find_row(request.table.as_bytes(), request.key);
                 encode_page(row.map(|row| self.with_time(row)), page_time_ns, bytes_max)
             }
-            ReadKind::Version => {
-                let row = self.find_row(request.table.as_bytes(), request.key);
-                encode_page(row.map(|row| (RowRef { value: &[], ..row }, None)), None, bytes_max)
-            }
-            ReadKind::Page | ReadKind::TimedPage => {
+            ReadKind::Page => {
                 // `key` is the prefix of the wanted keys, and `after` is the last key of the previous page.
                 let first = if request.after < request.key {
                     Bound::Included(request.key)
@@ -582,7 +577,7 @@ mod tests {
             assert_eq!(find_due(tables, Some(120), None), ["a"]);
             assert_eq!(find_due(tables, Some(150), Some(27)), ["a", "tercet.later.b", "b", "moved"]);
         }
-        // Without times, the state is one that release 0.3.1 loads.
+        // Without times, the state has the format that release 0.3.1 has stored.
         for table in ["a", "tercet.later.b", "moved"] {
             tables.change(RowChange::new(table, b"k", None), 7);
         }

@@ -6,7 +6,7 @@ use std::panic::AssertUnwindSafe;
 use std::process::{Command, Stdio};
 
 use tercet::base::ids::{ClusterId, GroupId};
-use tercet::protocol::client::{ClientHello, ClientMessage, Purpose};
+use tercet::protocol::client::{ClientHello, ClientMessage, Opening, Purpose};
 use tercet::protocol::frame::ProtocolOffer;
 use tercet::{Cluster, Consumer, Error, Event, StartAt};
 
@@ -54,8 +54,12 @@ pub fn replace(cluster: &TestCluster) {
     let mut frames = Vec::new();
     ClientMessage::Hello(ClientHello { offer, purpose, cluster_id: ClusterId(0), name: "other" })
         .encode(GroupId(0), &mut frames);
-    ClientMessage::OpenWithFilter { request_id: 1, name: "worker", filter: "" }
-        .encode(GroupId(0), &mut frames);
+    ClientMessage::OpenConsumer {
+        request_id: 1,
+        name: "worker",
+        opening: Opening::Continue { filter: "", table: "" },
+    }
+    .encode(GroupId(0), &mut frames);
     let epoch = || client(cluster).consumer_status("worker").expect("a leader").epoch;
     let before = epoch();
     let mut stream = TcpStream::connect(cluster.server(0)).expect("a node");

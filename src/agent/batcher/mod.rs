@@ -342,12 +342,7 @@ impl<C: Clock> Batcher<C> {
     }
 
     pub(super) fn send_retention(&mut self, slot: usize) {
-        let settings = self.cx.settings.retention;
-        let report = match settings.slack_age_ns {
-            Some(slack_age_ns) => Report::RetentionWithSlack { settings, slack_age_ns },
-            None => Report::Retention(settings),
-        };
-        self.peers.report(slot, report, &self.cx);
+        self.peers.report(slot, Report::Retention(self.cx.settings.retention), &self.cx);
     }
 
     /// This node, unless it is a standby node, and the voters that count, with their settings. `None` until all of them have sent theirs.

@@ -16,7 +16,7 @@ use crate::base::ids::Offset;
 use crate::base::service::ServiceKind;
 use crate::entry::OpenProducer;
 use crate::protocol::client::{
-    ClientMessage, MembersAnswer, NodeRole, PeerState, PeerStatus, RequestErrorCode, ServerMessage,
+    ClientMessage, MembersAnswer, NodeRole, Opening, PeerState, PeerStatus, RequestErrorCode, ServerMessage,
     StatusReply,
 };
 use crate::protocol::frame::Frame;
@@ -76,7 +76,7 @@ impl<C: Clock> Batcher<C> {
             }
             BatcherRequest::PublisherClosed(connection) => self.publishing.note_closed_publisher(connection),
             BatcherRequest::Message { connection, limited, protocol, header, payload } => {
-                let message = ClientMessage::decode(Frame { header, payload: &payload });
+                let message = protocol.decode_request(Frame { header, payload: &payload });
                 match message.expect("the dispatcher has decoded this frame") {
                     message
                         if self.members.refuses_requests(&self.cx.raft) && !is_allowed_on_copy(&message) =>
@@ -89,7 +89,6 @@ impl<C: Clock> Batcher<C> {
                         );
                     }
                     ClientMessage::ListProducers { request_id, .. }
-                    | ClientMessage::ListConsumers { request_id, .. }
                     | ClientMessage::DescribeConsumers { request_id, .. }
                     | ClientMessage::FindWaiting { request_id, .. }
                         if self.cx.raft.is_leader() && !self.cx.has_applied_own_term() =>
@@ -132,37 +131,22 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::TransferLeadership { to: node, .. } => self.transfer(to, node),
             ClientMessage::ListMembers { .. } => self.list_members(to),
             ClientMessage::ChangeMember { change, .. } => self.change_member(to, change),
-            ClientMessage::AddMember { node, client, peer, .. } => {
-                self.add_member(to, node, client, peer, false)
-            }
-            ClientMessage::AddStandby { node, client, peer, .. } => {
-                self.add_member(to, node, client, peer, true)
+            ClientMessage::AddMember { node, client, peer, is_standby, .. } => {
+                self.add_member(to, node, client, peer, is_standby)
             }
             ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
             ClientMessage::OffsetAt { unix_ns, .. } => self.start_time_search(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.await_window_end(to, unix_ns),
             ClientMessage::ChangeArchive { change, .. } => self.change_archive(to, change),
-            ClientMessage::OpenConsumer { name, reset_to, .. } => {
-                self.open_consumer(to, name, reset_to, "", "")
-            }
+            ClientMessage::OpenConsumer { name, opening, .. } => self.open_consumer(to, name, opening),
             ClientMessage::Query { name, offset, request, .. } => {
                 self.query_service(to, name, offset, request)
             }
             ClientMessage::ReadTable { is_current, offset, read, .. } => {
                 self.read_table(to, (!is_current).then_some(offset), read, limited);
             }
-            ClientMessage::PlaceConsumer { .. } => self.place_consumer(to, &message),
-            ClientMessage::OpenWithFilter { name, filter, .. } => {
-                self.open_consumer(to, name, Offset::ZERO, filter, "");
-            }
-            ClientMessage::OpenWithState { name, filter, table, .. } => {
-                self.open_consumer(to, name, Offset::ZERO, filter, table);
-            }
             ClientMessage::FindWaiting { names, .. } => self.start_waiting_search(to, names, limited),
             ClientMessage::DeleteConsumer { name, .. } => self.delete_consumer(to, name),
-            ClientMessage::ListConsumers { after, .. } => {
-                publishing.list_consumers(to, after, None, limited, cx)
-            }
             ClientMessage::DescribeConsumers { is_single, name, .. } => {
                 self.describe_consumers(to, name, is_single, limited);
             }
@@ -180,8 +164,6 @@ impl<C: Clock> Batcher<C> {
             | ClientMessage::Work(_)
             | ClientMessage::ListWorkers { .. }
             | ClientMessage::Subscribe(_)
-            | ClientMessage::SubscribeKeys { .. }
-            | ClientMessage::SubscribeStored { .. }
             | ClientMessage::SubscribeCredit { .. }
             | ClientMessage::Unsubscribe { .. }
             | ClientMessage::Topics { .. } => {}
@@ -196,18 +178,38 @@ impl<C: Clock> Batcher<C> {
         self.cx.answer(connection, &ServerMessage::Members { request_id, answer });
     }
 
-    /// If `reset_to` is `Offset::ZERO`, the consumer continues at its stored position. `filter` and `table` can be empty.
-    fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, reset_to: Offset, filter: &str, table: &str) {
-        if !filter.is_empty() && self.cx.raft.is_leader() {
-            self.publishing.warn_of_dropped_topics(name, filter, self.cx.now_ns);
+    fn open_consumer(&mut self, reply_to: ReplyTo, name: &str, opening: Opening<'_>) {
+        let Self { publishing, cx, .. } = self;
+        match opening {
+            Opening::Continue { filter, table } => {
+                if cx.raft.is_leader() {
+                    if !filter.is_empty() {
+                        publishing.warn_of_dropped_topics(name, filter, cx.now_ns);
+                    }
+                    publishing.warn_of_replaced_state(name, table, cx.now_ns);
+                }
+                // In the entry, offset zero keeps the stored position.
+                let open = OpenProducer {
+                    consumer: Some(Offset::ZERO),
+                    filter: &join_filter(filter, table),
+                    ..name.into()
+                };
+                publishing.open_consumer(reply_to, open, cx);
+            }
+            Opening::Reset { position: Offset::ZERO, .. }
+            | Opening::Create { position: Offset::ZERO, .. } => {
+                cx.refuse(reply_to, RequestErrorCode::BadFilter, "a position must be at least 1");
+            }
+            Opening::Reset { position, passing } => {
+                let open = OpenProducer { consumer: Some(position), passing, ..name.into() };
+                publishing.open_consumer(reply_to, open, cx);
+            }
+            Opening::Create { position, passing, is_shared, filter, table } => {
+                let filter = &join_filter(filter, table);
+                let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
+                publishing.create_consumer(reply_to, open, is_shared, cx);
+            }
         }
-        // A reset keeps the stored filter and table.
-        if reset_to == Offset::ZERO && self.cx.raft.is_leader() {
-            self.publishing.warn_of_replaced_state(name, table, self.cx.now_ns);
-        }
-        let filter = &join_filter(filter, table);
-        let open = OpenProducer { consumer: Some(reset_to), filter, ..name.into() };
-        self.publishing.open_consumer(reply_to, open, &mut self.cx);
     }
 
     fn delete_consumer(&mut self, reply_to: ReplyTo, name: &str) {

@@ -19,7 +19,7 @@ use crate::base::tls::Certificate;
 use crate::entry::{DEAD_LETTER_SUFFIX, EventView, ID_ATTRIBUTE, split_partition, strip_later};
 use crate::metrics::names;
 use crate::net::{Credentials, SharedCredentials};
-use crate::protocol::client::{ClientMessage, Permission, Purpose};
+use crate::protocol::client::{ClientMessage, Opening, Permission, Purpose};
 use crate::protocol::frame::kind;
 use crate::stream::{ClientPermissions, Clients, TopicFilter};
 
@@ -305,13 +305,11 @@ impl User {
         let act = match message {
             ClientMessage::DeleteProducer { name, .. } => format!("deletion of producer '{name}'"),
             ClientMessage::DeleteConsumer { name, .. } => format!("deletion of consumer '{name}'"),
-            ClientMessage::OpenConsumer { name, .. }
-            | ClientMessage::PlaceConsumer { name, is_new: false, .. } => {
+            ClientMessage::OpenConsumer { name, opening: Opening::Reset { .. }, .. } => {
                 format!("reset of consumer '{name}'")
             }
             ClientMessage::TransferLeadership { .. }
             | ClientMessage::ChangeMember { .. }
-            | ClientMessage::AddStandby { .. }
             | ClientMessage::AddMember { .. } => kind::name(message.kind()).to_owned(),
             _ => return,
         };

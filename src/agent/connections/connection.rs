@@ -13,7 +13,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, NetStream, Readiness, Token};
 use crate::entry::Entry;
 use crate::net::{InBuffer, OutQueue, ReadUntil};
-use crate::protocol::frame::{Frame, FrameError, FrameHeader, split_frame_within};
+use crate::protocol::frame::{Frame, FrameError, FrameHeader, Protocol, split_frame_within};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadResult {
@@ -148,6 +148,7 @@ pub(in super::super) struct PeerStream<N: Net> {
     pub incarnation: Incarnation,
     /// The peer's start, from the same handshake.
     pub start: StartId,
+    pub protocol: Protocol,
 }
 
 impl<N: Net> PeerStream<N> {
@@ -163,6 +164,7 @@ impl<N: Net> PeerStream<N> {
             count: 0,
             incarnation: Incarnation(0),
             start,
+            protocol: Protocol::Current,
         }
     }
 
@@ -172,6 +174,7 @@ impl<N: Net> PeerStream<N> {
         self.count += 1;
         self.incarnation = new.identity.incarnation;
         self.start = new.identity.start;
+        self.protocol = new.identity.protocol;
         let mut stream = new.stream;
         self.is_lost = self.net.register(&mut stream, Self::TOKEN).is_err();
         if self.is_lost {

@@ -155,7 +155,7 @@ impl ClientGreeter {
     ) -> Result<Option<Received<'c>>, String> {
         let next = connection.next_frame(self.server_info.group).map_err(|error| error.to_string())?;
         let Some((frame, consumed)) = next else { return Ok(None) };
-        let message = ClientMessage::decode(frame).map_err(|error| error.to_string())?;
+        let message = protocol.decode_request(frame).map_err(|error| error.to_string())?;
         let (purposes, needed) = message.requirements();
         if !purposes.contains(&purpose) {
             return Err("this message is not allowed on a connection with this purpose".to_owned());
@@ -186,15 +186,11 @@ impl ClientGreeter {
                 code: PublishErrorCode::NotAllowed,
                 text,
             }),
-            ClientMessage::Subscribe(subscribe)
-            | ClientMessage::SubscribeKeys { subscribe, .. }
-            | ClientMessage::SubscribeStored { subscribe, .. } => {
-                ServerMessage::SubscriptionError(SubscriptionError {
-                    subscription: subscribe.subscription,
-                    code: SubscriptionErrorCode::NotAllowed,
-                    text,
-                })
-            }
+            ClientMessage::Subscribe(subscribe) => ServerMessage::SubscriptionError(SubscriptionError {
+                subscription: subscribe.subscription,
+                code: SubscriptionErrorCode::NotAllowed,
+                text,
+            }),
             message => ServerMessage::RequestError {
                 request_id: message.request_id(),
                 code: RequestErrorCode::NotAllowed,

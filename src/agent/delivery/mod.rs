@@ -30,7 +30,7 @@ use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestError
 use crate::stream::TopicFilter;
 
 use self::reads::{Asker, OpenRead, Reads};
-use self::start::{BAD_FILTER, Request, below_log_start, first_complete_offset};
+use self::start::{BAD_FILTER, below_log_start, first_complete_offset};
 use self::subscription::{Subscription, Target, queue_frames};
 use self::window::Window;
 
@@ -291,12 +291,15 @@ impl<N: Net> Delivery<N> {
                     }
                     None
                 }
-                ClientMessage::Subscribe(_)
-                | ClientMessage::SubscribeKeys { .. }
-                | ClientMessage::SubscribeStored { .. } => {
-                    let request =
-                        Request::of(&message, user.limited().is_none_or(|client| client.may_read_all()));
-                    self.subscribe(&mut subscriber.state.subscriptions, &request, &mut answers, now_ns)
+                ClientMessage::Subscribe(request) => {
+                    let may_read_all = user.limited().is_none_or(|client| client.may_read_all());
+                    self.subscribe(
+                        &mut subscriber.state.subscriptions,
+                        request,
+                        may_read_all,
+                        &mut answers,
+                        now_ns,
+                    )
                 }
                 ClientMessage::Unsubscribe { subscription } => {
                     subscriber.state.subscriptions.retain(|it| it.id != subscription);

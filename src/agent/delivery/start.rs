@@ -13,58 +13,24 @@ use crate::base::ids::{LogIndex, Offset};
 use crate::base::net::Net;
 use crate::entry::{Passing, Stored};
 use crate::protocol::client::{
-    ClientMessage, ServerMessage, Subscribe, SubscribeFrom, SubscriptionError, SubscriptionErrorCode,
+    ServerMessage, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
 use crate::stream::{Cursor, TopicFilter};
 
 pub(super) const BAD_FILTER: &str = "invalid filter: use a topic, or a prefix that ends with '*'";
 const BELOW_LOG_START: &str = "retention has removed the next events of this subscription";
 
-/// One of the messages that start a subscription.
-pub(super) struct Request<'a> {
-    subscribe: Subscribe<'a>,
-    /// Set for a watcher of a table, which gets only the rows whose keys have this prefix.
-    key_prefix: Option<&'a [u8]>,
-    /// The missing events that the client skips without an error. With `None`, `Earliest` means the first event after all missing events.
-    passing: Option<Passing>,
-    /// The client skips deleted parts of the log that had only rows of timers.
-    passes_timers: bool,
-    /// The client gets whole entries, which also contain the events of other topics.
-    gets_entries: bool,
-}
-
-impl<'a> Request<'a> {
-    pub fn of(message: &ClientMessage<'a>, may_read_all: bool) -> Self {
-        let plain = |subscribe| Self {
-            subscribe,
-            key_prefix: None,
-            passing: None,
-            passes_timers: false,
-            gets_entries: may_read_all,
-        };
-        match *message {
-            ClientMessage::Subscribe(subscribe) => plain(subscribe),
-            ClientMessage::SubscribeStored { subscribe, passing, passes_timers } => {
-                Self { passing: Some(passing), passes_timers, ..plain(subscribe) }
-            }
-            ClientMessage::SubscribeKeys { subscribe, prefix } => {
-                Self { key_prefix: Some(prefix), gets_entries: false, ..plain(subscribe) }
-            }
-            _ => unreachable!("the caller has matched one of these"),
-        }
-    }
-}
-
 impl<N: Net> Delivery<N> {
     /// Returns the answer, unless the reader must search deleted events first. A message before that answer goes to `out`.
     pub(super) fn subscribe(
         &self,
         subscriptions: &mut Vec<Subscription>,
-        request: &Request<'_>,
+        request: Subscribe<'_>,
+        may_read_all: bool,
         out: &mut Vec<u8>,
         now_ns: u64,
     ) -> Option<ServerMessage<'static>> {
-        let Subscribe { subscription: id, from, credit_bytes, filter } = request.subscribe;
+        let Subscribe { subscription: id, from, credit_bytes, filter, mode } = request;
         let refuse = |code, text| {
             Some(ServerMessage::SubscriptionError(SubscriptionError { subscription: id, code, text }))
         };
@@ -84,14 +50,18 @@ impl<N: Net> Delivery<N> {
         let rules = &self.rings.archive_rules;
         // A subscriber of all topics treats a gap in the offsets as lost events, so it may not skip missing events.
         let is_filtered = filter != TopicFilter::All;
-        let mut passing = request.passing.filter(|_| is_filtered).unwrap_or(Passing::NONE);
+        let mut passing = match mode {
+            SubscribeMode::Stored { passing, .. } if is_filtered => passing,
+            _ => Passing::NONE,
+        };
+        let passes_timers = !is_filtered && matches!(mode, SubscribeMode::Stored { passes_timers: true, .. });
         let mut start = match from {
             SubscribeFrom::Earliest => first_complete_offset(rules, &filter, Offset::ZERO, target.log_start),
             SubscribeFrom::Latest => target.last_offset.next(),
             SubscribeFrom::Offset(offset) => offset.max(Offset(1)),
         };
         let mut first_offset = first_complete_offset(rules, &filter, start, target.log_start);
-        if from == SubscribeFrom::Earliest && request.passing.is_some() {
+        if from == SubscribeFrom::Earliest && matches!(mode, SubscribeMode::Stored { .. }) {
             let stored = describe_stored(rules, &filter, target.log_start);
             if is_filtered {
                 start = stored.first;
@@ -104,16 +74,18 @@ impl<N: Net> Delivery<N> {
         let may_pass = || !rules.get().passable_span(&filter.to_string(), start, passing).is_empty();
         let is_deleted = start < first_offset && !may_pass();
         // A subscriber of all topics needs each deleted event. For other subscribers, the reader must check the topic lists first.
-        if is_deleted && !is_filtered && !request.passes_timers {
+        if is_deleted && !is_filtered && !passes_timers {
             return Some(below_log_start(id, first_offset));
         }
         self.counters.subscriptions.increment();
-        let cursor = Cursor::new(start, filter).with_key_prefix(request.key_prefix.unwrap_or_default());
+        let key_prefix = if let SubscribeMode::Keys { prefix } = mode { Some(prefix) } else { None };
+        let cursor = Cursor::new(start, filter).with_key_prefix(key_prefix.unwrap_or_default());
         let mut subscription = Subscription::new(id, cursor, credit_bytes.into(), now_ns);
-        subscription.gets_entries = request.gets_entries;
+        // Whole entries also contain the events of other topics and keys.
+        subscription.gets_entries = may_read_all && key_prefix.is_none();
         subscription.passing = passing;
-        subscription.passes_timers = request.passes_timers && !is_filtered;
-        subscription.is_watcher = request.key_prefix.is_some();
+        subscription.passes_timers = passes_timers;
+        subscription.is_watcher = key_prefix.is_some();
         let answer = if is_deleted { None } else { subscription.confirm(&target) };
         subscriptions.push(subscription);
         answer

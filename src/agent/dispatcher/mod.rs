@@ -38,7 +38,7 @@ use crate::entry::{Durability, ID_ATTRIBUTE, PARTITIONS, check_event, next_check
 use crate::metrics::{BucketCount, Counter, CounterKey, Counters};
 use crate::net::SharedBytes;
 use crate::protocol::client::{
-    AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Publish, PublishAck, PublishError,
+    AckRun, ClientMessage, HISTOGRAMS_MAX, LatencyReply, List, Opening, Publish, PublishAck, PublishError,
     PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, TimeCount, TimeHistogram,
 };
 
@@ -549,9 +549,7 @@ impl<N: Net> Dispatcher<N> {
         // The network can delay a worker's request to open a partition until another worker has that partition.
         let may_open = |name| !*is_worker || self.workers.may_open(id, name);
         Ok(match message {
-            ClientMessage::OpenConsumer { request_id, name, reset_to: Offset::ZERO }
-            | ClientMessage::OpenWithFilter { request_id, name, .. }
-            | ClientMessage::OpenWithState { request_id, name, .. }
+            ClientMessage::OpenConsumer { request_id, name, opening: Opening::Continue { .. } }
                 if !may_open(name) =>
             {
                 self.refuse(
@@ -608,8 +606,7 @@ impl<N: Net> Dispatcher<N> {
 
     /// Notifies the workers if the message resets or deletes their consumer.
     fn note_reset(&mut self, message: &ClientMessage<'_>) {
-        if let ClientMessage::OpenConsumer { name, reset_to: Offset(1..), .. }
-        | ClientMessage::PlaceConsumer { name, is_new: false, .. }
+        if let ClientMessage::OpenConsumer { name, opening: Opening::Reset { .. }, .. }
         | ClientMessage::DeleteConsumer { name, .. } = message
         {
             self.workers.note_reset(name);

@@ -561,8 +561,8 @@ impl<D: Disk> RepairAgent<D> {
                 self.replies.push_back(BatcherReply::Taken { bytes: frame.events.len() });
                 BatcherReply::NotLeader { connection: frame.connection }
             }
-            BatcherRequest::Message { connection, header, payload, .. } => {
-                let message = ClientMessage::decode(Frame { header, payload: &payload });
+            BatcherRequest::Message { connection, protocol, header, payload, .. } => {
+                let message = protocol.decode_request(Frame { header, payload: &payload });
                 self.answer_message(connection, message.expect("the dispatcher has decoded this frame"))
             }
         };
@@ -585,9 +585,7 @@ impl<D: Disk> RepairAgent<D> {
             ClientMessage::ListMembers { request_id } => {
                 ServerMessage::Members { request_id, answer: Box::new(MembersAnswer::NotLeader(leader)) }
             }
-            ClientMessage::ChangeMember { request_id, .. }
-            | ClientMessage::AddMember { request_id, .. }
-            | ClientMessage::AddStandby { request_id, .. } => {
+            ClientMessage::ChangeMember { request_id, .. } | ClientMessage::AddMember { request_id, .. } => {
                 ServerMessage::ChangeMemberReply { request_id, outcome: ChangeOutcome::NotLeader(leader) }
             }
             ClientMessage::Copy { request_id, .. } => {

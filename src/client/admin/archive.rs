@@ -5,10 +5,10 @@
 //! can find some of its events and lack others. A reader *passes* missing events if it skips them without an error. The leader knows
 //! the rules, so it says where a reader can start, and which events the reader passes (decision 0033).
 //!
-//! Only `change_archive` and `place_consumer` change the cluster. The other calls only read; they need `&mut` for the connections.
+//! Only `change_archive` changes the cluster. The other calls only read; they need `&mut` for the connections.
 
 use super::members::judge_answer;
-use super::{Admin, Pending, Verdict, judge_consumer_error};
+use super::{Admin, Pending, Verdict};
 use crate::base::bytes::ByteReader;
 use crate::base::ids::{Incarnation, NodeId, Offset};
 use crate::client::cluster::Cluster;
@@ -17,9 +17,7 @@ use crate::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
 use crate::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
 };
-use crate::protocol::client::{
-    ChangeOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
-};
+use crate::protocol::client::{ChangeOutcome, ClientMessage, RequestErrorCode, ServerMessage};
 
 /// The archive as the leader knows it.
 #[derive(Clone, Debug, Default)]
@@ -72,16 +70,6 @@ impl<'a> Reader<'a> {
     const fn consumer(self) -> &'a str {
         if let Self::Consumer(name) = self { name } else { "" }
     }
-}
-
-/// A consumer that the leader creates.
-#[derive(Clone, Copy, Default)]
-pub(in super::super) struct NewConsumer<'a> {
-    pub is_shared: bool,
-    /// As for a subscription, but `*` for all topics.
-    pub filter: &'a str,
-    /// The table with its state, or empty.
-    pub table: &'a str,
 }
 
 impl Admin {
@@ -194,34 +182,6 @@ impl Admin {
                     Some(Verdict::Retry(None))
                 }
                 _ => None,
-            },
-        )
-    }
-
-    /// Gives a consumer a position from which it passes missing events. With `new`, it is created, unless it has a position.
-    pub(in super::super) fn place_consumer(
-        &mut self,
-        name: &str,
-        position: Offset,
-        passing: Passing,
-        new: Option<NewConsumer<'_>>,
-    ) -> Result<ConsumerOpened, Error> {
-        let is_new = new.is_some();
-        let NewConsumer { is_shared, filter, table } = new.unwrap_or_default();
-        self.ask(
-            |request_id, _| ClientMessage::PlaceConsumer {
-                request_id,
-                name,
-                position,
-                passing,
-                is_new,
-                is_shared,
-                filter,
-                table,
-            },
-            |answer| match answer {
-                ServerMessage::ConsumerOpened(opened) => Some(Verdict::Done(*opened)),
-                answer => judge_consumer_error(name, answer),
             },
         )
     }

@@ -17,7 +17,7 @@ use crate::client::error::Error;
 use crate::client::error::warn::log_warnings;
 use crate::entry::{consumer_of, partitions_in, split_partition};
 use crate::protocol::client::{
-    ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, RequestErrorCode, SEARCHED_MAX,
+    ClientMessage, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening, RequestErrorCode, SEARCHED_MAX,
     ServerMessage, Waiting, WorkerRow,
 };
 
@@ -377,14 +377,14 @@ impl Admin {
         self.ask(request, judge).map(drop)
     }
 
-    /// Lets an existing consumer continue at this position. Its program must open it again.
+    /// Creates or resets a consumer. After a reset, its program must open it again.
     pub(in super::super) fn open_consumer(
         &mut self,
         name: &str,
-        reset_to: Offset,
+        opening: Opening<'_>,
     ) -> Result<ConsumerOpened, Error> {
         self.ask(
-            |request_id, _| ClientMessage::OpenConsumer { request_id, name, reset_to },
+            |request_id, _| ClientMessage::OpenConsumer { request_id, name, opening },
             |answer| match answer {
                 ServerMessage::ConsumerOpened(opened) => Some(Verdict::Done(*opened)),
                 answer => judge_consumer_error(name, answer),

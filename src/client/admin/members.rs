@@ -222,10 +222,7 @@ impl Cluster {
         let is_new = known.is_none();
         let is_voter = known.is_some_and(|member| member.is_voter);
         admin.ask(
-            |request_id, _| match is_standby {
-                true => ClientMessage::AddStandby { request_id, node, client, peer },
-                false => ClientMessage::AddMember { request_id, node, client, peer },
-            },
+            |request_id, _| ClientMessage::AddMember { request_id, node, client, peer, is_standby },
             |answer| judge_answer(node, Incarnation(0), answer),
         )?;
         if is_voter {
@@ -659,7 +656,6 @@ fn judge_change(node: NodeId, incarnation: Incarnation, outcome: &ChangeOutcome<
         },
         ChangeOutcome::StillConnected => Error::MemberWorks { node },
         ChangeOutcome::NotCaughtUp => Error::NotCaughtUp { node },
-        ChangeOutcome::OldClusterVersion => Error::NeedsUpgrade { text: "upgrade all nodes".to_owned() },
         ChangeOutcome::TooManyMembers => Error::TooManyMembers,
         ChangeOutcome::IsVoter => Error::MemberVotes { node },
     })

@@ -15,7 +15,7 @@ use super::readers::Readers;
 use super::worker::{Worker, stored_filter};
 use crate::base::ids::Offset;
 use crate::client::admin::Admin;
-use crate::client::admin::archive::{NewConsumer, Reader};
+use crate::client::admin::archive::Reader;
 use crate::client::cluster::Cluster;
 use crate::client::consumer::standby::Standby;
 use crate::client::error::Error;
@@ -25,6 +25,7 @@ use crate::client::subscriber::filter::Filter;
 use crate::client::subscriber::{StartAt, Subscriber};
 use crate::client::table::{State, Table};
 use crate::entry::{PARTITIONS, Passing, target_topic, validate_topic};
+use crate::protocol::client::Opening;
 
 impl Cluster {
     /// Opens a consumer: a reader whose position the cluster stores. A new one starts at `start`, a known one continues where it
@@ -220,12 +221,14 @@ fn begin_new(
     if !wanted.is_shared && passing.is_none() {
         return Ok(Some(Begun { subscriber, is_stored: false }));
     }
-    let new = NewConsumer {
+    let opening = Opening::Create {
+        position,
+        passing,
         is_shared: wanted.is_shared,
         filter: stored_filter(filter.text()),
         table: wanted.table,
     };
-    let stored = admin.place_consumer(wanted.name, position, passing, Some(new))?;
+    let stored = admin.open_consumer(wanted.name, opening)?;
     // This subscription must not pass events that were deleted after another program's start.
     let is_own = stored.position == position && admin.fetch_passing(wanted.name, u64::MAX)? == passing;
     Ok(is_own.then_some(Begun { subscriber, is_stored: true }))

@@ -29,7 +29,7 @@ use crate::client::subscriber::Passed;
 use crate::client::table::owners::OwnerCheck;
 use crate::entry::{PARTITIONS, partition_name, partitions_in};
 use crate::protocol::client::{
-    AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
+    AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage,
 };
 
 /// This bit is set in the id of a request that opens a partition. The low bits are the partition's number.
@@ -112,14 +112,8 @@ impl Requests for ConsumerRequests {
             for partition in partitions_in(unsent) {
                 let request_id = OPEN_ID | partition as u64;
                 let name = &self.name_of(partition);
-                let filter = self.worker.filter();
-                let table = self.worker.table();
-                let open = if table.is_empty() {
-                    ClientMessage::OpenWithFilter { request_id, name, filter }
-                } else {
-                    ClientMessage::OpenWithState { request_id, name, filter, table }
-                };
-                links.send(link, &open);
+                let opening = Opening::Continue { filter: self.worker.filter(), table: self.worker.table() };
+                links.send(link, &ClientMessage::OpenConsumer { request_id, name, opening });
             }
             self.opening_sent |= unsent;
         }

@@ -15,9 +15,10 @@ use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::links::{LinkRef, Links};
 use crate::client::requests::queue::{Answer, Queue, Requests};
+use crate::entry::Passing;
 use crate::protocol::archive::TopicPermissions;
 use crate::protocol::client::{
-    Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Purpose, RequestErrorCode, ServerMessage,
+    Advance, AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, Purpose, RequestErrorCode, ServerMessage,
 };
 
 const INBOX_BYTES: usize = 32 << 10;
@@ -146,11 +147,14 @@ impl Requests for Changes {
         for (request_id, change) in (self.first_id..).zip(&self.open) {
             let message = match change {
                 None => continue,
-                Some(PositionChange::Open { name, filter }) => {
-                    ClientMessage::OpenWithFilter { request_id, name, filter }
-                }
+                Some(PositionChange::Open { name, filter }) => ClientMessage::OpenConsumer {
+                    request_id,
+                    name,
+                    opening: Opening::Continue { filter, table: "" },
+                },
                 Some(PositionChange::Reset { name, to }) => {
-                    ClientMessage::OpenConsumer { request_id, name, reset_to: Offset(*to) }
+                    let opening = Opening::Reset { position: Offset(*to), passing: Passing::NONE };
+                    ClientMessage::OpenConsumer { request_id, name, opening }
                 }
                 Some(PositionChange::Advance(OpenedConsumer(opened), to)) => {
                     ClientMessage::Advance(Advance {

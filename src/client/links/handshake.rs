@@ -201,7 +201,6 @@ impl Links {
             events: accept.credit_events as usize,
             bytes: accept.credit_bytes as usize,
             event_bytes_max: accept.event_bytes_max as usize,
-            features: crate::protocol::frame::FEATURES_KNOWN,
         };
         let leader = Leader { term: accept.term, leader_id: accept.leader_id, address: "".into() };
         if self.note_leader(link, &leader) {

@@ -46,8 +46,6 @@ pub(in super::super) struct Credit {
     pub bytes: usize,
     /// Largest encoded event.
     pub event_bytes_max: usize,
-    /// Features that both ends support.
-    pub features: u64,
 }
 
 /// An address and its current connection. `generation` counts the earlier ones.

@@ -401,7 +401,7 @@ impl Links {
     /// Queues a message for the next [`Links::flush`] or [`Links::run_once`].
     pub(super) fn send(&mut self, link: LinkRef, message: &ClientMessage<'_>) {
         if let Some(found) = self.get_mut(link) {
-            found.out.push_with(|out| message.encode(GROUP, out));
+            found.out.push_with(|out| found.protocol.encode_request(message, GROUP, out));
         }
     }
 

@@ -10,7 +10,7 @@ use crate::client::links::Credit;
 use crate::entry::{EntryError, EventParts, parse_event};
 use crate::protocol::client::{self, AckKind};
 
-const CREDIT: Credit = Credit { events: 40, bytes: 20_000, event_bytes_max: usize::MAX, features: 0 };
+const CREDIT: Credit = Credit { events: 40, bytes: 20_000, event_bytes_max: usize::MAX };
 
 fn event(body: &[u8]) -> EventParts<'_> {
     EventParts { sequence: Sequence(1), timestamp_unix_ns: 1, priority: 0, topic: "t", attributes: &[], body }

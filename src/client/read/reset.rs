@@ -19,6 +19,7 @@ use crate::client::error::warn::log_warnings;
 use crate::client::subscriber::StartAt;
 use crate::entry::{PARTITIONS, Passing, Span, Stored, consumer_of};
 use crate::protocol::archive::StoredAnswer;
+use crate::protocol::client::Opening;
 
 /// The first offset from this one on that is stored, as far as the rules say.
 fn find_next_stored(stored: &Stored, offset: u64) -> u64 {
@@ -238,10 +239,6 @@ fn find_stopped(admin: &mut Admin, names: &[String], end: Offset) -> Result<Vec<
 
 /// Resets one name, and returns its position.
 fn move_consumer(admin: &mut Admin, name: &str, offset: Offset, passing: Passing) -> Result<u64, Error> {
-    let opened = if passing.is_none() {
-        admin.open_consumer(name, offset)?
-    } else {
-        admin.place_consumer(name, offset, passing, None)?
-    };
+    let opened = admin.open_consumer(name, Opening::Reset { position: offset, passing })?;
     Ok(opened.position.0)
 }

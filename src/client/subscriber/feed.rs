@@ -25,7 +25,7 @@ use crate::entry::{
 };
 use crate::protocol::client::{
     ClientHelloAccept, ClientMessage, Entries, EventRun, Events, ServerMessage, Subscribe, SubscribeFrom,
-    SubscriptionError, SubscriptionErrorCode,
+    SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
 
 /// Entry bytes that the node can send before the caller takes them.
@@ -276,23 +276,25 @@ impl Feed {
         }
         links.send(link, &ClientMessage::ListTerms { request_id: 0 });
 
+        let from = self.position.map_or(self.from, SubscribeFrom::Offset);
+        let asks_for_stored = from == SubscribeFrom::Earliest && self.passing.is_none();
+        let passing = self.passing();
+        // An empty prefix is sent too, because this mode also makes the node stop a watcher at erased changes.
+        let mode = if let Some(prefix) = &self.filter.key_prefix {
+            SubscribeMode::Keys { prefix }
+        } else if asks_for_stored || !passing.is_none() || self.passes_timers {
+            SubscribeMode::Stored { passing, passes_timers: self.passes_timers }
+        } else {
+            SubscribeMode::Complete
+        };
         let request = Subscribe {
             subscription: self.subscription,
-            from: self.position.map_or(self.from, SubscribeFrom::Offset),
+            from,
             credit_bytes: self.credit_bytes,
             filter: self.filter.text(),
+            mode,
         };
-        let asks_for_stored = request.from == SubscribeFrom::Earliest && self.passing.is_none();
-        let passing = self.passing();
-        // An empty prefix is sent too, because this message also makes the node stop a watcher at erased changes.
-        let message = if let Some(prefix) = &self.filter.key_prefix {
-            ClientMessage::SubscribeKeys { subscribe: request, prefix }
-        } else if asks_for_stored || !passing.is_none() || self.passes_timers {
-            ClientMessage::SubscribeStored { subscribe: request, passing, passes_timers: self.passes_timers }
-        } else {
-            ClientMessage::Subscribe(request)
-        };
-        links.send(link, &message);
+        links.send(link, &ClientMessage::Subscribe(request));
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
     }
 

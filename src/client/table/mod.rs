@@ -319,7 +319,7 @@ impl Table {
         match prefix.len() {
             ..=KEY_BYTES_MAX => Ok(TableRead {
                 bytes_max: self.page_bytes,
-                ..TableRead::new(ReadKind::TimedPage, &self.name, prefix)
+                ..TableRead::new(ReadKind::Page, &self.name, prefix)
             }),
             bytes => {
                 Err(Error::BadName(format!("bad prefix: it has {bytes} bytes; use up to {KEY_BYTES_MAX}")))

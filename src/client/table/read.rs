@@ -99,7 +99,7 @@ impl RowReader {
         offset: Option<Offset>,
     ) -> Result<(Option<Row>, Offset), Error> {
         check_key(key)?;
-        let mut page = self.read(TableRead::new(ReadKind::TimedRow, table, key), offset)?;
+        let mut page = self.read(TableRead::new(ReadKind::Row, table, key), offset)?;
         Ok((page.rows.pop(), page.first_applied))
     }
 

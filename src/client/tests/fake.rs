@@ -23,7 +23,7 @@ use crate::protocol::client::{
     PublishErrorCode, QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe, SubscribeFrom,
     SubscriptionError, SubscriptionErrorCode, TransferOutcome, Work,
 };
-use crate::protocol::frame::{FEATURES_KNOWN, ProtocolOffer, split_frame};
+use crate::protocol::frame::{HelloFlags, ProtocolOffer, split_frame};
 
 const GROUP: GroupId = GroupId(0);
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
@@ -390,11 +390,8 @@ fn close(stream: &TcpStream) {
 }
 
 const fn needs_leader(message: &ClientMessage<'_>) -> bool {
-    use ClientMessage::{Advance, OpenConsumer, OpenProducer, OpenWithFilter, Publish, Work};
-    matches!(
-        message,
-        OpenProducer { .. } | Publish(_) | OpenConsumer { .. } | OpenWithFilter { .. } | Advance(_) | Work(_)
-    )
+    use ClientMessage::{Advance, OpenConsumer, OpenProducer, Publish, Work};
+    matches!(message, OpenProducer { .. } | Publish(_) | OpenConsumer { .. } | Advance(_) | Work(_))
 }
 
 fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &ClientMessage<'_>) {
@@ -406,7 +403,6 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         ClientMessage::Ping { request_id } => send(stream, &ServerMessage::Pong { request_id: *request_id }),
         _ if !leads && needs_leader(message) => send(stream, &ServerMessage::Redirect(leader)),
         ClientMessage::OpenConsumer { .. }
-        | ClientMessage::OpenWithFilter { .. }
         | ClientMessage::DescribeConsumers { .. }
         | ClientMessage::FindWaiting { .. }
         | ClientMessage::Advance(_) => {
@@ -447,7 +443,7 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
             };
             send(stream, &ServerMessage::CommitReply { request_id: *request_id, answer });
         }
-        ClientMessage::Subscribe(subscribe) | ClientMessage::SubscribeStored { subscribe, .. } => {
+        ClientMessage::Subscribe(subscribe) => {
             if !state.hanging.contains(&node) {
                 take_subscribe(node, state, stream, subscribe);
             }
@@ -568,7 +564,7 @@ fn accept(node: u16, state: &mut State, stream: &mut TcpStream) {
     let texts: Vec<(u16, String)> = state.members.iter().map(|(id, at)| (*id, at.to_string())).collect();
     let accept = ClientHelloAccept {
         protocol: ProtocolOffer::OURS.protocol_max,
-        features: FEATURES_KNOWN,
+        flags: HelloFlags::OURS,
         cluster_id: state.cluster_id,
         node_id: NodeId(node),
         leader_id: leader.map(NodeId),

@@ -9,11 +9,11 @@
 use std::borrow::Cow;
 
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::base::limits::{BATCH_EVENTS_MAX, PRODUCER_NAME_BYTES_MAX};
-use crate::entry::EventView;
+use crate::base::limits::{BATCH_EVENTS_MAX, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::entry::{EventView, Passing};
 
 use super::super::frame::{Field, Fields, ProtocolError, wire_choice, wire_struct};
-use super::{EventsError, Publish};
+use super::{EventsError, FILTER_BYTES_MAX, Publish};
 use crate::base::bytes::ByteWriter;
 
 /// Most consumers in one reply.
@@ -22,6 +22,39 @@ pub const CONSUMERS_PAGE_MAX: usize = 256;
 pub const SEARCHED_MAX: usize = 64;
 /// Longest list of consumer names in such a search, with a newline after each name.
 pub const SEARCHED_BYTES_MAX: usize = SEARCHED_MAX * (PRODUCER_NAME_BYTES_MAX + 1);
+
+/// Where a consumer continues.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Opening<'a> {
+    /// At its stored position, in a new epoch. A new name has no position yet.
+    Continue {
+        /// The filter to store: as for a subscription, but `*` for all topics.
+        filter: &'a str,
+        /// The table with the consumer's state, or empty.
+        table: &'a str,
+    },
+    /// At this position, in a new epoch. The consumer must exist, and keeps its filter and its table.
+    Reset {
+        position: Offset,
+        /// The missing events that it passes.
+        passing: Passing,
+    },
+    /// At this position, unless it has one. Then nothing changes.
+    Create {
+        position: Offset,
+        passing: Passing,
+        /// The leader creates all 64 partitions.
+        is_shared: bool,
+        filter: &'a str,
+        table: &'a str,
+    },
+}
+
+wire_choice!(Opening<'a> {
+    1 => Continue { filter: name(FILTER_BYTES_MAX), table: name(TOPIC_BYTES_MAX) },
+    2 => Reset { position, passing },
+    3 => Create { position, passing, is_shared, filter: name(FILTER_BYTES_MAX), table: name(TOPIC_BYTES_MAX) },
+});
 
 /// The reply to opening or resetting a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -30,11 +30,11 @@ wire_enum! {
         Promote = 2,
         /// Removes a member.
         Remove = 3,
-        /// Makes a standby node a plain learner, which can be promoted. Requires the feature `FEATURE_CLUSTER_VERSION_8`.
+        /// Makes a standby node a plain learner, which can be promoted.
         EndStandby = 4,
-        /// Makes a learner a standby node. Requires the same feature.
+        /// Makes a learner a standby node.
         BeginStandby = 5,
-        /// Removes a member, even if the archive needs its copy. Requires the same feature.
+        /// Removes a member, even if the archive needs its copy.
         RemoveAnyway = 6,
     }
 }
@@ -71,8 +71,6 @@ pub enum ChangeOutcome<'a> {
     NoQuorum,
     /// The accepted incarnation of the member is connected, so it isn't replaced.
     StillConnected,
-    /// The cluster version doesn't allow new members yet.
-    OldClusterVersion,
     /// The cluster already has as many members as possible.
     TooManyMembers,
     /// A voter can't become a standby node.
@@ -90,7 +88,6 @@ wire_choice!(ChangeOutcome<'a> {
     8 => NotCaughtUp,
     9 => NoQuorum,
     10 => StillConnected,
-    11 => OldClusterVersion,
     12 => TooManyMembers,
     13 => IsVoter,
 });

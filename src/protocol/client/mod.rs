@@ -24,7 +24,7 @@ mod work;
 
 pub use conditions::{Condition, Conditions};
 pub use consumers::{
-    Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerOpened, ConsumerRow,
+    Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening,
     SEARCHED_BYTES_MAX, SEARCHED_MAX, Waiting,
 };
 pub use hello::{
@@ -48,7 +48,7 @@ pub use publish::{
 pub use query::QueryOutcome;
 pub use status::{CommitAnswer, Counter, NodeRole, PeerState, PeerStatus, StatusReply};
 pub use subscribe::{
-    Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscriptionError,
+    Entries, EntriesError, EventRun, Events, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError,
     SubscriptionErrorCode,
 };
 pub use tables::{
@@ -62,10 +62,10 @@ use std::borrow::Cow;
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{ClusterId, EntryId, GroupId, LogIndex, NodeId, Offset};
 use crate::base::limits::{
-    FILTERS_MAX, KEY_BYTES_MAX, NODES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
+    FILTERS_MAX, NODES_MAX, PRODUCER_NAME_BYTES_MAX, QUERY_BYTES_MAX, TOPIC_BYTES_MAX,
 };
 use crate::base::net::Invitation;
-use crate::entry::{Durability, Passing, Stored};
+use crate::entry::{Durability, Stored};
 
 use super::archive::{ArchiveAnswer, ArchiveChange, ArchiveQuestion};
 use super::frame::{
@@ -148,7 +148,7 @@ wire_enum! {
 
 wire_messages! {
     /// A message from a client to a node. A reply repeats the `request_id` of its request. `frame/layout.rs` explains `as`.
-    ClientMessage<'a> {
+    pub enum ClientMessage<'a> {
         /// The first frame of the connection.
         CLIENT_HELLO => Hello(hello: ClientHello<'a>),
         /// Tests the connection and keeps it open. The reply is a [`ServerMessage::Pong`].
@@ -167,8 +167,8 @@ wire_messages! {
             request_id: u64,
             /// The name; follows the rules of `entry::validate_name`.
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
-            /// Whether the name is used only once. Requires the feature `FEATURE_PRODUCER_NAMES` on both ends.
-            is_anonymous: bool as absent(false),
+            /// Whether the name is used only once.
+            is_anonymous: bool,
         },
         /// Deletes a producer. The reply has the deleted producer, or none if the name is unknown. Leader only.
         DELETE_PRODUCER => DeleteProducer {
@@ -205,7 +205,7 @@ wire_messages! {
             change: MemberChange,
         },
         /// Adds a member as a learner, or changes the addresses of an existing member. Leader only. The reply is
-        /// `ChangeMemberReply`. Requires the feature `FEATURE_CLUSTER_VERSION_2`.
+        /// `ChangeMemberReply`.
         ADD_MEMBER => AddMember {
             request_id: u64,
             node: NodeId,
@@ -213,8 +213,10 @@ wire_messages! {
             client: &'a str as address(ADDRESS_BYTES_MAX),
             /// Its address for the other nodes.
             peer: &'a str as address(ADDRESS_BYTES_MAX),
+            /// The learner is a standby node. A standby node stays one in any case.
+            is_standby: bool,
         },
-        /// Requests a part of this node's committed log, or of its state. Requires the feature `FEATURE_CLUSTER_VERSION_2`.
+        /// Requests a part of this node's committed log, or of its state.
         COPY => Copy {
             request_id: u64,
             /// The log or the state.
@@ -222,63 +224,52 @@ wire_messages! {
             /// The first index, or the position in the checkpoint. Position 0 starts a new checkpoint.
             from: u64,
         },
-        /// Requests where the time of events went. Requires the feature `FEATURE_STAGES`.
+        /// Requests where the time of events went.
         LATENCY_QUERY => LatencyQuery { request_id: u64 },
-        /// Opens a consumer's name, or resets the consumer. It gets a new epoch, and older ones are fenced. Leader only. The reply
-        /// is [`ServerMessage::ConsumerOpened`]. Like the other messages of consumers, it requires the feature
-        /// `FEATURE_CLUSTER_VERSION_3`.
+        /// Opens, resets or creates a consumer. A new epoch fences the older ones. Leader only. The reply is
+        /// [`ServerMessage::ConsumerOpened`].
         OPEN_CONSUMER => OpenConsumer {
             request_id: u64,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
-            /// Zero: it continues at the stored position. Otherwise it must exist, and continues here.
-            reset_to: Offset,
+            opening: Opening<'a>,
         },
         /// Moves a consumer's position. Leader only. The reply is [`ServerMessage::Advanced`].
         ADVANCE => Advance(advance: Advance<'a>),
-        /// Requests up to [`CONSUMERS_PAGE_MAX`] consumers, ordered by name. Leader only.
-        LIST_CONSUMERS => ListConsumers {
-            request_id: u64,
-            /// The reply starts after this name. Empty: it starts with the first consumer.
-            after: &'a str as name(PRODUCER_NAME_BYTES_MAX),
-        },
         /// Deletes a consumer. The reply has the deleted consumer, or none if the name is unknown. Leader only.
         DELETE_CONSUMER => DeleteConsumer {
             request_id: u64,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
         },
         /// Requests the first event that a leader wrote at this time or later, by its clock. Every node replies from its own log,
-        /// with [`ServerMessage::OffsetFound`]. Requires the feature `FEATURE_CLUSTER_VERSION_3`.
+        /// with [`ServerMessage::OffsetFound`].
         OFFSET_AT => OffsetAt {
             request_id: u64,
             /// Time since the Unix epoch.
             unix_ns: u64,
         },
         /// Requests the same offset, but for good: no event that is written later has an earlier time. Leader only. If the
-        /// leader's clock has not reached the time, it replies with [`ServerMessage::NotYet`]. Requires the feature
-        /// `FEATURE_CONSUMER_DETAILS`.
+        /// leader's clock has not reached the time, it replies with [`ServerMessage::NotYet`].
         WINDOW_END => WindowEnd {
             request_id: u64,
             /// Time since the Unix epoch.
             unix_ns: u64,
         },
         /// Requests how far consumers are behind: one, or up to [`CONSUMERS_PAGE_MAX`] in the order of their names. Leader only.
-        /// The reply is [`ServerMessage::ConsumerDetails`]. Requires the feature `FEATURE_CONSUMER_DETAILS`.
+        /// The reply is [`ServerMessage::ConsumerDetails`].
         DESCRIBE_CONSUMERS => DescribeConsumers {
             request_id: u64,
             /// True: only the consumer with this name. False: those after it; empty for the first ones.
             is_single: bool,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
         },
-        /// Reports what a program works on. Leader only. The reply is [`ServerMessage::Assignment`]. Requires the feature
-        /// `FEATURE_WORKERS`.
+        /// Reports what a program works on. Leader only. The reply is [`ServerMessage::Assignment`].
         WORK => Work(work: Work<'a>),
-        /// Requests the programs that use a consumer. Leader only. Requires the feature `FEATURE_WORKERS`.
+        /// Requests the programs that use a consumer. Leader only.
         LIST_WORKERS => ListWorkers {
             request_id: u64,
             name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
         },
-        /// Requests the topics in a part of this node's log. The reply is [`ServerMessage::TopicRows`]. Requires the feature
-        /// `FEATURE_TOPICS`.
+        /// Requests the topics in a part of this node's log. The reply is [`ServerMessage::TopicRows`].
         TOPICS => Topics {
             request_id: u64,
             /// The first event to count. Zero: the oldest one that is kept.
@@ -286,7 +277,7 @@ wire_messages! {
             /// As for a subscription.
             filter: &'a str as name(FILTER_BYTES_MAX),
         },
-        /// Asks this node's service. The reply is [`ServerMessage::QueryReply`]. Requires the feature `FEATURE_CLUSTER_VERSION_4`.
+        /// Asks this node's service. The reply is [`ServerMessage::QueryReply`].
         QUERY => Query {
             request_id: u64,
             /// The name of the service.
@@ -296,36 +287,25 @@ wire_messages! {
             request: &'a [u8] as bytes(QUERY_BYTES_MAX),
         },
         /// Requests [`ServerMessage::Terms`]. A subscriber gets them at once, and again before each new term. Others must ask the
-        /// leader, which confirms that it leads. Requires the feature `FEATURE_TERMS`.
+        /// leader, which confirms that it leads.
         LIST_TERMS => ListTerms { request_id: u64 },
-        /// Says that this anonymous producer is in use while the connection is open. It has no reply. Requires the feature
-        /// `FEATURE_USE_PRODUCER`.
+        /// Says that this anonymous producer is in use while the connection is open. It has no reply.
         USE_PRODUCER => UseProducer { name: &'a str as name(PRODUCER_NAME_BYTES_MAX) },
-        /// Like `OpenConsumer` without a reset, and the cluster stores the filter. Requires the feature `FEATURE_CLUSTER_VERSION_6`.
-        OPEN_WITH_FILTER => OpenWithFilter {
-            request_id: u64,
-            name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
-            /// As for a subscription, but `*` for all topics.
-            filter: &'a str as name(FILTER_BYTES_MAX),
-        },
-        /// Requests whether events wait for these consumers. Leader only. The reply is [`ServerMessage::Waiting`]. Requires the
-        /// feature `FEATURE_CLUSTER_VERSION_6`.
+        /// Requests whether events wait for these consumers. Leader only. The reply is [`ServerMessage::Waiting`].
         FIND_WAITING => FindWaiting {
             request_id: u64,
             /// A line for each consumer or partition. Only the first [`SEARCHED_MAX`] count.
             names: &'a str as name(SEARCHED_BYTES_MAX),
         },
-        /// Changes the limit of remembered ids. Leader only. The reply is `ChangeMemberReply`. Requires the feature
-        /// `FEATURE_CLUSTER_VERSION_6`.
+        /// Changes the limit of remembered ids. Leader only. The reply is `ChangeMemberReply`.
         SET_IDS_MAX => SetIdsMax { request_id: u64, ids_max: u32 },
-        /// The reply is [`ServerMessage::ArchiveReply`]. Like the next one, it requires the feature `FEATURE_CLUSTER_VERSION_8`.
+        /// The reply is [`ServerMessage::ArchiveReply`].
         ASK_ARCHIVE => AskArchive { request_id: u64, question: ArchiveQuestion<'a> },
         /// Changes the rules of the archive. Leader only. The reply is `ChangeMemberReply`.
         CHANGE_ARCHIVE => ChangeArchive { request_id: u64, change: ArchiveChange<'a> },
-        /// Ends a subscription. It has no reply. Requires the feature `FEATURE_UNSUBSCRIBE`.
+        /// Ends a subscription. It has no reply.
         UNSUBSCRIBE => Unsubscribe { subscription: u32 },
-        /// Reads this node's tables. The reply is [`ServerMessage::QueryReply`]. Like the next two, it requires the feature
-        /// `FEATURE_CLUSTER_VERSION_7`.
+        /// Reads this node's tables. The reply is [`ServerMessage::QueryReply`].
         READ_TABLE => ReadTable {
             request_id: u64,
             /// Only the leader replies, with all that was acknowledged before.
@@ -336,64 +316,23 @@ wire_messages! {
         },
         /// Publishes one row, if its key has this version. Zero: if it has no row.
         PUBLISH_IF => PublishIf { if_offset: Offset, publish: Publish<'a> },
-        /// Like `OpenWithFilter`, and the cluster also stores the table with the consumer's state.
-        OPEN_WITH_STATE => OpenWithState {
-            request_id: u64,
-            name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
-            filter: &'a str as name(FILTER_BYTES_MAX),
-            table: &'a str as name(TOPIC_BYTES_MAX),
-        },
-        /// A transaction: publishes all events in one entry, if all conditions hold. Requires the feature `FEATURE_CLUSTER_VERSION_9`.
+        /// A transaction: publishes all events in one entry, if all conditions hold.
         PUBLISH_TOGETHER => PublishTogether { conditions: Conditions<'a>, publish: Publish<'a> },
-        /// Like `Subscribe`, for the events whose attribute `key` begins with `prefix`. They come in [`ServerMessage::Events`].
-        /// Where the archive may lack erased ones, the node reports them as deleted. Requires the feature `FEATURE_KEY_PREFIX`.
-        SUBSCRIBE_KEYS => SubscribeKeys { subscribe: Subscribe<'a>, prefix: &'a [u8] as bytes(KEY_BYTES_MAX) },
-        /// Like `Subscribe`, and passes missing events. For the earliest event, the node chooses which, and first replies with
-        /// [`ServerMessage::Stored`]. Requires the feature `FEATURE_STORED`.
-        SUBSCRIBE_STORED => SubscribeStored {
-            subscribe: Subscribe<'a>,
-            passing: Passing,
-            /// A subscription for all topics passes deleted events of the tables of timers.
-            passes_timers: bool,
-        },
-        /// Gives a consumer a position, and the missing events that it passes. Leader only. The reply is
-        /// [`ServerMessage::ConsumerOpened`]. Requires the feature `FEATURE_CLUSTER_VERSION_9`.
-        PLACE_CONSUMER => PlaceConsumer {
-            request_id: u64,
-            name: &'a str as name(PRODUCER_NAME_BYTES_MAX),
-            position: Offset,
-            passing: Passing,
-            /// It creates the consumer, and changes none that has a position. Otherwise it resets one that exists.
-            is_new: bool,
-            /// With `is_new`: it creates all 64 partitions.
-            is_shared: bool,
-            /// With `is_new`: the filter to store.
-            filter: &'a str as name(FILTER_BYTES_MAX),
-            /// With `is_new`: the table with the consumer's state, or empty.
-            table: &'a str as name(TOPIC_BYTES_MAX),
-        },
-        /// Like `AddMember`, and the learner is a standby node. Requires the feature `FEATURE_CLUSTER_VERSION_8`.
-        ADD_STANDBY => AddStandby {
-            request_id: u64,
-            node: NodeId,
-            client: &'a str as address(ADDRESS_BYTES_MAX),
-            peer: &'a str as address(ADDRESS_BYTES_MAX),
-        },
     }
 }
 
 wire_messages! {
     /// A message from a node to a client.
-    ServerMessage<'a> {
+    pub enum ServerMessage<'a> {
         /// The reply to the hello. The node closes the connection after a refusal.
         CLIENT_HELLO_REPLY => HelloReply(reply: ClientHelloReply<'a>),
-        /// This node and its connected peers. It precedes the reply to a hello with `REQUEST_STARTS`.
+        /// This node and its connected peers. It precedes the reply to a hello with `wants_starts`.
         STARTS => Starts {
             /// The id that publishers get, or zero. Two restores of one backup differ only in this id.
             cluster_id: ClusterId,
             members: Vec<MemberStart> as list(NODES_MAX),
         },
-        /// Offers shared memory. It can precede all other replies to a hello with `REQUEST_SHARED_MEMORY`.
+        /// Offers shared memory. It can precede all other replies to a hello with `wants_shared_memory`.
         INVITATION => Invitation(invitation: Invitation),
         /// The reply to a ping.
         PONG => Pong { request_id: u64 },
@@ -489,7 +428,7 @@ wire_messages! {
             request_id: u64,
             outcome: AdvanceOutcome,
         },
-        /// The reply to `ListConsumers` or `DeleteConsumer`.
+        /// The reply to `DeleteConsumer`, or to the question `Consumers` of `AskArchive`.
         CONSUMERS => Consumers {
             request_id: u64,
             /// The consumers, ordered by name. Empty: there are no more.
@@ -561,10 +500,7 @@ wire_messages! {
 impl<'a> ClientMessage<'a> {
     /// The kind of its frame.
     pub fn kind(&self) -> u8 {
-        match self {
-            Self::OpenProducer { is_anonymous: true, .. } => kind::OPEN_ANONYMOUS_PRODUCER,
-            _ => self.wire_code(),
-        }
+        self.wire_code()
     }
 
     /// Who may send this message: the purposes of the connections, and the permission of the client.
@@ -589,14 +525,19 @@ impl<'a> ClientMessage<'a> {
             Self::OpenProducer { name, .. } => (&[Publisher], Permission::OpenProducer(name)),
             Self::Publish(publish) => (&[Publisher], Permission::Publish(*publish)),
             Self::DeleteProducer { name, .. } => (&[Publisher, Control], Permission::UseProducer(name)),
-            Self::Subscribe(subscribe)
-            | Self::SubscribeKeys { subscribe, .. }
-            | Self::SubscribeStored { subscribe, .. } => (&[Subscriber], Permission::Read(subscribe.filter)),
+            Self::Subscribe(subscribe) => (&[Subscriber], Permission::Read(subscribe.filter)),
             // A consumer reads through a subscription, whose topics are checked separately.
-            Self::OpenConsumer { name, .. } => (&[Publisher, Control], Permission::UseConsumer(name)),
-            Self::DeleteConsumer { name, .. }
-            | Self::PlaceConsumer { name, .. }
-            | Self::ListWorkers { name, .. } => (&[Control], Permission::UseConsumer(name)),
+            Self::OpenConsumer { name, opening, .. } => {
+                let purposes: &[Purpose] = match opening {
+                    Opening::Continue { .. } => &[Publisher],
+                    Opening::Reset { .. } => &[Publisher, Control],
+                    Opening::Create { .. } => &[Control],
+                };
+                (purposes, Permission::UseConsumer(name))
+            }
+            Self::DeleteConsumer { name, .. } | Self::ListWorkers { name, .. } => {
+                (&[Control], Permission::UseConsumer(name))
+            }
             Self::PublishIf { publish, .. } => (&[Publisher], Permission::PublishIf(*publish)),
             Self::PublishTogether { conditions, publish } => {
                 (&[Publisher], Permission::PublishTogether(*publish, *conditions))
@@ -607,15 +548,10 @@ impl<'a> ClientMessage<'a> {
                 ReadKind::Owners => (&[Control, Publisher], Permission::None),
                 _ => (&[Control], Permission::ReadTable(read.table)),
             },
-            Self::OpenWithFilter { name, .. } | Self::OpenWithState { name, .. } => {
-                (&[Publisher], Permission::UseConsumer(name))
-            }
             Self::Work(work) => (&[Publisher], Permission::UseConsumer(work.name)),
             Self::Advance(advance) => (&[Publisher], Permission::PublishOutputs(advance.outputs())),
             // The batcher leaves out the consumers that the client may not use.
-            Self::ListConsumers { .. } | Self::DescribeConsumers { .. } | Self::FindWaiting { .. } => {
-                (&[Control], Permission::None)
-            }
+            Self::DescribeConsumers { .. } | Self::FindWaiting { .. } => (&[Control], Permission::None),
             Self::Query { name, .. } => (&[Control], Permission::Read(name)),
             // These replies can contain events of any topic. The empty filter means all topics.
             Self::Copy { .. } | Self::AskArchive { question: ArchiveQuestion::Events { .. }, .. } => {
@@ -641,7 +577,6 @@ impl<'a> ClientMessage<'a> {
             | Self::ChangeMember { .. }
             | Self::SetIdsMax { .. }
             | Self::ChangeArchive { .. }
-            | Self::AddStandby { .. }
             | Self::AddMember { .. } => (&[Control], Permission::Administer),
         }
     }
@@ -659,11 +594,8 @@ impl<'a> ClientMessage<'a> {
             | Self::ListMembers { request_id }
             | Self::ChangeMember { request_id, .. }
             | Self::AddMember { request_id, .. }
-            | Self::AddStandby { request_id, .. }
             | Self::Copy { request_id, .. }
             | Self::OpenConsumer { request_id, .. }
-            | Self::PlaceConsumer { request_id, .. }
-            | Self::ListConsumers { request_id, .. }
             | Self::DeleteConsumer { request_id, .. }
             | Self::OffsetAt { request_id, .. }
             | Self::WindowEnd { request_id, .. }
@@ -672,8 +604,6 @@ impl<'a> ClientMessage<'a> {
             | Self::Topics { request_id, .. }
             | Self::Query { request_id, .. }
             | Self::ListTerms { request_id }
-            | Self::OpenWithFilter { request_id, .. }
-            | Self::OpenWithState { request_id, .. }
             | Self::ReadTable { request_id, .. }
             | Self::FindWaiting { request_id, .. }
             | Self::SetIdsMax { request_id, .. }
@@ -687,15 +617,13 @@ impl<'a> ClientMessage<'a> {
             | Self::PublishIf { .. }
             | Self::PublishTogether { .. }
             | Self::Subscribe(_)
-            | Self::SubscribeKeys { .. }
-            | Self::SubscribeStored { .. }
             | Self::SubscribeCredit { .. }
             | Self::Unsubscribe { .. }
             | Self::UseProducer { .. } => 0,
         }
     }
 
-    /// Appends the message as one frame.
+    /// Appends the message as one frame of the current protocol.
     ///
     /// # Panics
     /// If a name or list exceeds its limit. The caller must validate before.
@@ -705,18 +633,12 @@ impl<'a> ClientMessage<'a> {
         frame.finish();
     }
 
-    /// Decodes a client's message. It doesn't check the events of a publish.
+    /// Decodes a client's message of the current protocol. It doesn't check the events of a publish.
     pub fn decode(frame: Frame<'a>) -> Result<Self, ProtocolError> {
         let mut f = Fields::without_tail(&frame)?;
         let kind = f.kind();
-        // `is_anonymous` has no field on the wire. The kind of the frame carries it.
-        let is_opened_anonymously = kind == kind::OPEN_ANONYMOUS_PRODUCER;
-        let code = if is_opened_anonymously { kind::OPEN_PRODUCER } else { kind };
-        let mut message = Self::read_fields(code, &mut f)?
+        let message = Self::read_fields(kind, &mut f)?
             .ok_or(ProtocolError::UnexpectedKind { what: "a node's client port", kind })?;
-        if let Self::OpenProducer { is_anonymous, .. } = &mut message {
-            *is_anonymous = is_opened_anonymously;
-        }
         f.finish()?;
         Ok(message)
     }

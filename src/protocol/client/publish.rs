@@ -49,11 +49,10 @@ wire_enum! {
         Duplicate = 2,
         /// They were already in the log. Their offsets are no longer known.
         DuplicateOffsetUnknown = 3,
-        /// They are not stored, because the events at these offsets have their ids. Zero: the offsets are not known. Only for clients
-        /// with the feature `FEATURE_CLUSTER_VERSION_5`.
+        /// They are not stored, because the events at these offsets have their ids. Zero: the offsets are not known.
         DuplicateId = 4,
         /// They are not stored, and are no duplicates: their conditions don't hold, or duplicates of other ids have used up their
-        /// sequences. Only for clients with the feature `FEATURE_NOT_STORED`.
+        /// sequences.
         NotStored = 5,
     }
 }
@@ -102,15 +101,13 @@ pub enum PublishErrorCode {
     Malformed,
     /// The client's certificate doesn't allow this topic, or this producer.
     NotAllowed,
-    /// An event has an id, and the cluster version is too old for that. Only for clients with the feature
-    /// `FEATURE_CLUSTER_VERSION_5`.
+    /// The events need a newer cluster version. The text names the node to upgrade.
     NeedsUpgrade,
-    /// The event puts a row, and the tables have reached their limit. Send it again later. Only for clients with the feature
-    /// `FEATURE_CLUSTER_VERSION_7`.
+    /// The event puts a row, and the tables have reached their limit. Send it again later.
     TablesFull,
     /// Like `TablesFull`, but the put is refused because the leader's tables are behind or don't work.
     TablesBehind,
-    /// This row can't have a due time. Only for clients with the feature `FEATURE_CLUSTER_VERSION_8`.
+    /// This row can't have a due time.
     BadTime,
 }
 

@@ -7,11 +7,12 @@
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
-use crate::base::limits::PRODUCER_NAME_BYTES_MAX;
-use crate::entry::{EntryError, EntryView, check_event, validate_name};
+use crate::base::limits::{KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX};
+use crate::entry::{EntryError, EntryView, Passing, check_event, validate_name};
 
 use super::super::frame::{
-    Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text, put_text_clipped, wire_struct,
+    Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text, put_text_clipped, wire_choice,
+    wire_struct,
 };
 use super::FILTER_BYTES_MAX;
 
@@ -35,8 +36,25 @@ pub struct Subscribe<'a> {
     pub from: SubscribeFrom,
     /// Bytes of entries that the node may send before it gets more credit. The last frame may exceed the credit.
     pub credit_bytes: u32,
-    /// A topic, a prefix that ends in `*`, or empty for all topics. With `FEATURE_FILTERS`, also several with spaces between them.
+    /// A topic, a prefix that ends in `*`, or empty for all topics. Several filters have spaces between them.
     pub filter: &'a str,
+    pub mode: SubscribeMode<'a>,
+}
+
+/// What a subscription does about missing events, and which keys it wants.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SubscribeMode<'a> {
+    /// It fails at a missing event. The earliest event is the first one after all missing events.
+    Complete,
+    /// It passes missing events. For the earliest event, the node chooses which, and first replies with `stored`.
+    Stored {
+        passing: Passing,
+        /// A subscription for all topics passes deleted events of the tables of timers.
+        passes_timers: bool,
+    },
+    /// It watches a table, and gets the events whose attribute `key` begins with `prefix`, as [`Events`]. Where the archive may lack
+    /// erased events, the node reports them as deleted, also if the prefix is empty.
+    Keys { prefix: &'a [u8] },
 }
 
 /// Committed entries of a subscription, unchanged since the leader encoded them. The node sends an entry if any of
@@ -111,35 +129,37 @@ pub struct SubscriptionError<'a> {
     pub text: &'a str,
 }
 
-impl<'a> Field<'a> for Subscribe<'a> {
+impl Field<'_> for SubscribeFrom {
     fn put(&self, out: &mut impl ByteWriter) {
-        let (code, offset) = match self.from {
-            SubscribeFrom::Earliest => (1, Offset::ZERO),
-            SubscribeFrom::Latest => (2, Offset::ZERO),
-            SubscribeFrom::Offset(offset) => (3, offset),
+        let (code, offset) = match *self {
+            Self::Earliest => (1, Offset::ZERO),
+            Self::Latest => (2, Offset::ZERO),
+            Self::Offset(offset) => (3, offset),
         };
-        out.put_u32(self.subscription);
         out.put_u8(code);
         out.put_u64(offset.0);
-        out.put_u32(self.credit_bytes);
-        put_text(out, self.filter, FILTER_BYTES_MAX);
     }
 
-    fn read(f: &mut Fields<'a>, _: &'static str) -> Result<Self, ProtocolError> {
-        let subscription = f.u32("subscription")?;
-        let code = f.u8("from")?;
+    fn read(f: &mut Fields<'_>, name: &'static str) -> Result<Self, ProtocolError> {
+        let code = f.u8(name)?;
         let offset = f.offset("offset")?;
-        let from = match code {
-            3 => SubscribeFrom::Offset(offset),
-            1 | 2 if offset > Offset::ZERO => return Err(f.bad_field("offset", offset.0)),
-            1 => SubscribeFrom::Earliest,
-            2 => SubscribeFrom::Latest,
-            _ => return Err(f.bad_field("from", u64::from(code))),
-        };
-        let credit_bytes = f.u32("credit_bytes")?;
-        Ok(Self { subscription, from, credit_bytes, filter: f.text("filter", FILTER_BYTES_MAX)? })
+        match code {
+            3 => Ok(Self::Offset(offset)),
+            1 | 2 if offset > Offset::ZERO => Err(f.bad_field("offset", offset.0)),
+            1 => Ok(Self::Earliest),
+            2 => Ok(Self::Latest),
+            _ => Err(f.bad_field(name, u64::from(code))),
+        }
     }
 }
+
+wire_choice!(SubscribeMode<'a> {
+    1 => Complete,
+    2 => Stored { passing, passes_timers },
+    3 => Keys { prefix: bytes(KEY_BYTES_MAX) },
+});
+
+wire_struct!(Subscribe<'a> { subscription, from, credit_bytes, filter: name(FILTER_BYTES_MAX), mode });
 
 // The entries follow in the frame's tail.
 wire_struct!(Entries<'a> { subscription, commit_index, last_offset, entry_count, bytes: absent(&[]) });

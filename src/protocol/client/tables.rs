@@ -12,33 +12,16 @@ use crate::entry::{DueClock, RowTime};
 wire_enum! {
     /// What a read returns.
     ReadKind {
-        /// The row with this key.
-        Row = 1,
-        /// The row of a key, without its value.
-        Version = 2,
-        /// The rows whose keys begin with this one.
-        Page = 3,
         /// A [`TableSize`] for each table.
         Tables = 4,
         /// An [`Owner`] for each consumer with a state.
         Owners = 5,
-        /// Like `Row`, with the due time.
-        TimedRow = 6,
-        /// Like `Page`, with the due times.
-        TimedPage = 7,
+        /// The row with this key.
+        Row = 6,
+        /// The rows whose keys begin with this one.
+        Page = 7,
         /// The delayed events of one clock, by time. The key is the clock and a topic filter. `after` is a [`DuePlace`].
         Timers = 8,
-    }
-}
-
-impl ReadKind {
-    /// The same read for a node without due times.
-    pub const fn without_times(self) -> Self {
-        match self {
-            Self::TimedRow => Self::Row,
-            Self::TimedPage => Self::Page,
-            other => other,
-        }
     }
 }
 

@@ -6,18 +6,21 @@ use super::{
     AckKind, AckRun, Advance, AdvanceOutcome, Assignment, ChangeKind, ChangeOutcome, ClientHello,
     ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer, ConsumerDetails, ConsumerOpened,
     ConsumerRow, CopyKind, Counter, Entries, EventTimes, Events, GoodbyeReason, LatencyReply, Leader,
-    LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MembersAnswer, NodeRole, PUBLISH_EVENTS_MAX,
-    PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck, PublishError, PublishErrorCode,
-    Purpose, QueryOutcome, RequestErrorCode, SLOWEST_MAX, ServerMessage, StatusReply, Subscribe,
-    SubscribeFrom, SubscriptionError, SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome, Work,
-    WorkerRow,
+    LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MembersAnswer, NodeRole, Opening,
+    PUBLISH_EVENTS_MAX, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck,
+    PublishError, PublishErrorCode, Purpose, QueryOutcome, RequestErrorCode, SLOWEST_MAX, ServerMessage,
+    StatusReply, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
+    TimeCount, TimeHistogram, TransferOutcome, Work, WorkerRow,
 };
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{
     COUNTER_MAX, ClusterId, Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term,
 };
 use crate::entry::Durability;
-use crate::protocol::frame::{FrameWriter, ProtocolOffer, RefuseCode, kind, split_frame};
+use crate::entry::Passing;
+use crate::protocol::frame::{
+    FrameWriter, HelloFlags, Protocol, ProtocolOffer, RefuseCode, kind, split_frame,
+};
 
 /// Random text. The messages borrow it, so it is leaked.
 fn text(max: usize) -> impl Strategy<Value = &'static str> {
@@ -35,10 +38,10 @@ fn counter() -> impl Strategy<Value = u64> {
 }
 
 fn offer() -> impl Strategy<Value = ProtocolOffer> {
-    (any::<u16>(), any::<u16>(), any::<u64>()).prop_map(|(a, b, features)| ProtocolOffer {
+    (any::<u16>(), any::<u16>(), any::<u64>()).prop_map(|(a, b, flags)| ProtocolOffer {
         protocol_min: a.min(b),
         protocol_max: a.max(b),
-        features,
+        flags: HelloFlags::from_bits(flags),
     })
 }
 
@@ -54,6 +57,35 @@ fn code<T: std::fmt::Debug + Clone + 'static>(
     from_code: impl Fn(u8) -> Option<T>,
 ) -> impl Strategy<Value = T> {
     proptest::sample::select((0..=255).filter_map(from_code).collect::<Vec<T>>())
+}
+
+fn passing() -> impl Strategy<Value = Passing> {
+    let some = (1..=COUNTER_MAX, counter())
+        .prop_map(|(before, index)| Passing { before: Offset(before), rules_index: LogIndex(index) });
+    prop_oneof![Just(Passing::NONE), some]
+}
+
+fn subscribe_mode() -> impl Strategy<Value = SubscribeMode<'static>> {
+    prop_oneof![
+        Just(SubscribeMode::Complete),
+        (passing(), any::<bool>())
+            .prop_map(|(passing, passes_timers)| SubscribeMode::Stored { passing, passes_timers }),
+        vec(any::<u8>(), 0..3).prop_map(|prefix| SubscribeMode::Keys { prefix: prefix.leak() }),
+    ]
+}
+
+fn opening() -> impl Strategy<Value = Opening<'static>> {
+    let table = || prop_oneof![Just(""), text(255)];
+    prop_oneof![
+        (text(256), table()).prop_map(|(filter, table)| Opening::Continue { filter, table }),
+        (counter(), passing())
+            .prop_map(|(position, passing)| Opening::Reset { position: Offset(position), passing }),
+        (counter(), passing(), any::<bool>(), text(256), table()).prop_map(
+            |(position, passing, is_shared, filter, table)| {
+                Opening::Create { position: Offset(position), passing, is_shared, filter, table }
+            }
+        ),
+    ]
 }
 
 fn client_message() -> impl Strategy<Value = ClientMessage<'static>> {
@@ -97,10 +129,7 @@ fn client_message() -> impl Strategy<Value = ClientMessage<'static>> {
         (any::<u64>(), node(), 1..=u16::MAX).prop_map(|(request_id, node, port)| {
             let client = format!("node-{port}:{port}").leak();
             let peer = format!("[::1]:{port}").leak();
-            match port % 2 {
-                0 => ClientMessage::AddMember { request_id, node, client, peer },
-                _ => ClientMessage::AddStandby { request_id, node, client, peer },
-            }
+            ClientMessage::AddMember { request_id, node, client, peer, is_standby: port % 2 == 1 }
         }),
         (counter(), any::<u32>(), 1..=PUBLISH_EVENTS_MAX as u16, vec(any::<u8>(), 0..99)).prop_map(
             |(producer_id, epoch, event_count, bytes)| ClientMessage::Publish(Publish {
@@ -110,9 +139,9 @@ fn client_message() -> impl Strategy<Value = ClientMessage<'static>> {
                 bytes: bytes.leak(),
             })
         ),
-        (any::<u32>(), from, any::<u32>(), text(256)).prop_map(
-            |(subscription, from, credit_bytes, filter)| {
-                ClientMessage::Subscribe(Subscribe { subscription, from, credit_bytes, filter })
+        (any::<u32>(), from, any::<u32>(), text(256), subscribe_mode()).prop_map(
+            |(subscription, from, credit_bytes, filter, mode)| {
+                ClientMessage::Subscribe(Subscribe { subscription, from, credit_bytes, filter, mode })
             }
         ),
         (any::<u32>(), any::<u32>())
@@ -123,8 +152,8 @@ fn client_message() -> impl Strategy<Value = ClientMessage<'static>> {
 fn consumer_request() -> impl Strategy<Value = ClientMessage<'static>> {
     let ids = (any::<u64>(), counter(), any::<u32>());
     prop_oneof![
-        (any::<u64>(), text(255), counter()).prop_map(|(request_id, name, offset)| {
-            ClientMessage::OpenConsumer { request_id, name, reset_to: Offset(offset) }
+        (any::<u64>(), text(255), opening()).prop_map(|(request_id, name, opening)| {
+            ClientMessage::OpenConsumer { request_id, name, opening }
         }),
         (any::<u64>(), any::<u64>())
             .prop_map(|(request_id, unix_ns)| ClientMessage::OffsetAt { request_id, unix_ns }),
@@ -151,8 +180,6 @@ fn consumer_request() -> impl Strategy<Value = ClientMessage<'static>> {
                 ClientMessage::Work(Work { assigned, held, running, offset, is_free, can_wait, ..work })
             }
         ),
-        (any::<u64>(), text(255))
-            .prop_map(|(request_id, after)| ClientMessage::ListConsumers { request_id, after }),
         (any::<u64>(), text(255))
             .prop_map(|(request_id, name)| ClientMessage::DeleteConsumer { request_id, name }),
         (ids, counter(), counter(), any::<u32>(), 0..=64u16, vec(any::<u8>(), 0..99)).prop_map(
@@ -269,7 +296,7 @@ fn hello_reply() -> impl Strategy<Value = ClientHelloReply<'static>> {
     let accept = (ids, limits).prop_map(|(ids, limits)| {
         ClientHelloReply::Accept(ClientHelloAccept {
             protocol: ids.0,
-            features: ids.1,
+            flags: HelloFlags::from_bits(ids.1),
             cluster_id: ClusterId(ids.2),
             node_id: ids.3,
             leader_id: ids.4,
@@ -514,7 +541,6 @@ fn member_message() -> impl Strategy<Value = ServerMessage<'static>> {
             ChangeOutcome::NotCaughtUp,
             ChangeOutcome::NoQuorum,
             ChangeOutcome::StillConnected,
-            ChangeOutcome::OldClusterVersion,
             ChangeOutcome::TooManyMembers,
             ChangeOutcome::IsVoter,
         ]),
@@ -653,5 +679,17 @@ proptest! {
             message.encode(GroupId(0), &mut again);
             assert_eq!(again, bytes);
         }
+    }
+}
+
+proptest! {
+    #![proptest_config(crate::base::prng::seeded())]
+
+    #[test]
+    fn requests_survive_the_previous_protocol(message in prop_oneof![client_message(), consumer_request()]) {
+        let mut bytes = Vec::new();
+        Protocol::Previous.encode_request(&message, GroupId(0), &mut bytes);
+        let (frame, _) = split_frame(&bytes).unwrap().unwrap();
+        assert_eq!(Protocol::Previous.decode_request(frame), Ok(message));
     }
 }

@@ -3,10 +3,11 @@
 use super::tests::raw_frame;
 use super::{
     ACK_RUNS_MAX, AckKind, AckRun, ChangeKind, ClientMessage, Entries, EntriesError, EventsError, List,
-    MemberChange, PUBLISH_EVENTS_MAX, Publish, PublishAck, Purpose, ServerMessage,
+    MemberChange, Opening, PUBLISH_EVENTS_MAX, Publish, PublishAck, Purpose, ServerMessage,
 };
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, Offset, ProducerId, Sequence, Term};
+use crate::entry::Passing;
 use crate::entry::{self, Durability, Entry, EventParts, SealContext, encode_event, encode_noop};
 use crate::protocol::frame::{ProtocolError, kind, split_frame};
 
@@ -168,8 +169,15 @@ fn purpose_restricts_the_messages() {
     assert_eq!(allowed(&ping), [true, true, true]);
     assert_eq!(allowed(&open), [true, false, false]);
     assert_eq!(allowed(&credit), [false, true, false]);
-    let consumer = ClientMessage::OpenConsumer { request_id: 1, name: "c", reset_to: Offset(0) };
-    assert_eq!(allowed(&consumer), [true, false, true]);
+    let consumer = |opening| allowed(&ClientMessage::OpenConsumer { request_id: 1, name: "c", opening });
+    let position = Offset(1);
+    let passing = Passing::NONE;
+    assert_eq!(consumer(Opening::Continue { filter: "*", table: "" }), [true, false, false]);
+    assert_eq!(consumer(Opening::Reset { position, passing }), [true, false, true]);
+    assert_eq!(
+        consumer(Opening::Create { position, passing, is_shared: true, filter: "*", table: "" }),
+        [false, false, true]
+    );
     let transfer = ClientMessage::TransferLeadership { request_id: 1, to: NodeId(2) };
     assert_eq!(allowed(&transfer), [false, false, true]);
     assert_eq!(allowed(&ClientMessage::ListMembers { request_id: 1 }), [false, false, true]);

@@ -8,37 +8,6 @@ use crate::base::bytes::ByteWriter;
 use crate::base::clock::NS_PER_S;
 use crate::base::limits::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
 
-pub const FEATURE_PRODUCER_NAMES: u64 = 1;
-pub const FEATURE_STAGES: u64 = 2;
-pub const FEATURE_CLUSTER_VERSION_2: u64 = 4;
-pub const FEATURE_CLOCK_TIME: u64 = 8;
-pub const FEATURE_RETENTION: u64 = 16;
-pub const FEATURE_RANDOM_ID: u64 = 32;
-pub const FEATURE_SUBSCRIBERS: u64 = 64;
-pub const FEATURE_CLUSTER_VERSION_3: u64 = 128;
-pub const FEATURE_CONSUMER_DETAILS: u64 = 256;
-pub const FEATURE_WORKERS: u64 = 512;
-pub const FEATURE_TOPICS: u64 = 1024;
-pub const FEATURE_CLUSTER_VERSION_4: u64 = 2048;
-pub const FEATURE_CLUSTER_VERSION_5: u64 = 4096;
-pub const FEATURE_TERMS: u64 = 8192;
-pub const FEATURE_FILTERS: u64 = 16_384;
-pub const FEATURE_USE_PRODUCER: u64 = 32_768;
-pub const FEATURE_CLUSTER_VERSION_6: u64 = 65_536;
-pub const FEATURE_UNSUBSCRIBE: u64 = 1 << 17;
-pub const FEATURE_NOT_STORED: u64 = 1 << 18;
-pub const FEATURE_CLUSTER_VERSION_7: u64 = 1 << 19;
-pub const FEATURE_STATE_WRITERS: u64 = 1 << 20;
-pub const FEATURE_DISK_SPACE: u64 = 1 << 21;
-pub const FEATURE_KEY_PREFIX: u64 = 1 << 22;
-pub const FEATURE_CLUSTER_VERSION_8: u64 = 1 << 23;
-pub const FEATURE_CLUSTER_VERSION_9: u64 = 1 << 24;
-pub const FEATURE_STORED: u64 = 1 << 25;
-pub const FEATURE_COPIES: u64 = 1 << 26;
-pub const FEATURE_SLACK_AGE: u64 = 1 << 27;
-pub const FEATURE_LIST_COPIES: u64 = 1 << 29;
-pub const FEATURES_KNOWN: u64 = RELEASE_MARK;
-
 /// Largest frame that a node accepts before the handshake is done.
 pub const HELLO_FRAME_BYTES_MAX: usize = 4096;
 /// Longest time from the start of a connection to the end of its handshake.
@@ -47,12 +16,11 @@ pub const HANDSHAKE_TIMEOUT_NS: u64 = 2 * NS_PER_S;
 pub const TEXT_BYTES_MAX: usize = 200;
 
 /// The protocol of a connection. From 10 on, its version is the cluster version of its release.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u16)]
 pub enum Protocol {
     /// `protocol/previous.rs` has the messages that differ.
     Previous = 1,
-    #[default]
     Current = CLUSTER_VERSION_MAX as u16,
 }
 

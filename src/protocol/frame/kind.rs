@@ -16,6 +16,8 @@
 //! | `0x80-0xa9` | node to client |
 //! | `0xaa-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
+//!
+//! The gaps within these ranges are kinds of earlier releases. Give a new message a reserved number.
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $constant:ident = $code:literal, $name:literal;)*) => {
@@ -96,8 +98,6 @@ kinds! {
     ARCHIVE_PIECE = 0x2e, "archive_piece";
     /// The sender has refused a copy of the receiver.
     COPY_REFUSED = 0x2f, "copy_refused";
-    /// `RETENTION` with `log.retention_slack_age`.
-    RETENTION_WITH_SLACK = 0x30, "retention_with_slack";
     FETCH_TOPIC_LIST = 0x31, "fetch_topic_list";
     TOPIC_LIST = 0x32, "topic_list";
 
@@ -108,7 +108,6 @@ kinds! {
     COMMIT_QUERY = 0x43, "commit_query";
     OPEN_PRODUCER = 0x48, "open_producer";
     PUBLISH = 0x49, "publish";
-    OPEN_ANONYMOUS_PRODUCER = 0x4a, "open_anonymous_producer";
     DELETE_PRODUCER = 0x4b, "delete_producer";
     LIST_PRODUCERS = 0x4c, "list_producers";
     SUBSCRIBE = 0x50, "subscribe";
@@ -121,7 +120,6 @@ kinds! {
     COPY = 0x57, "copy";
     OPEN_CONSUMER = 0x60, "open_consumer";
     ADVANCE = 0x61, "advance";
-    LIST_CONSUMERS = 0x62, "list_consumers";
     DELETE_CONSUMER = 0x63, "delete_consumer";
     OFFSET_AT = 0x64, "offset_at";
     WINDOW_END = 0x65, "window_end";
@@ -132,19 +130,13 @@ kinds! {
     QUERY = 0x6a, "query";
     LIST_TERMS = 0x6b, "list_terms";
     USE_PRODUCER = 0x6c, "use_producer";
-    OPEN_WITH_FILTER = 0x6d, "open_with_filter";
     FIND_WAITING = 0x6e, "find_waiting";
     SET_IDS_MAX = 0x6f, "set_ids_max";
     UNSUBSCRIBE = 0x70, "unsubscribe";
     READ_TABLE = 0x71, "read_table";
     PUBLISH_IF = 0x72, "publish_if";
-    OPEN_WITH_STATE = 0x73, "open_with_state";
-    SUBSCRIBE_KEYS = 0x74, "subscribe_keys";
-    ADD_STANDBY = 0x75, "add_standby";
     ASK_ARCHIVE = 0x76, "ask_archive";
     CHANGE_ARCHIVE = 0x77, "change_archive";
-    SUBSCRIBE_STORED = 0x78, "subscribe_stored";
-    PLACE_CONSUMER = 0x79, "place_consumer";
     PUBLISH_TOGETHER = 0x7a, "publish_together";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";

@@ -220,8 +220,9 @@ macro_rules! wire_variants {
 }
 
 /// Defines an enum of messages: the kind of the frame, and the fields in the order on the wire. A field's rule follows its type.
+/// The caller imports the module `kind`.
 macro_rules! wire_messages {
-    ($(#[$doc:meta])* $name:ident $(<$lifetime:lifetime>)? { $(
+    ($(#[$doc:meta])* $visibility:vis enum $name:ident $(<$lifetime:lifetime>)? { $(
         $(#[$variant_doc:meta])*
         $kind:ident => $variant:ident
             $(($inner:ident: $inner_type:ty))?
@@ -229,13 +230,13 @@ macro_rules! wire_messages {
     )* }) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, Debug)]
-        pub enum $name $(<$lifetime>)? { $(
+        $visibility enum $name $(<$lifetime>)? { $(
             $(#[$variant_doc])*
             $variant $(($inner_type))? $({ $($(#[$field_doc])* $field: $type),* })?,
         )* }
 
         $crate::protocol::frame::wire_variants!($name $(<$lifetime>)? { $(
-            $crate::protocol::frame::kind::$kind => $variant $(($inner))? $({ $($field $(: $rule($limit))?),* })?,
+            kind::$kind => $variant $(($inner))? $({ $($field $(: $rule($limit))?),* })?,
         )* });
     };
 }

@@ -21,7 +21,10 @@ mod layout;
 
 pub use error::{FrameError, ProtocolError};
 pub(crate) use field::{Fields, put_bool, put_bytes, put_text, put_text_clipped, wire_enum};
-pub use handshake::*;
+pub use handshake::{
+    HANDSHAKE_TIMEOUT_NS, HELLO_FRAME_BYTES_MAX, HelloFlags, Protocol, ProtocolOffer, RefuseCode, ReleaseGap,
+    TEXT_BYTES_MAX, negotiate,
+};
 pub(crate) use layout::{
     Field, Variants, put_field, put_list, read_field, read_list, wire_choice, wire_messages, wire_struct,
     wire_variants,

@@ -1,9 +1,9 @@
 use proptest::prelude::{any, prop, proptest};
 
 use super::{
-    Agreed, FRAME_HEADER_BYTES, Fields, FrameError, FrameHeader, FrameRead, FrameWriter,
-    HELLO_FRAME_BYTES_MAX, ProtocolError, ProtocolOffer, RefuseCode, TEXT_BYTES_MAX, kind, negotiate,
-    put_text_clipped, read_frame, split_frame, split_frame_within,
+    FRAME_HEADER_BYTES, Fields, FrameError, FrameHeader, FrameRead, FrameWriter, HELLO_FRAME_BYTES_MAX,
+    HelloFlags, Protocol, ProtocolError, ProtocolOffer, RefuseCode, ReleaseGap, TEXT_BYTES_MAX, kind,
+    negotiate, put_text_clipped, read_frame, split_frame, split_frame_within,
 };
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::{COUNTER_MAX, GroupId};
@@ -146,13 +146,23 @@ fn long_texts_are_cut_between_characters() {
 
 #[test]
 fn newest_common_protocol_is_used() {
-    let offer = |protocol_min, protocol_max, features| ProtocolOffer { protocol_min, protocol_max, features };
-    let agreed = |protocol, features| Some(Agreed { protocol, features });
-    assert_eq!(negotiate(offer(1, 3, 0b110), offer(2, 5, 0b011)), agreed(3, 0b010));
-    assert_eq!(negotiate(offer(2, 5, 0b011), offer(1, 3, 0b110)), agreed(3, 0b010));
-    assert_eq!(negotiate(offer(1, 1, 0), offer(1, 1, u64::MAX)), agreed(1, 0));
-    assert_eq!(negotiate(offer(1, 2, 0), offer(3, 4, 0)), None);
-    assert_eq!(negotiate(offer(3, 4, 0), offer(1, 2, 0)), None);
+    let offer = |protocol_min, protocol_max, bits| ProtocolOffer {
+        protocol_min,
+        protocol_max,
+        flags: HelloFlags::from_bits(bits),
+    };
+    let with = |theirs| negotiate(ProtocolOffer::OURS, theirs);
+    assert_eq!(with(ProtocolOffer::OURS), Ok(Protocol::Current));
+    assert_eq!(with(offer(1, 1, 0x2fff_ffff)), Ok(Protocol::Previous), "release 0.5");
+    assert_eq!(with(offer(10, 11, 0)), Ok(Protocol::Current), "the next release");
+    assert_eq!(with(offer(1, 9, 0x2fff_ffff)), Ok(Protocol::Previous), "no release has 2 to 9");
+    assert_eq!(with(offer(11, 12, 0)), Err(ReleaseGap::TooNew));
+    for bits in [0, 0x00ff_ffff, 0x2eff_ffff] {
+        assert_eq!(with(offer(1, 1, bits)), Err(ReleaseGap::TooOld), "{bits:#x}");
+    }
+    let held = ProtocolOffer::up_to(Protocol::Previous);
+    assert_eq!(negotiate(held, ProtocolOffer::OURS), Ok(Protocol::Previous));
+    assert_eq!(negotiate(held, offer(10, 11, 0)), Err(ReleaseGap::TooNew));
 }
 
 #[test]

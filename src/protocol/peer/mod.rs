@@ -8,7 +8,7 @@
 //! node 1 ◀── connects ── node 2: PeerHello, then all messages from 2 to 1    (─▶ PeerHelloReply, once)
 //! ```
 //!
-//! This module only encodes and decodes. The conductor calls [`decode_peer_frame`] during the handshake, and the ack receiver afterwards.
+//! This module only encodes and decodes. `protocol/previous.rs` converts the forms of the previous release.
 
 mod checkpoint;
 mod hello;
@@ -24,6 +24,7 @@ pub use raft::{
     APPEND_ENTRIES_MAX, APPEND_ENTRY_BYTES_MAX, AppendHeader, encode_append_header, encode_message,
 };
 pub use repair::{CopyState, RepairMessage, encode_repair_header};
+pub(super) use report::UNLIMITED;
 pub use report::{DiskSpace, Report, RetentionSettings, ServiceReport, StandbyReport};
 
 use thiserror::Error;

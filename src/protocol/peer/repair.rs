@@ -29,7 +29,7 @@ wire_enum! {
 wire_messages! {
     /// A message to repair damaged entries.
     #[derive(Copy, Hash)]
-    RepairMessage {
+    pub enum RepairMessage {
         /// Requests the entries from `first` to `last`, whose copies on the sender's disk are damaged. The sender has
         /// lost all of them. Only replies to the same `question` may be combined.
         FETCH => Fetch { question: u64, first: LogIndex, last: LogIndex },

@@ -10,19 +10,19 @@ use crate::base::service::ServiceCondition;
 use crate::entry::{CopiedList, Place, STATE_PART_BYTES_MAX, StatePart};
 
 use super::super::archive::{ArchiveReport, Piece, PieceRequest};
-use super::super::frame::{Field, Fields, FrameWriter, ProtocolError, Variants, wire_messages, wire_struct};
+use super::super::frame::{
+    Field, Fields, FrameWriter, ProtocolError, Variants, kind, wire_messages, wire_struct,
+};
 
 wire_messages! {
     /// A fact about the sender.
-    Report {
+    pub enum Report {
         /// How long its disk took for the oldest entry that the next reply to an append acknowledges: from the receipt of the
         /// entry until it was stable.
         FLUSH_TIME => FlushTime { flush_ns: u64 },
         /// The sender's wall clock.
         CLOCK_TIME => ClockTime { unix_ns: u64 },
         RETENTION => Retention(settings: RetentionSettings),
-        /// Replaces `Retention`, whose released layout has no slack age.
-        RETENTION_WITH_SLACK => RetentionWithSlack { settings: RetentionSettings, slack_age_ns: u64 },
         SUBSCRIBERS => Subscribers { has_subscribers: bool },
         SERVICE => Service(report: Box<ServiceReport>),
         TABLES => Tables(report: Box<ServiceReport>),
@@ -116,8 +116,8 @@ impl Report {
     }
 }
 
-/// On the wire: no limit.
-const UNLIMITED: u64 = u64::MAX;
+/// On the wire: a setting is not set.
+pub(in super::super) const UNLIMITED: u64 = u64::MAX;
 
 /// Limits of the log's size and age. By default it keeps everything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -160,7 +160,8 @@ impl RetentionSettings {
 
 impl Field<'_> for RetentionSettings {
     fn put(&self, out: &mut impl ByteWriter) {
-        [self.bytes.unwrap_or(UNLIMITED), self.age_ns.unwrap_or(UNLIMITED), self.slack_bytes].put(out);
+        let limit = |value: Option<u64>| value.unwrap_or(UNLIMITED);
+        [limit(self.bytes), limit(self.age_ns), self.slack_bytes, limit(self.slack_age_ns)].put(out);
     }
 
     fn read(f: &mut Fields<'_>, _: &'static str) -> Result<Self, ProtocolError> {
@@ -169,8 +170,7 @@ impl Field<'_> for RetentionSettings {
             bytes: limit(f.u64("bytes")?),
             age_ns: limit(f.u64("age_ns")?),
             slack_bytes: f.u64("slack_bytes")?,
-            // `Report::RetentionWithSlack` carries this value in a field of its own.
-            slack_age_ns: None,
+            slack_age_ns: limit(f.u64("slack_age_ns")?),
         })
     }
 }

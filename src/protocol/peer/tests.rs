@@ -13,8 +13,7 @@ use crate::base::ids::{
 };
 use crate::entry::{CLUSTER_VERSION_MAX, Durability, Entry, LogBase, SealContext, encode_noop};
 use crate::protocol::frame::{
-    Agreed, FEATURE_STAGES, FRAME_HEADER_BYTES, FrameWriter, ProtocolError, ProtocolOffer, RefuseCode, kind,
-    split_frame,
+    FrameWriter, HelloFlags, Protocol, ProtocolError, ProtocolOffer, RefuseCode, kind, split_frame,
 };
 use crate::raft::{AppendOutcome, Message};
 
@@ -174,7 +173,7 @@ fn reports_round_trip() {
     for report in [
         Report::FlushTime { flush_ns: u64::MAX },
         Report::ClockTime { unix_ns: 7 },
-        Report::RetentionWithSlack { settings: RetentionSettings::default(), slack_age_ns: 9 },
+        Report::Retention(RetentionSettings { slack_age_ns: Some(9), ..RetentionSettings::default() }),
         Report::CopyRefused { start: StartId { count: 2, nonce: 9 } },
         Report::Subscribers { has_subscribers: true },
         Report::Retention(RetentionSettings::default()),
@@ -411,7 +410,10 @@ fn client_frames_are_rejected_by_name() {
 
 fn hello() -> PeerHello {
     PeerHello {
-        offer: ProtocolOffer { protocol_min: 1, protocol_max: 3, features: 0b101 },
+        offer: ProtocolOffer {
+            flags: HelloFlags { process_tag: 5, ..HelloFlags::OURS },
+            ..ProtocolOffer::OURS
+        },
         cluster_id: ClusterId(1 << 100),
         from: NodeId(2),
         to: NodeId(1),
@@ -425,19 +427,6 @@ fn hello() -> PeerHello {
 }
 
 #[test]
-fn hello_of_an_older_release_names_the_node() {
-    let mut bytes = Vec::new();
-    hello().encode(&mut bytes);
-    let mut fixed = bytes[FRAME_HEADER_BYTES..].to_vec();
-    fixed[7] = b'1';
-    // It had no start, which follows magic, offer, cluster, both nodes and the incarnation.
-    let start = 8 + 12 + 16 + 4 + 16;
-    fixed.drain(start..start + 16);
-    let error = decode(&raw_frame(kind::PEER_HELLO, &fixed, &[])).unwrap_err();
-    assert!(error.to_string().starts_with("node 2 runs an older release: stop all nodes"), "{error}");
-}
-
-#[test]
 fn hellos_and_replies_round_trip() {
     let mut bytes = Vec::new();
     let sent = PeerHello { group: GroupId(5), ..hello() };
@@ -445,7 +434,7 @@ fn hellos_and_replies_round_trip() {
     assert_eq!(decode(&bytes), Ok(PeerFrame::Hello(sent)));
     let accept = PeerHelloReply::Accept {
         protocol: 2,
-        features: 1,
+        flags: HelloFlags::OURS,
         node_id: NodeId(1),
         incarnation: Incarnation(u128::MAX),
         start: StartId { count: 4, nonce: 5 },
@@ -472,7 +461,7 @@ fn invalid_hellos_are_rejected() {
     PeerHello { incarnation: Incarnation::default(), ..hello() }.encode(&mut bytes);
     assert!(decode(&bytes).is_err());
     bytes.clear();
-    let offer = ProtocolOffer { protocol_min: 3, protocol_max: 2, features: 0 };
+    let offer = ProtocolOffer { protocol_min: 3, protocol_max: 2, flags: HelloFlags::OURS };
     PeerHello { offer, ..hello() }.encode(&mut bytes);
     assert!(decode(&bytes).is_err());
 }
@@ -480,7 +469,7 @@ fn invalid_hellos_are_rejected() {
 #[test]
 fn every_hello_mismatch_has_a_code() {
     let node = PeerExpectation {
-        offer: ProtocolOffer { protocol_min: 2, protocol_max: 2, features: 0b110 },
+        offer: ProtocolOffer::OURS,
         cluster_id: ClusterId(1 << 100),
         node_id: NodeId(1),
         group: GroupId(0),
@@ -488,7 +477,7 @@ fn every_hello_mismatch_has_a_code() {
         cluster_version: 1,
     };
     let pinned = KnownPeer::Pinned(Incarnation(77));
-    let agreed = Ok(Agreed { protocol: 2, features: 0b100 });
+    let agreed = Ok(Protocol::Current);
     assert_eq!(node.check(&hello(), pinned), agreed);
     assert_eq!(
         node.check(&hello(), KnownPeer::Unpinned),
@@ -505,7 +494,7 @@ fn every_hello_mismatch_has_a_code() {
     refused(PeerHello { to: NodeId(3), ..hello() }, pinned, RefuseCode::WrongNode);
     refused(PeerHello { from: NodeId(1), ..hello() }, pinned, RefuseCode::WrongNode);
     refused(PeerHello { group: GroupId(1), ..hello() }, pinned, RefuseCode::UnknownGroup);
-    let offer = ProtocolOffer { protocol_min: 3, protocol_max: 9, features: 0 };
+    let offer = ProtocolOffer { protocol_min: 3, protocol_max: 9, flags: HelloFlags::OURS };
     refused(PeerHello { offer, ..hello() }, pinned, RefuseCode::ProtocolRange);
     refused(hello(), KnownPeer::Unknown, RefuseCode::UnknownMember);
     // PITFALLS 48: a reformatted data directory with its old node id.
@@ -513,11 +502,12 @@ fn every_hello_mismatch_has_a_code() {
     let newer = PeerHello { cluster_version: CLUSTER_VERSION_MAX + 1, ..hello() };
     refused(newer, pinned, RefuseCode::ClusterVersionMismatch);
     refused(PeerHello { durability: Durability::Memory, ..hello() }, pinned, RefuseCode::DurabilityMismatch);
-    // The cluster has moved on to version 2. Nodes that support it are accepted, even if their log is behind.
-    let node = PeerExpectation { cluster_version: 2, ..node };
+    let previous = PeerHello { offer: ProtocolOffer::up_to(Protocol::Previous), ..hello() };
+    assert_eq!(node.check(&previous, pinned), Ok(Protocol::Previous));
+    // The cluster has moved on to this release's version. Nodes that support it are accepted, even if their log is behind.
+    let node = PeerExpectation { cluster_version: CLUSTER_VERSION_MAX, ..node };
     assert_eq!(node.check(&hello(), pinned), agreed);
-    let offer = ProtocolOffer { features: FEATURE_STAGES, ..hello().offer };
-    let old = node.check(&PeerHello { offer, ..hello() }, pinned);
+    let old = node.check(&previous, pinned);
     assert_eq!(old, Err(RefuseCode::ClusterVersionMismatch));
     assert!(RefuseCode::Draining.is_transient() && !RefuseCode::WrongCluster.is_transient());
 }

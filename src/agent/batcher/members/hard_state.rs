@@ -219,7 +219,7 @@ mod tests {
             incarnation,
             start,
             configuration_index: LogIndex(1),
-            protocol: Default::default(),
+            protocol: crate::protocol::frame::Protocol::Current,
             process_tag: 0,
         };
         writer.write(Some(1), None);

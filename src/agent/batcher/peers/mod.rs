@@ -292,10 +292,6 @@ impl Peers {
             | Report::TopicList(_)
             | Report::FetchArchive(_)
             | Report::ArchivePiece(_) => {}
-            Report::RetentionWithSlack { settings, slack_age_ns } => {
-                let settings = RetentionSettings { slack_age_ns: Some(slack_age_ns), ..settings };
-                peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns })
-            }
             Report::Retention(settings) => {
                 peer.retention = Some(PeerRetention { start, settings, received_ns: now_ns })
             }

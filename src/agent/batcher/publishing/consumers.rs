@@ -80,12 +80,12 @@ impl<C: Clock> Publishing<C> {
         }
     }
 
-    /// Replies with a page of consumers. A client with limited permissions gets only its own. `topic` selects those whose filters match.
+    /// Replies with a page of consumers. Their filters match `topic`, and a client with limited permissions gets only its own.
     pub fn list_consumers(
         &self,
         ReplyTo { connection, request_id }: ReplyTo,
         after: &str,
-        topic: Option<&str>,
+        topic: &str,
         limited: Option<&LimitedClient>,
         cx: &mut Context,
     ) {
@@ -94,13 +94,11 @@ impl<C: Clock> Publishing<C> {
             return cx.reply(BatcherReply::NotLeader { connection });
         }
         let consumers = self.producers.consumers_after(after);
-        let may_read = |consumer: &KnownProducer<'_>, topic: &str| {
+        let may_read = |consumer: &KnownProducer<'_>| {
             let filter = self.producers.filter_of(consumer.id).and_then(TopicFilter::parse_list);
             filter.is_none_or(|filter| filter.matches(topic))
         };
-        let consumers = consumers.filter(|consumer| {
-            is_visible(consumer.name) && topic.is_none_or(|topic| may_read(consumer, topic))
-        });
+        let consumers = consumers.filter(|consumer| is_visible(consumer.name) && may_read(consumer));
         // The log's time continues while nothing is written.
         let quiet_ns = cx.log.quiet_ns(cx.now_ns);
         let row = |known: KnownProducer<'_>| ConsumerRow {

@@ -3,8 +3,8 @@
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::entry::EventView;
 use crate::protocol::client::{
-    Advance, AdvanceOutcome, ClientMessage, ConsumerDetails, ConsumerOpened, RequestErrorCode, ServerMessage,
-    Waiting,
+    Advance, AdvanceOutcome, ClientMessage, ConsumerDetails, ConsumerOpened, Opening, RequestErrorCode,
+    ServerMessage, Waiting,
 };
 
 const CONSUMER: ProducerId = ProducerId(12);
@@ -55,10 +55,10 @@ impl StoredConsumer {
     /// `None`: the answer is held back.
     pub(super) fn answer(&mut self, message: &ClientMessage<'_>) -> Option<ServerMessage<'static>> {
         match message {
-            ClientMessage::OpenConsumer { request_id, reset_to, .. } => {
-                Some(self.open(*request_id, *reset_to))
+            ClientMessage::OpenConsumer { request_id, opening: Opening::Reset { position, .. }, .. } => {
+                Some(self.open(*request_id, *position))
             }
-            ClientMessage::OpenWithFilter { request_id, .. } => Some(self.open(*request_id, Offset::ZERO)),
+            ClientMessage::OpenConsumer { request_id, .. } => Some(self.open(*request_id, Offset::ZERO)),
             ClientMessage::DescribeConsumers { request_id, is_single, name } => {
                 let is_wanted = if *is_single { *name == NAME } else { *name < NAME };
                 let consumers = self.describe().filter(|_| is_wanted).into_iter().collect();

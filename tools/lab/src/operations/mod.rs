@@ -15,17 +15,15 @@ use tercet::base::ids::LogIndex;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::cli::local::comparison::Comparison;
 use tercet::config::Settings;
-use tercet::entry::{
-    CLUSTER_VERSION_MAX, CONSUMERS_SINCE, ID_ATTRIBUTE, IDS_SINCE, SERVICES_SINCE, TABLES_SINCE,
-};
+use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN};
 use tercet::log::{self, LogOptions, RealDisk};
 use tercet::metrics::names;
 use tercet::node::GROUP;
-use tercet::{Cluster as Client, Error, Event, StartAt};
+use tercet::{Cluster as Client, Event, StartAt};
 
 use crate::harness::arguments;
 use crate::harness::check;
-use crate::harness::cluster::{Cluster, Plan, TIMEOUT, with_host_name};
+use crate::harness::cluster::{Cluster, Plan, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
 use crate::harness::interrupt::Interrupt;
 use crate::harness::load::{Load, LoadPlan};
@@ -33,7 +31,7 @@ use crate::harness::namespaces::{self, CLIENT_PORT, Entered, Namespaces, host_na
 use crate::services::WITH_LEDGER;
 use crate::services::ledger::LEDGER;
 
-use self::previous::{PreviousClients, check_rows};
+use self::previous::{PreviousClients, check_backup_is_refused, check_commands};
 
 const FIRST_NODES: u16 = 3;
 const ALL_NODES: u16 = 5;
@@ -45,7 +43,7 @@ const CONSUMED_EVENTS: i64 = 10_000;
 pub struct Args {
     /// The program `tercet` of the previous release. The cluster starts with it, is upgraded, downgraded, and upgraded again,
     /// then with a service.
-    /// A publisher and a subscriber of that release run meanwhile
+    /// Clients of that release run meanwhile
     #[arg(long, value_name = "FILE")]
     previous: Option<PathBuf>,
     /// Events per second
@@ -77,16 +75,13 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
     let lab = std::env::current_exe()?;
     let mut plan = Plan::new(lab.clone());
     plan.nodes = FIRST_NODES;
+    plan.has_host_names = true;
     let current = vec![lab.into_os_string(), "tercet".into()];
     if let Some(previous) = &args.previous {
-        // Older releases know no host names.
         plan.program = vec![previous.clone().into_os_string()];
-    } else {
-        plan.has_host_names = true;
     }
     let cluster = Cluster::start_on(&plan, &hosts, &interrupt)?;
     plan.program.clone_from(&current);
-    plan.has_host_names = true;
     let servers: Vec<String> = (1..=ALL_NODES).map(|id| format!("{}:{CLIENT_PORT}", host_name(id))).collect();
     let load = Load::start(LoadPlan {
         cluster: Client::new(&servers.join(","))?,
@@ -95,7 +90,7 @@ pub fn run(args: &Args) -> LabResult<ExitCode> {
         rate: args.rate,
         size: args.size,
     })?;
-    let mut operator = Operator { args, plan, hosts, cluster, load, interrupt };
+    let mut operator = Operator { args, plan, hosts, cluster, load, interrupt, checks: 0 };
     match operator.run_all() {
         Ok(()) => operator.check_events(),
         Err(error) => {
@@ -113,6 +108,8 @@ struct Operator<'a> {
     cluster: Cluster,
     load: Load,
     interrupt: Interrupt,
+    /// How often the commands were checked. Each check uses its own names.
+    checks: u32,
 }
 
 impl Operator<'_> {
@@ -122,13 +119,9 @@ impl Operator<'_> {
             std::thread::sleep(Duration::from_secs(5));
             Ok(())
         })?;
-        let names = |settings: &mut Settings| {
-            settings.cluster_version_max = CLUSTER_VERSION_MAX;
-            settings.nodes = settings.nodes.iter().map(with_host_name).collect();
-        };
         let clients = self.args.previous.as_deref().map(|previous| self.upgrade(previous)).transpose()?;
         let program = self.plan.program.clone();
-        self.step("restart each node", |all| all.restart_each(&program, names))?;
+        self.step("restart each node", |all| all.restart_each(&program, |_| ()))?;
         // Clients of the previous release go on meanwhile.
         self.step("run consumers", |all| all.run_consumer(false).and_then(|()| all.run_consumer(true)))?;
         for id in FIRST_NODES + 1..=ALL_NODES {
@@ -149,60 +142,48 @@ impl Operator<'_> {
     fn upgrade(&mut self, previous: &Path) -> LabResult<PreviousClients> {
         let older = vec![previous.into()];
         let newer = self.plan.program.clone();
-        let version = self.find_cluster_version()?;
-        let had_consumers = version >= CONSUMERS_SINCE;
         // A cluster that uses new formats can't be downgraded.
-        let delay = |settings: &mut Settings| settings.cluster_version_max = version;
-        let undo = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MAX;
-        let clients = PreviousClients::start(previous, &self.cluster, had_consumers)?;
-        self.step("upgrade", |all| all.restart_each(&newer, delay))?;
-        // Only all nodes together get new functions.
-        match self.run_consumer(false) {
-            Ok(()) if had_consumers => self.step("run a shared consumer", |all| all.run_consumer(true))?,
-            Err(LabError::Client(Error::NeedsUpgrade { .. })) if !had_consumers => {}
-            result => {
-                return Err(LabError::Violation(format!(
-                    "consumers in the previous release: {had_consumers}, after the upgrade: {result:?}"
-                )));
-            }
-        }
-        self.step("downgrade", |all| all.restart_each(&older, undo))?;
+        let hold = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MIN;
+        let release = |settings: &mut Settings| settings.cluster_version_max = CLUSTER_VERSION_MAX;
+        let clients = PreviousClients::start(previous, &self.cluster)?;
+        self.step("upgrade", |all| all.replace_each(previous, &newer, hold, CLUSTER_VERSION_MIN))?;
+        self.step("run consumers", |all| all.run_consumer(false).and_then(|()| all.run_consumer(true)))?;
+        self.step("downgrade", |all| all.replace_each(previous, &older, release, CLUSTER_VERSION_MIN))?;
         self.plan.program[1] = WITH_LEDGER.into();
-        self.step("upgrade again, with a service", |all| all.upgrade_with_service(version))?;
-        self.step("old clients read rows", |all| check_rows(previous, &all.cluster, version >= IDS_SINCE))?;
+        let newer = self.plan.program.clone();
+        self.step("upgrade again, with a service", |all| {
+            all.replace_each(previous, &newer, release, CLUSTER_VERSION_MAX)?;
+            all.cluster.client()?.service(LEDGER)?.query("1", None)?;
+            check_backup_is_refused(previous, &all.cluster)
+        })?;
         Ok(clients)
     }
 
-    fn find_cluster_version(&self) -> LabResult<u32> {
-        let counters =
-            self.cluster.statuses(&self.cluster.ids())?.into_iter().flat_map(|status| status.counters);
-        let versions =
-            counters.filter(|(name, _)| name == names::CLUSTER_VERSION).map(|(_, value)| value as u32);
-        versions.max().ok_or_else(|| LabError::Failed("no node reports its cluster version".to_owned()))
-    }
-
-    /// Functions that need more than the cluster's `version` must work after the last node's upgrade, and not before.
-    fn upgrade_with_service(&mut self, version: u32) -> LabResult<()> {
+    /// Gives each node this program. The clients of both releases must work in each mixed cluster, and the cluster version must change
+    /// to `last_version` only with the last node.
+    fn replace_each(
+        &mut self,
+        previous: &Path,
+        program: &[OsString],
+        change: impl Fn(&mut Settings),
+        last_version: u32,
+    ) -> LabResult<()> {
         let ids = self.cluster.ids();
-        let program = self.plan.program.clone();
         for id in &ids {
-            self.restart(*id, &program, |_| ())?;
-            let client = self.cluster.client()?.with_timeout(Duration::from_secs(3));
-            let event = Event::new("orders", "").with_attributes(&[(ID_ATTRIBUTE, b"1")]);
-            let calls: [(u32, &dyn Fn() -> _); 3] = [
-                (SERVICES_SINCE, &|| client.service(LEDGER)?.query("1", None).map(drop)),
-                (IDS_SINCE, &|| client.anonymous_publisher()?.publish(event).map(drop)),
-                (TABLES_SINCE, &|| client.table("upgraded")?.put("last", id.to_string()).map(drop)),
-            ];
-            let is_last = ids.last() == Some(id);
-            for (_, call) in calls.into_iter().filter(|(since, _)| is_last || *since > version) {
-                let result = call();
-                let is_refused =
-                    result.as_ref().is_err_and(|error| error.to_string().contains("need cluster version"));
-                let is_right = if is_last { result.is_ok() } else { is_refused };
-                if !is_right {
-                    return Err(LabError::Violation(format!("after the upgrade of node {id}: {result:?}")));
-                }
+            self.restart(*id, program, &change)?;
+            let version = if ids.last() == Some(id) { last_version } else { CLUSTER_VERSION_MIN };
+            self.cluster.until(&format!("all nodes have cluster version {version}"), TIMEOUT, |cluster| {
+                let counters = cluster.statuses(&ids)?.into_iter().flat_map(|status| status.counters);
+                let versions = counters.filter(|(name, _)| name == names::CLUSTER_VERSION);
+                Ok((versions.filter(|(_, value)| *value == u64::from(version)).count() == ids.len())
+                    .then_some(()))
+            })?;
+            // Each release leads in some of the mixed clusters.
+            self.cluster.client()?.transfer_leadership(ids[0])?;
+            let own = vec![std::env::current_exe()?.into_os_string(), "tercet".into()];
+            for client in [vec![previous.into()], own] {
+                self.checks += 1;
+                check_commands(&client, &self.cluster, &format!("check-{}", self.checks))?;
             }
         }
         Ok(())

@@ -1,15 +1,14 @@
 //! Clients of the previous release, as its users run them. They keep their connections while the nodes are upgraded.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
-
-use tercet::StartAt;
 
 use crate::harness::cluster::{Cluster, TIMEOUT};
 use crate::harness::error::{LabError, LabResult};
@@ -38,15 +37,15 @@ impl Drop for PreviousClients {
 }
 
 impl PreviousClients {
-    pub fn start(program: &Path, cluster: &Cluster, has_consumers: bool) -> LabResult<Self> {
-        let servers: Vec<String> = cluster.servers().iter().map(ToString::to_string).collect();
+    pub fn start(program: &Path, cluster: &Cluster) -> LabResult<Self> {
+        let servers = list_servers(cluster);
         let client = |command: &str| {
             let mut client = Command::new(program);
-            client.args([command, "--servers", &servers.join(","), "--topic", TOPIC]);
+            client.args([command, "--servers", &servers, "--topic", TOPIC]);
             client
         };
         let mut subscribers = Vec::new();
-        for flags in [&[][..], &["--consumer", TOPIC]].into_iter().take(1 + usize::from(has_consumers)) {
+        for flags in [&[][..], &["--consumer", TOPIC]] {
             let output = cluster.dir().join(format!("previous-subscriber-{}", subscribers.len()));
             let child = client("subscribe")
                 .args(flags)
@@ -103,33 +102,55 @@ impl PreviousClients {
     }
 }
 
-/// For `program`, rows are ordinary events. If it `can_retry` dead letters, that changes no table.
-pub fn check_rows(program: &Path, cluster: &Cluster, can_retry: bool) -> LabResult<()> {
-    const NAME: &str = "prices";
-    let servers: Vec<String> = cluster.servers().iter().map(ToString::to_string).collect();
-    let run = |arguments: &[&str]| {
-        let mut command = Command::new(program);
-        command.args(arguments).args(["--servers", &servers.join(",")]).stderr(Stdio::inherit()).output()
-    };
-    let client = cluster.client()?;
-    let mut table = client.table(NAME)?;
-    table.put("key", "old")?;
-    let mut consumer = client.consumer(NAME, StartAt::Earliest, NAME)?.with_attempts(1);
-    consumer.begin(TIMEOUT)?;
-    consumer.fail("a test of dead letters").and_then(|()| consumer.flush())?;
-    drop(consumer);
-    let offset = table.put("key", "new")?;
-    if can_retry {
-        run(&["consumer", "retry", NAME])?;
+fn list_servers(cluster: &Cluster) -> String {
+    Vec::from_iter(cluster.servers().iter().map(ToString::to_string)).join(",")
+}
+
+fn run(program: &[OsString], cluster: &Cluster, command: &str, input: &str) -> io::Result<Output> {
+    let mut child = Command::new(&program[0])
+        .args(&program[1..])
+        .args(command.split(' '))
+        .env("TERCET_SERVERS", list_servers(cluster))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    child.stdin.take().expect("a pipe").write_all(input.as_bytes())?;
+    child.wait_with_output()
+}
+
+/// Runs commands whose messages differ between the two protocols. `name` must be new.
+pub fn check_commands(program: &[OsString], cluster: &Cluster, name: &str) -> LabResult<()> {
+    // The command, its input, and what it must print. `None` accepts any output.
+    let commands = [
+        ("publish --topic NAME", "one\ntwo\n", None),
+        ("publish --topic NAME --producer NAME-producer", "three\n", None),
+        ("subscribe --topic NAME --until-end", "", Some("one\ntwo\nthree\n")),
+        ("subscribe --topic NAME --consumer NAME --count 2", "", Some("one\ntwo\n")),
+        ("subscribe --topic NAME --consumer NAME --count 1", "", Some("three\n")),
+        ("consumer reset NAME --to earliest", "", None),
+        ("subscribe --topic NAME --consumer NAME --count 1", "", Some("one\n")),
+        ("table put NAME.rows key value", "", None),
+        ("table get NAME.rows key", "", Some("value\n")),
+    ];
+    for (command, input, expected) in commands {
+        let command = command.replace("NAME", name);
+        let output = run(program, cluster, &command, input)?;
+        if !output.status.success() || expected.is_some_and(|expected| output.stdout != expected.as_bytes()) {
+            return Err(LabError::Violation(format!("`{command}` of {program:?}: {output:?}")));
+        }
     }
-    let read =
-        String::from_utf8_lossy(&run(&["subscribe", "--topic", NAME, "--until-end"])?.stdout).into_owned();
-    let row = table.get("key")?;
-    let expected = if can_retry { "old\nnew\nold\n" } else { "old\nnew\n" };
-    if read != expected || row.as_ref().map(|row| row.offset) != Some(offset) {
-        return Err(LabError::Violation(format!(
-            "the previous release has read {read:?}, and the row is {row:?}"
-        )));
+    Ok(())
+}
+
+/// The previous release can't check the entries of the new cluster version. It must say what to do, and not report a damaged log.
+pub fn check_backup_is_refused(program: &Path, cluster: &Cluster) -> LabResult<()> {
+    let command = format!("backup --output {}", cluster.dir().join("refused").display());
+    let output = run(&[program.into()], cluster, &command, "")?;
+    let asks_for_upgrade =
+        String::from_utf8_lossy(&output.stderr).contains("upgrade `tercet` on this machine");
+    if output.status.success() || !asks_for_upgrade {
+        return Err(LabError::Violation(format!("`backup` of the previous release: {output:?}")));
     }
     Ok(())
 }

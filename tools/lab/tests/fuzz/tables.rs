@@ -28,7 +28,7 @@ fn save(tables: &Tables) -> Vec<u8> {
 /// Tables that have accepted a snapshot can be read, saved and changed.
 pub fn snapshot(bytes: &[u8]) {
     let Some(mut tables) = load(bytes) else { return };
-    let mut reads = Vec::from(TABLES.map(|table| TableRead::new(ReadKind::TimedPage, table, b"")));
+    let mut reads = Vec::from(TABLES.map(|table| TableRead::new(ReadKind::Page, table, b"")));
     reads.push(TableRead::new(ReadKind::Tables, "", b""));
     reads.extend([b"\0*", b"\x01*"].map(|key| TableRead::new(ReadKind::Timers, "", key)));
     for read in reads {

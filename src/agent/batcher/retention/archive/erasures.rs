@@ -228,8 +228,5 @@ mod tests {
             assert_eq!(rules, full_rules());
             assert!(obstacle.explain(&LIMITS).contains("node 2"));
         }
-        let mut released = ArchiveRules { history: None, ..full_rules() };
-        let added = add(&mut released, erasure(6), &members(&clean, Some(&clean)), &LIMITS);
-        assert_eq!(added, Err(Obstacle::NoHistory));
     }
 }

@@ -3,15 +3,13 @@
 //! A consumer's program reads through a plain subscription, which doesn't know the consumer. So the leader stores what the consumer
 //! passes, and the program asks for that when it meets a missing event.
 //!
-//! To *pass* missing events means to skip them without an error. Only `place_consumer` changes state: it appends the consumer's position.
+//! To *pass* missing events means to skip them without an error. This file changes no state.
 
 use crate::agent::batcher::Batcher;
-use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::entry::{NEVER, OpenProducer, Passing, Span, partition_name, partitions_in};
-use crate::protocol::client::{ClientMessage, RequestErrorCode};
-use crate::stream::{ConsumerState, join_filter};
+use crate::entry::{NEVER, Passing, Span, partition_name, partitions_in};
+use crate::stream::ConsumerState;
 
 /// The missing events that one subscription may skip for all these consumers. None of them reads the events before its own position.
 fn join_passings(consumers: &[ConsumerState]) -> Passing {
@@ -62,28 +60,6 @@ impl<C: Clock> Batcher<C> {
         let filter = self.archive_filter_of(consumer).unwrap_or("");
         let stop = self.archiving.rules.passable_span(filter, position, passing).next;
         Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)).count()
-    }
-
-    /// Creates a consumer, or resets it to a position from which it passes missing events.
-    pub(in super::super::super) fn place_consumer(&mut self, reply_to: ReplyTo, request: &ClientMessage<'_>) {
-        let ClientMessage::PlaceConsumer {
-            name, position, passing, is_new, is_shared, filter, table, ..
-        } = *request
-        else {
-            unreachable!("the caller has matched this request");
-        };
-        let is_valid_reset = !passing.is_none() && filter.is_empty() && table.is_empty() && !is_shared;
-        if position == Offset::ZERO || !(is_new || is_valid_reset) {
-            let text = "a consumer is placed with a position; a reset needs events to pass, and has one name, no filter and no table";
-            return self.cx.refuse(reply_to, RequestErrorCode::BadFilter, text);
-        }
-        let filter = &join_filter(filter, table);
-        let open = OpenProducer { consumer: Some(position), passing, filter, ..name.into() };
-        if is_new {
-            self.publishing.create_consumer(reply_to, open, is_shared, &mut self.cx);
-        } else {
-            self.publishing.open_consumer(reply_to, open, &mut self.cx);
-        }
     }
 }
 

@@ -87,7 +87,7 @@ impl<C: Clock> Batcher<C> {
             ArchiveQuestion::ClockStep { unix_ns } => self.handle_clock_step_question(unix_ns),
             ArchiveQuestion::Permissions { topic } => Handled::Answer(describe_permissions(client, topic)),
             ArchiveQuestion::Consumers { topic, after } => {
-                return self.publishing.list_consumers(reply_to, after, Some(topic), client, &mut self.cx);
+                return self.publishing.list_consumers(reply_to, after, topic, client, &mut self.cx);
             }
             // No rule keeps an event of this span, so the reader needn't look.
             ArchiveQuestion::Topics { span, .. } if self.archiving.rules.first_offset() >= span.next => {

@@ -37,7 +37,7 @@ use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset, StartId, Term};
 use tercet::base::prng::Prng;
 use tercet::base::tls::ClientRefusal;
-use tercet::entry::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, Entry, Member};
+use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Entry, Member};
 use tercet::log::layout::{HEADER_BYTES, HeaderFound, SegmentHeader};
 use tercet::log::{self, Identity, LogError, LogRepair, LogStore, StoredHardState};
 use tercet::node::{ArchivePolicy, NewNode, NodeFailure, Restored, Until, restore_to};
@@ -164,7 +164,7 @@ impl SimNode {
             copy: None,
             known_copies: Vec::new(),
             format_count: 1,
-            cluster_version_max: if shape.has_upgrades { CLUSTER_VERSION_FIRST } else { CLUSTER_VERSION_MAX },
+            cluster_version_max: if shape.has_upgrades { CLUSTER_VERSION_MIN } else { CLUSTER_VERSION_MAX },
             running: None,
             start_count: 0,
             start_id: StartId::default(),

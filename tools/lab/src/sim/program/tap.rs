@@ -7,7 +7,6 @@ use std::rc::Rc;
 use super::machine::{Local, Machine};
 use super::{Kind, Record};
 use crate::sim::net::SimStream;
-use crate::sim::node::GROUP;
 use crate::sim::workload::Fact;
 use crate::sim::workload::is_poison;
 use tercet::base::clock::NS_PER_MS;
@@ -18,7 +17,7 @@ use tercet::protocol::client::{
     Advance, AdvanceOutcome, ClientHelloReply, ClientMessage, ConsumerOpened, Purpose, ServerMessage,
     WORKER_SILENCE_NS,
 };
-use tercet::protocol::frame::{FEATURE_WORKERS, FrameHeader, split_frame};
+use tercet::protocol::frame::{FrameHeader, split_frame};
 
 /// After a lost request, the connection breaks. Otherwise the client would wait for the reply for ever.
 const BREAK_AFTER_NS: u64 = 200 * NS_PER_MS;
@@ -96,18 +95,11 @@ impl Tap {
         let now_ns = self.machine.now_ns();
         let is_old = record.kind == Kind::OldConsumer;
         match message {
-            ClientMessage::Hello(mut hello) => {
-                self.purpose = hello.purpose;
-                hello.offer.features &= if is_old { !FEATURE_WORKERS } else { u64::MAX };
-                let mut changed = Vec::new();
-                ClientMessage::Hello(hello).encode(GROUP, &mut changed);
-                return Some(changed);
-            }
+            ClientMessage::Hello(hello) => self.purpose = hello.purpose,
             _ if record.outage.is_some_and(|outage| outage.hits(&message, now_ns)) => return Some(Vec::new()),
             // Its groups have checks of their own.
             _ if record.kind == Kind::Gateway => {}
-            ClientMessage::OpenConsumer { request_id, name, .. }
-            | ClientMessage::OpenWithFilter { request_id, name, .. } => {
+            ClientMessage::OpenConsumer { request_id, name, .. } => {
                 let partition = split_partition(name).map_or(0, |parts| parts.partition);
                 self.sent.insert(request_id, Sent::Open { partition });
                 if let Some(delay_ns) = record.open_delay_ns.take() {

@@ -216,9 +216,12 @@ impl Operator {
             Job::Add(node) | Job::AddStandby(node) => {
                 let client = &client_address(node).to_string();
                 let peer = &peer_address(node).to_string();
-                link.send(&match job {
-                    Job::Add(_) => ClientMessage::AddMember { request_id, node, client, peer },
-                    _ => ClientMessage::AddStandby { request_id, node, client, peer },
+                link.send(&ClientMessage::AddMember {
+                    request_id,
+                    node,
+                    client,
+                    peer,
+                    is_standby: matches!(job, Job::AddStandby(_)),
                 });
             }
         }

@@ -13,7 +13,7 @@ use tercet::base::prng::Prng;
 use tercet::entry::{EntryView, TopicRow};
 use tercet::protocol::client::{
     ClientHelloReply, ClientMessage, Entries, Events, Purpose, ServerMessage, Subscribe, SubscribeFrom,
-    SubscriptionError, SubscriptionErrorCode,
+    SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
 
 const CREDIT_BYTES_MAX: u64 = 48 << 10;
@@ -162,6 +162,7 @@ impl ShortSubscriber {
             next_offset: Offset::ZERO,
         };
         let request = Subscribe {
+            mode: SubscribeMode::Complete,
             subscription: number,
             from,
             credit_bytes: subscription.credit_bytes,

@@ -1,0 +1,294 @@
+//! The messages of release 0.5 whose form differs from today's.
+//!
+//! A rolling upgrade mixes two releases, so nodes and clients speak both protocols. If they handled both forms of a message, each release
+//! would add cases to all of them. So they know only today's messages, and this file converts at the socket, in both directions.
+//!
+//! Release 0.5 has several messages for one job. All other messages, and all replies, have the same bytes in both protocols. The next
+//! release empties this file (see `CONTRIBUTING.md`).
+
+use super::client::{
+    ADDRESS_BYTES_MAX, ClientMessage, FILTER_BYTES_MAX, Opening, ReadKind, Subscribe, SubscribeFrom,
+    SubscribeMode, TableRead,
+};
+use super::frame::{
+    Fields, Frame, FrameWriter, Protocol, ProtocolError, Variants, wire_enum, wire_messages, wire_struct,
+};
+use crate::base::ids::{GroupId, NodeId, Offset};
+use crate::base::limits::{KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::entry::Passing;
+
+mod kind {
+    pub use crate::protocol::frame::kind::{ADD_MEMBER, OPEN_CONSUMER, OPEN_PRODUCER, READ_TABLE, SUBSCRIBE};
+
+    pub const OPEN_ANONYMOUS_PRODUCER: u8 = 0x4a;
+    pub const OPEN_WITH_FILTER: u8 = 0x6d;
+    pub const OPEN_WITH_STATE: u8 = 0x73;
+    pub const SUBSCRIBE_KEYS: u8 = 0x74;
+    pub const ADD_STANDBY: u8 = 0x75;
+    pub const SUBSCRIBE_STORED: u8 = 0x78;
+    pub const PLACE_CONSUMER: u8 = 0x79;
+}
+
+wire_messages! {
+    /// A request as release 0.5 encodes it.
+    enum Request<'a> {
+        OPEN_PRODUCER => OpenProducer { request_id: u64, name: &'a str as name(PRODUCER_NAME_BYTES_MAX) },
+        OPEN_ANONYMOUS_PRODUCER => OpenAnonymous { request_id: u64, name: &'a str as name(PRODUCER_NAME_BYTES_MAX) },
+        SUBSCRIBE => Subscribe(start: Start<'a>),
+        SUBSCRIBE_KEYS => SubscribeKeys { start: Start<'a>, prefix: &'a [u8] as bytes(KEY_BYTES_MAX) },
+        SUBSCRIBE_STORED => SubscribeStored { start: Start<'a>, passing: Passing, passes_timers: bool },
+        ADD_MEMBER => AddMember(member: NewMember<'a>),
+        ADD_STANDBY => AddStandby(member: NewMember<'a>),
+        /// A reset without events to pass.
+        OPEN_CONSUMER => ResetConsumer { consumer: Consumer<'a>, position: Offset },
+        OPEN_WITH_FILTER => OpenWithFilter { consumer: Consumer<'a>, filter: &'a str as name(FILTER_BYTES_MAX) },
+        OPEN_WITH_STATE => OpenWithState {
+            consumer: Consumer<'a>,
+            filter: &'a str as name(FILTER_BYTES_MAX),
+            table: &'a str as name(TOPIC_BYTES_MAX),
+        },
+        /// Creates a consumer. Without `is_new`, it is a reset with events to pass, and the later fields are empty.
+        PLACE_CONSUMER => PlaceConsumer {
+            consumer: Consumer<'a>,
+            position: Offset,
+            passing: Passing,
+            is_new: bool,
+            is_shared: bool,
+            filter: &'a str as name(FILTER_BYTES_MAX),
+            table: &'a str as name(TOPIC_BYTES_MAX),
+        },
+        READ_TABLE => ReadTable {
+            request_id: u64,
+            is_current: bool,
+            offset: Offset,
+            kind: TableReadKind,
+            table: &'a str as name(TOPIC_BYTES_MAX),
+            key: &'a [u8] as bytes(KEY_BYTES_MAX),
+            after: &'a [u8] as bytes(KEY_BYTES_MAX),
+            bytes_max: u32,
+        },
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Start<'a> {
+    subscription: u32,
+    from: SubscribeFrom,
+    credit_bytes: u32,
+    filter: &'a str,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct NewMember<'a> {
+    request_id: u64,
+    node: NodeId,
+    client: &'a str,
+    peer: &'a str,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Consumer<'a> {
+    request_id: u64,
+    name: &'a str,
+}
+
+wire_struct!(Start<'a> { subscription, from, credit_bytes, filter: name(FILTER_BYTES_MAX) });
+wire_struct!(NewMember<'a> { request_id, node, client: address(ADDRESS_BYTES_MAX), peer: address(ADDRESS_BYTES_MAX) });
+wire_struct!(Consumer<'a> { request_id, name: name(PRODUCER_NAME_BYTES_MAX) });
+
+wire_enum! {
+    /// Today's kinds have the same codes, so a client sends them unchanged.
+    TableReadKind {
+        /// A page without due times. An answer says whether it has them, so the client can decode one with due times too.
+        PlainPage = 3,
+        Tables = 4,
+        Owners = 5,
+        Row = 6,
+        Page = 7,
+        Timers = 8,
+    }
+}
+
+impl<'a> Request<'a> {
+    /// `None`: the message has the same form in both protocols.
+    fn of(message: &ClientMessage<'a>) -> Option<Self> {
+        Some(match *message {
+            ClientMessage::OpenProducer { request_id, name, is_anonymous: false } => {
+                Self::OpenProducer { request_id, name }
+            }
+            ClientMessage::OpenProducer { request_id, name, is_anonymous: true } => {
+                Self::OpenAnonymous { request_id, name }
+            }
+            ClientMessage::Subscribe(Subscribe { subscription, from, credit_bytes, filter, mode }) => {
+                let start = Start { subscription, from, credit_bytes, filter };
+                match mode {
+                    SubscribeMode::Complete => Self::Subscribe(start),
+                    SubscribeMode::Stored { passing, passes_timers } => {
+                        Self::SubscribeStored { start, passing, passes_timers }
+                    }
+                    SubscribeMode::Keys { prefix } => Self::SubscribeKeys { start, prefix },
+                }
+            }
+            ClientMessage::AddMember { request_id, node, client, peer, is_standby } => {
+                let member = NewMember { request_id, node, client, peer };
+                if is_standby { Self::AddStandby(member) } else { Self::AddMember(member) }
+            }
+            ClientMessage::OpenConsumer { request_id, name, opening } => {
+                Self::of_opening(Consumer { request_id, name }, opening)
+            }
+            _ => return None,
+        })
+    }
+
+    fn of_opening(consumer: Consumer<'a>, opening: Opening<'a>) -> Self {
+        match opening {
+            Opening::Continue { filter, table: "" } => Self::OpenWithFilter { consumer, filter },
+            Opening::Continue { filter, table } => Self::OpenWithState { consumer, filter, table },
+            // Release 0.5 takes its plain reset to offset zero for no reset at all. It refuses the other form, as today's nodes do.
+            Opening::Reset { position, passing } if passing.is_none() && position > Offset::ZERO => {
+                Self::ResetConsumer { consumer, position }
+            }
+            Opening::Reset { position, passing } => Self::PlaceConsumer {
+                consumer,
+                position,
+                passing,
+                is_new: false,
+                is_shared: false,
+                filter: "",
+                table: "",
+            },
+            Opening::Create { position, passing, is_shared, filter, table } => {
+                Self::PlaceConsumer { consumer, position, passing, is_new: true, is_shared, filter, table }
+            }
+        }
+    }
+
+    fn into_message(self) -> ClientMessage<'a> {
+        let subscribe = |Start { subscription, from, credit_bytes, filter }, mode| {
+            ClientMessage::Subscribe(Subscribe { subscription, from, credit_bytes, filter, mode })
+        };
+        let add = |NewMember { request_id, node, client, peer }, is_standby| ClientMessage::AddMember {
+            request_id,
+            node,
+            client,
+            peer,
+            is_standby,
+        };
+        let open = |Consumer { request_id, name }, opening| ClientMessage::OpenConsumer {
+            request_id,
+            name,
+            opening,
+        };
+        match self {
+            Self::OpenProducer { request_id, name } => {
+                ClientMessage::OpenProducer { request_id, name, is_anonymous: false }
+            }
+            Self::OpenAnonymous { request_id, name } => {
+                ClientMessage::OpenProducer { request_id, name, is_anonymous: true }
+            }
+            Self::Subscribe(start) => subscribe(start, SubscribeMode::Complete),
+            Self::SubscribeKeys { start, prefix } => subscribe(start, SubscribeMode::Keys { prefix }),
+            Self::SubscribeStored { start, passing, passes_timers } => {
+                subscribe(start, SubscribeMode::Stored { passing, passes_timers })
+            }
+            Self::AddMember(member) => add(member, false),
+            Self::AddStandby(member) => add(member, true),
+            Self::ResetConsumer { consumer, position } => {
+                open(consumer, Opening::Reset { position, passing: Passing::NONE })
+            }
+            Self::OpenWithFilter { consumer, filter } => {
+                open(consumer, Opening::Continue { filter, table: "" })
+            }
+            Self::OpenWithState { consumer, filter, table } => {
+                open(consumer, Opening::Continue { filter, table })
+            }
+            Self::PlaceConsumer { consumer, position, passing, is_new: false, .. } => {
+                open(consumer, Opening::Reset { position, passing })
+            }
+            Self::PlaceConsumer { consumer, position, passing, is_new: true, is_shared, filter, table } => {
+                open(consumer, Opening::Create { position, passing, is_shared, filter, table })
+            }
+            Self::ReadTable { request_id, is_current, offset, kind, table, key, after, bytes_max } => {
+                // Only the plain page has no code today.
+                let kind = ReadKind::from_code(kind.code()).unwrap_or(ReadKind::Page);
+                let read = TableRead { kind, table, key, after, bytes_max };
+                ClientMessage::ReadTable { request_id, is_current, offset, read }
+            }
+        }
+    }
+}
+
+impl Protocol {
+    /// Appends a client's message as one frame of this protocol.
+    ///
+    /// # Panics
+    /// Like [`ClientMessage::encode`].
+    pub fn encode_request(self, message: &ClientMessage<'_>, group: GroupId, out: &mut Vec<u8>) {
+        let released = if self == Self::Previous { Request::of(message) } else { None };
+        let Some(request) = released else { return message.encode(group, out) };
+        let mut frame = FrameWriter::begin(out, request.wire_code(), group);
+        request.put_fields(&mut frame);
+        frame.finish();
+    }
+
+    /// Decodes a client's message from a frame of this protocol.
+    pub fn decode_request(self, frame: Frame<'_>) -> Result<ClientMessage<'_>, ProtocolError> {
+        if self == Self::Previous {
+            let mut f = Fields::without_tail(&frame)?;
+            if let Some(request) = Request::read_fields(frame.header.kind, &mut f)? {
+                f.finish()?;
+                return Ok(request.into_message());
+            }
+        }
+        ClientMessage::decode(frame)
+    }
+}
+
+/// The one message between nodes that differs: release 0.5 has a second kind for retention settings with a slack age.
+#[cfg(feature = "node")]
+mod peer {
+    use crate::base::bytes::ByteWriter;
+    use crate::base::ids::GroupId;
+    use crate::protocol::frame::{Fields, Frame, FrameWriter, Protocol, kind};
+    use crate::protocol::peer::{
+        PeerError, PeerFrame, Report, RetentionSettings, UNLIMITED, decode_peer_frame,
+    };
+
+    const RETENTION_WITH_SLACK: u8 = 0x30;
+
+    impl Protocol {
+        /// Appends a report as one frame of this protocol.
+        pub fn encode_report(self, report: &Report, group: GroupId, out: &mut Vec<u8>) {
+            let (Self::Previous, Report::Retention(settings)) = (self, report) else {
+                return report.encode(group, out);
+            };
+            let kind = settings.slack_age_ns.map_or(kind::RETENTION, |_| RETENTION_WITH_SLACK);
+            let mut frame = FrameWriter::begin(out, kind, group);
+            frame.put_u64(settings.bytes.unwrap_or(UNLIMITED));
+            frame.put_u64(settings.age_ns.unwrap_or(UNLIMITED));
+            frame.put_u64(settings.slack_bytes);
+            if let Some(slack_age_ns) = settings.slack_age_ns {
+                frame.put_u64(slack_age_ns);
+            }
+            frame.finish();
+        }
+
+        /// Decodes a frame of this protocol from the peer port.
+        pub fn decode_peer_frame(self, frame: Frame<'_>) -> Result<PeerFrame<'_>, PeerError> {
+            let has_slack_age = match (self, frame.header.kind) {
+                (Self::Previous, kind::RETENTION) => false,
+                (Self::Previous, RETENTION_WITH_SLACK) => true,
+                _ => return decode_peer_frame(frame),
+            };
+            let mut f = Fields::without_tail(&frame)?;
+            let settings = RetentionSettings {
+                bytes: Some(f.u64("bytes")?).filter(|bytes| *bytes != UNLIMITED),
+                age_ns: Some(f.u64("age_ns")?).filter(|age_ns| *age_ns != UNLIMITED),
+                slack_bytes: f.u64("slack_bytes")?,
+                slack_age_ns: has_slack_age.then(|| f.u64("slack_age_ns")).transpose()?,
+            };
+            f.finish()?;
+            Ok(PeerFrame::Report { group: frame.header.group, report: Report::Retention(settings) })
+        }
+    }
+}
