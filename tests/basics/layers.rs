@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use tercet::entry::CLUSTER_VERSION_MIN;
+
 use crate::files::{Source, rust_files};
 
 const LAYERS_0_TO_2: &[&str] =
@@ -24,6 +26,7 @@ const RULES: &[(&str, &[&str])] = &[
     ("protocol::archive", &["base", "entry", "protocol::frame"]),
     ("protocol::client", &["base", "entry", "protocol::frame", "protocol::archive"]),
     ("protocol::peer", &["base", "entry", "raft", "protocol::frame", "protocol::archive"]),
+    ("protocol::previous", &["base", "entry", "protocol"]),
     ("archive", &["base", "entry", "stream", "log", "protocol"]),
     ("tables", &["base", "entry", "stream", "protocol::client"]),
     ("agent", LAYERS_0_TO_2),
@@ -256,4 +259,41 @@ fn forbidden_imports_are_found() {
         ["src/cli/a.rs: crate::agent::X"]
     );
     assert_eq!(check("src/protocol/client/a.rs", "use crate::protocol::peer::X;").len(), 1);
+}
+
+/// The constants such as `IDS_SINCE` whose version each running cluster has.
+fn list_old_versions(sources: &[Source]) -> Vec<&str> {
+    let lines = sources.iter().flat_map(|source| source.text.lines());
+    let constants = lines.filter_map(|line| line.split_once("const ")?.1.split_once(": u32 = "));
+    let is_old = |value: &str| {
+        value.trim_end_matches(';').parse().is_ok_and(|version: u32| version <= CLUSTER_VERSION_MIN)
+    };
+    constants
+        .filter(|(name, value)| name.ends_with("_SINCE") && is_old(value))
+        .map(|(name, _)| name)
+        .collect()
+}
+
+fn names_old_version(line: &str, old_versions: &[&str]) -> bool {
+    let after = line.split_once("cluster_version ").map_or("", |(_, after)| after);
+    let number = after.trim_start_matches(['<', '>', '=', ' ']);
+    let is_comparison = after.starts_with(['<', '>']) || after.starts_with("==");
+    (is_comparison && number.starts_with(char::is_numeric))
+        || old_versions.iter().any(|name| line.contains(name))
+}
+
+/// A leader raises old data with its first entry. So any other check of an old version serves nobody.
+#[test]
+fn only_decoders_name_old_cluster_versions() {
+    let sources = rust_files(&["src"]);
+    let old_versions = list_old_versions(&sources);
+    assert!(names_old_version("if version >= IDS_SINCE {", &old_versions));
+    assert!(names_old_version("if newest.cluster_version < 2 {", &old_versions));
+    let is_decoder = |source: &&Source| {
+        ["entry", "stream", "node"].iter().any(|module| is_within(&module_of(&source.path), module))
+    };
+    for source in sources.iter().filter(|source| !is_decoder(source)) {
+        let found = source.text.lines().find(|line| names_old_version(line, &old_versions));
+        assert_eq!(found, None, "{}", source.path);
+    }
 }

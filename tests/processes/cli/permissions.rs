@@ -12,11 +12,13 @@ use tercet::base::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Offset, 
 use tercet::base::net::{Net, NetStream};
 use tercet::base::prng::Prng;
 use tercet::base::tls::ANY_NODE;
+use tercet::entry::Passing;
 use tercet::entry::{EventParts, encode_event};
 use tercet::net::{Credentials, MioNet, MioStream, SharedCredentials};
 use tercet::protocol::client::{
-    ChangeKind, ClientHello, ClientMessage, CopyKind, EventRun, MemberChange, Publish, PublishErrorCode,
-    Purpose, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom, SubscriptionErrorCode,
+    ChangeKind, ClientHello, ClientMessage, CopyKind, EventRun, MemberChange, Opening, Publish,
+    PublishErrorCode, Purpose, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom, SubscribeMode,
+    SubscriptionErrorCode,
 };
 use tercet::protocol::frame::{ProtocolOffer, split_frame};
 use tercet::{Cluster, Error, Event, StartAt};
@@ -142,10 +144,26 @@ fn forbidden_messages_change_nothing() {
         ClientMessage::ListProducers { request_id, after: "" },
         ClientMessage::TransferLeadership { request_id, to: NodeId(1) },
         ClientMessage::ChangeMember { request_id, change },
-        ClientMessage::AddMember { request_id, node: NodeId(2), client: "a:1", peer: "a:2" },
-        ClientMessage::AddStandby { request_id, node: NodeId(2), client: "a:1", peer: "a:2" },
+        ClientMessage::AddMember {
+            request_id,
+            node: NodeId(2),
+            client: "a:1",
+            peer: "a:2",
+            is_standby: false,
+        },
+        ClientMessage::AddMember {
+            request_id,
+            node: NodeId(2),
+            client: "a:1",
+            peer: "a:2",
+            is_standby: true,
+        },
         ClientMessage::Copy { request_id, what: CopyKind::Log, from: 1 },
-        ClientMessage::OpenConsumer { request_id, name: "other", reset_to: Offset(1) },
+        ClientMessage::OpenConsumer {
+            request_id,
+            name: "other",
+            opening: Opening::Reset { position: Offset(1), passing: Passing::NONE },
+        },
         ClientMessage::DeleteConsumer { request_id, name: "other" },
         ClientMessage::Query { request_id, name: "out", offset: Offset(0), request: b"" },
     ];
@@ -182,7 +200,13 @@ fn forbidden_messages_change_nothing() {
 
     let mut subscriber = RawClient::connect(server, dir.path().join("some.pem"), Purpose::Subscriber);
     for (subscription, filter) in (1..).zip(["", "*", "in*", "out", "in.*"]) {
-        let subscribe = Subscribe { subscription, from: SubscribeFrom::Latest, credit_bytes: 1, filter };
+        let subscribe = Subscribe {
+            subscription,
+            from: SubscribeFrom::Latest,
+            credit_bytes: 1,
+            filter,
+            mode: SubscribeMode::Complete,
+        };
         subscriber.ask(&ClientMessage::Subscribe(subscribe), |answer| match answer {
             ServerMessage::Subscribed { .. } => assert_eq!(filter, "in.*"),
             ServerMessage::SubscriptionError(error) => {
@@ -232,8 +256,13 @@ fn events_of_other_topics_are_not_sent() {
         assert!(matches!(answer, ServerMessage::PublishAck(_)), "{answer:?}");
     });
     let mut subscriber = RawClient::connect(server, dir.path().join("some.pem"), Purpose::Subscriber);
-    let subscribe =
-        Subscribe { subscription: 1, from: SubscribeFrom::Earliest, credit_bytes: 1, filter: "in.*" };
+    let subscribe = Subscribe {
+        subscription: 1,
+        from: SubscribeFrom::Earliest,
+        credit_bytes: 1,
+        filter: "in.*",
+        mode: SubscribeMode::Complete,
+    };
     subscriber.ask(&ClientMessage::Subscribe(subscribe), |answer| {
         assert!(matches!(answer, ServerMessage::Subscribed { .. }), "{answer:?}");
     });

@@ -12,23 +12,23 @@ use tercet::config::Settings;
 use tercet::entry::Durability;
 use tercet::log::hard_state::HardStateFile;
 use tercet::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
-use tercet::protocol::frame::{PROCESS_TAG_SHIFT, ProtocolOffer, RefuseCode, split_frame};
+use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame};
 use tercet::protocol::peer::{PeerFrame, PeerHello, PeerHelloReply, decode_peer_frame, encode_message};
 use tercet::raft::Message;
 
 use crate::cluster::{TestCluster, threading_mode, wait_for};
 use crate::raw::{RawClient, assert_equal, start_cluster};
 
-fn counter(cluster: &TestCluster, node: usize, name: &str) -> u64 {
+pub fn counter(cluster: &TestCluster, node: usize, name: &str) -> u64 {
     cluster.status()[node]["counters"][name].as_u64().unwrap_or_else(|| panic!("no counter {name}"))
 }
 
-fn first_settings(cluster: &TestCluster) -> Settings {
+pub fn first_settings(cluster: &TestCluster) -> Settings {
     Settings::from_file(&cluster.nodes[0].config).expect("valid settings")
 }
 
 /// The hello of node 2 to node 1.
-fn peer_hello(cluster: &TestCluster) -> PeerHello {
+pub fn peer_hello(cluster: &TestCluster) -> PeerHello {
     let identity = tercet::log::Identity::read(&tercet::log::RealDisk, &cluster.nodes[1].data_dir);
     PeerHello {
         offer: ProtocolOffer::OURS,
@@ -152,7 +152,7 @@ fn invalid_frames_close_only_their_connection() {
     cluster.stop_and_verify();
 }
 
-fn answers(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+pub fn answers(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).expect("connects");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
     stream.write_all(bytes).expect("writes");
@@ -206,7 +206,8 @@ fn peer_frames_need_a_known_group() {
     // Connect as node 2, which has stopped.
     let file = cluster.nodes[1].data_dir.join("hard_state");
     let (_, stored) = HardStateFile::open(&tercet::log::RealDisk, &file, false).expect("a hard state");
-    let hello = PeerHello { start: stored.start, ..peer_hello(&cluster) };
+    let mut hello = PeerHello { start: stored.start, ..peer_hello(&cluster) };
+    hello.offer.flags.process_tag = (stored.start.nonce as u16).max(1);
     assert_eq!(cluster.nodes.remove(1).stop(), Some(0));
     let settings = first_settings(&cluster);
     let mut bytes = Vec::new();
@@ -291,8 +292,7 @@ fn clone_of_a_running_node_is_refused() {
     let file = cluster.nodes[1].data_dir.join("hard_state");
     let (_, stored) = HardStateFile::open(&tercet::log::RealDisk, &file, false).expect("a hard state");
     let mut hello = PeerHello { start: stored.start, ..peer_hello(&cluster) };
-    let process_tag = (stored.start.nonce as u16).max(1);
-    hello.offer.features |= u64::from(process_tag) << PROCESS_TAG_SHIFT;
+    hello.offer.flags.process_tag = (stored.start.nonce as u16).max(1);
 
     wait_for("the refusal of the clone", || {
         (reply_from(&cluster, 2, &hello) == Some(RefuseCode::NotReady)).then_some(())

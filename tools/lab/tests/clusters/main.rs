@@ -3,6 +3,7 @@
 #[path = "../../../../tests/cluster/mod.rs"]
 mod cluster;
 mod end_to_end;
+mod handshakes;
 mod hostile;
 mod members;
 mod monitoring;

@@ -11,7 +11,7 @@ use tercet::config::ThreadingMode;
 use tercet::entry::{EventParts, encode_event};
 use tercet::protocol::client::{
     AckRun, ClientHello, ClientHelloReply, ClientMessage, ProducerOpened, Publish, PublishErrorCode, Purpose,
-    ServerMessage, Subscribe, SubscribeFrom,
+    ServerMessage, Subscribe, SubscribeFrom, SubscribeMode,
 };
 use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame_within};
 
@@ -161,6 +161,7 @@ pub fn read_all(address: SocketAddr, count: usize) -> Vec<Vec<u8>> {
         from: SubscribeFrom::Earliest,
         credit_bytes: u32::MAX,
         filter: "",
+        mode: SubscribeMode::Complete,
     }));
     let mut bodies = Vec::new();
     let mut next = Offset(1);

@@ -11,8 +11,8 @@ use tercet::protocol::client::{
     ADDRESS_BYTES_MAX, ClientMessage, Conditions, Entries, EventRun, Publish, ServerMessage,
 };
 use tercet::protocol::frame::{
-    FRAME_HEADER_BYTES, Frame, FrameError, FrameRead, FrameWriter, HELLO_FRAME_BYTES_MAX, kind, read_frame,
-    split_frame,
+    FRAME_HEADER_BYTES, Frame, FrameError, FrameRead, FrameWriter, HELLO_FRAME_BYTES_MAX, Protocol, kind,
+    read_frame, split_frame,
 };
 use tercet::protocol::peer::{
     AppendHeader, PeerFrame, decode_peer_frame, encode_append_header, encode_checkpoint_header,
@@ -164,6 +164,11 @@ pub fn peer_message(bytes: &[u8]) {
         if let Ok(read) = decoded {
             assert_eq!(encode_peer(&read, &frame), bytes, "{read:?} has one encoding");
         }
+        if let Ok(PeerFrame::Report { group, report }) = Protocol::Previous.decode_peer_frame(frame) {
+            let mut again = Vec::new();
+            Protocol::Previous.encode_report(&report, group, &mut again);
+            assert_eq!(again, bytes, "{report:?} has one encoding in the previous protocol");
+        }
     });
 }
 
@@ -210,9 +215,10 @@ fn encode_peer(read: &PeerFrame<'_>, frame: &Frame<'_>) -> Vec<u8> {
 /// A frame from a client, with its events. Decoding copies nothing, except host names while it checks addresses.
 pub fn client_message(bytes: &[u8]) {
     each_frame(bytes, |frame, bytes| {
-        let has_addresses = matches!(frame.header.kind, kind::ADD_MEMBER | kind::ADD_STANDBY);
+        let has_addresses = frame.header.kind == kind::ADD_MEMBER;
         let limit = if has_addresses { ADDRESS_BYTES_MAX } else { 0 };
         let decoded = with_memory_limit("a client's frame", limit, || ClientMessage::decode(frame));
+        previous_request(frame);
         let Ok(message) = decoded else { return };
         let mut again = Vec::new();
         message.encode(frame.header.group, &mut again);
@@ -225,6 +231,17 @@ pub fn client_message(bytes: &[u8]) {
             events(publish);
         }
     });
+}
+
+/// The previous protocol has several forms of some messages, so the bytes may change, but the message may not.
+fn previous_request(frame: Frame<'_>) {
+    let decoded =
+        with_memory_limit("a client's frame", ADDRESS_BYTES_MAX, || Protocol::Previous.decode_request(frame));
+    let Ok(message) = decoded else { return };
+    let mut again = Vec::new();
+    Protocol::Previous.encode_request(&message, frame.header.group, &mut again);
+    let (frame, _) = split_frame(&again).expect("a valid frame").expect("a whole frame");
+    assert_eq!(Protocol::Previous.decode_request(frame), Ok(message));
 }
 
 fn events(publish: &Publish<'_>) {

@@ -19,13 +19,13 @@ use tercet::protocol::client::{
     ClientHelloAccept, ClientHelloReply, ClientMessage, CommitAnswer, ConsumerDetails, ConsumerOpened,
     ConsumerRow, CopyKind, Counter, Entries, EventRun, EventTimes, Events, GoodbyeReason, LatencyReply,
     Leader, LeaderMembers, List, MemberAddress, MemberChange, MemberRow, MemberStart, MembersAnswer,
-    NodeRole, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck, PublishError,
+    NodeRole, Opening, PeerState, PeerStatus, ProducerOpened, ProducerRow, Publish, PublishAck, PublishError,
     PublishErrorCode, Purpose, QueryOutcome, RequestErrorCode, ServerMessage, StatusReply, Subscribe,
-    SubscribeFrom, SubscriptionError, SubscriptionErrorCode, TimeCount, TimeHistogram, TransferOutcome,
-    Waiting, Work, WorkerRow,
+    SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, TimeCount, TimeHistogram,
+    TransferOutcome, Waiting, Work, WorkerRow,
 };
 use tercet::protocol::client::{Condition, Conditions, ReadKind, TableRead};
-use tercet::protocol::frame::{ProtocolOffer, RefuseCode, kind};
+use tercet::protocol::frame::{HelloFlags, ProtocolOffer, RefuseCode, kind};
 use tercet::protocol::peer::{
     AppendHeader, CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
     PeerHelloReply, RepairMessage, Report, RetentionSettings, ServiceReport, StandbyReport,
@@ -173,8 +173,7 @@ fn reports() -> [Report; 16] {
         Report::FlushTime { flush_ns: 1_500_000 },
         Report::ClockTime { unix_ns: 1_797_869_988_000_000_000 },
         Report::Subscribers { has_subscribers: true },
-        Report::Retention(settings),
-        Report::RetentionWithSlack { settings, slack_age_ns: 600_000_000_000 },
+        Report::Retention(RetentionSettings { slack_age_ns: Some(600_000_000_000), ..settings }),
         Report::CopyRefused { start: StartId { count: 4, nonce: 0x5eed } },
         Report::DiskSpace(DiskSpace { free_bytes: 10 << 30, segment_bytes: 64 << 20 }),
         Report::Standby(StandbyReport { next_offset: Offset(1708), can_be_restored: true }),
@@ -224,8 +223,8 @@ fn peer_samples() -> Vec<PeerFrame<'static>> {
             configuration_index: LogIndex(1),
         }),
         PeerFrame::HelloReply(PeerHelloReply::Accept {
-            protocol: 1,
-            features: 0,
+            protocol: 10,
+            flags: HelloFlags::OURS,
             node_id: NodeId(2),
             incarnation: Incarnation(0xbb << 120 | 2),
             start: StartId { count: 4, nonce: 0xb4b4 },
@@ -292,19 +291,24 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         from: SubscribeFrom::Offset(Offset(1000)),
         credit_bytes: 1 << 20,
         filter: "quakes*",
+        mode: SubscribeMode::Complete,
     };
-    let latest =
-        Subscribe { from: SubscribeFrom::Latest, credit_bytes: 4 << 20, filter: "prices", ..subscribe };
+    let latest = Subscribe {
+        from: SubscribeFrom::Latest,
+        credit_bytes: 4 << 20,
+        filter: "prices",
+        mode: SubscribeMode::Keys { prefix: b"EUR" },
+        ..subscribe
+    };
     let read = TableRead::new(ReadKind::Row, "prices", b"EURUSD");
-    let open_with_state =
-        ClientMessage::OpenWithState { request_id: 5, name: "risk", filter: "orders", table: "positions" };
+    let open = |opening| ClientMessage::OpenConsumer { request_id: 5, name: "mailer", opening };
     vec![
         ("", ClientMessage::Hello(hello)),
         ("", ClientMessage::Ping { request_id: 5 }),
         ("", ClientMessage::StatusQuery { request_id: 5 }),
         ("", ClientMessage::CommitQuery { request_id: 5, leader_required: true }),
         ("", ClientMessage::OpenProducer { request_id: 5, name: "usgs", is_anonymous: false }),
-        ("", ClientMessage::OpenProducer { request_id: 5, name: "publish-1", is_anonymous: true }),
+        ("anonymous", ClientMessage::OpenProducer { request_id: 5, name: "publish-1", is_anonymous: true }),
         ("", ClientMessage::DeleteProducer { request_id: 5, name: "usgs" }),
         ("", ClientMessage::ListProducers { request_id: 5, after: "" }),
         ("", ClientMessage::Subscribe(subscribe)),
@@ -314,8 +318,8 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::ChangeMember { request_id: 5, change: CHANGE }),
         ("", ClientMessage::LatencyQuery { request_id: 5 }),
         ("", ClientMessage::Copy { request_id: 5, what: CopyKind::Log, from: 1 }),
-        ("", ClientMessage::OpenConsumer { request_id: 5, name: "mailer", reset_to: Offset(0) }),
-        ("", ClientMessage::ListConsumers { request_id: 5, after: "" }),
+        ("", open(Opening::Continue { filter: "orders.*", table: "totals" })),
+        ("reset", open(Opening::Reset { position: Offset(20), passing: Passing::NONE })),
         ("", ClientMessage::OffsetAt { request_id: 5, unix_ns: 1_700_000_000_000_000_000 }),
         ("", ClientMessage::WindowEnd { request_id: 5, unix_ns: 1_700_000_000_000_000_000 }),
         ("", ClientMessage::DescribeConsumers { request_id: 5, is_single: true, name: "mailer" }),
@@ -325,24 +329,13 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::Query { request_id: 5, name: "ledger", offset: Offset(1707), request: b"bob" }),
         ("", ClientMessage::ListTerms { request_id: 5 }),
         ("", ClientMessage::UseProducer { name: "publish-1" }),
-        ("", ClientMessage::OpenWithFilter { request_id: 5, name: "mailer", filter: "orders.*" }),
-        ("", open_with_state),
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
-        ("", ClientMessage::SubscribeKeys { subscribe: latest, prefix: b"EUR" }),
-        ("", ClientMessage::AddStandby { request_id: 5, node, client, peer }),
+        ("keys", ClientMessage::Subscribe(latest)),
+        ("", ClientMessage::AddMember { request_id: 5, node, client, peer, is_standby: true }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
-        (
-            "",
-            ClientMessage::AddMember {
-                request_id: 5,
-                node: NodeId(4),
-                client: "node-4.example:9001",
-                peer: "node-4.example:9101",
-            },
-        ),
     ]
 }
 
@@ -413,8 +406,8 @@ fn members() -> LeaderMembers<'static> {
 
 fn accept() -> ClientHelloAccept<'static> {
     ClientHelloAccept {
-        protocol: 1,
-        features: 0,
+        protocol: 10,
+        flags: HelloFlags::OURS,
         cluster_id: CLUSTER,
         node_id: NodeId(1),
         leader_id: Some(NodeId(2)),
@@ -688,29 +681,27 @@ const PASSING: Passing = Passing { before: Offset(500), rules_index: LogIndex(7)
 
 const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
     (
-        "",
-        ClientMessage::SubscribeStored {
-            subscribe: Subscribe {
-                subscription: 1,
-                from: SubscribeFrom::Offset(Offset(20)),
-                credit_bytes: 1 << 20,
-                filter: "fills prices",
-            },
-            passing: PASSING,
-            passes_timers: false,
-        },
+        "stored",
+        ClientMessage::Subscribe(Subscribe {
+            subscription: 1,
+            from: SubscribeFrom::Offset(Offset(20)),
+            credit_bytes: 1 << 20,
+            filter: "fills prices",
+            mode: SubscribeMode::Stored { passing: PASSING, passes_timers: false },
+        }),
     ),
     (
-        "",
-        ClientMessage::PlaceConsumer {
+        "create",
+        ClientMessage::OpenConsumer {
             request_id: 5,
             name: "mailer",
-            position: Offset(20),
-            passing: PASSING,
-            is_new: true,
-            is_shared: true,
-            filter: "orders.*",
-            table: "totals",
+            opening: Opening::Create {
+                position: Offset(20),
+                passing: PASSING,
+                is_shared: true,
+                filter: "orders.*",
+                table: "totals",
+            },
         },
     ),
     ("", ClientMessage::AskArchive { request_id: 5, question: ArchiveQuestion::State {} }),

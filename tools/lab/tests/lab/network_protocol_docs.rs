@@ -13,8 +13,8 @@ use tercet::protocol::client::{
     ACK_RUNS_MAX, ADDRESS_BYTES_MAX, COUNTERS_MAX, ClientMessage, EventRun, FILTER_BYTES_MAX,
     PUBLISH_EVENTS_MAX, ServerMessage,
 };
-use tercet::protocol::frame::{Frame, HELLO_FRAME_BYTES_MAX, TEXT_BYTES_MAX, kind, split_frame};
-use tercet::protocol::peer::{APPEND_ENTRIES_MAX, decode_peer_frame};
+use tercet::protocol::frame::{Frame, HELLO_FRAME_BYTES_MAX, Protocol, TEXT_BYTES_MAX, kind, split_frame};
+use tercet::protocol::peer::{APPEND_ENTRIES_MAX, PeerFrame, decode_peer_frame};
 
 const PAGE: &str = "internals/NETWORK_PROTOCOL.md";
 
@@ -62,6 +62,48 @@ fn every_message_matches_its_dump() {
     }
     let missing: Vec<_> = kind::ALL.iter().filter(|(kind, _)| !seen.contains(kind)).collect();
     assert!(missing.is_empty(), "{MESSAGE_DUMPS} has no dump of {missing:?}");
+}
+
+/// The dumps of the previous release, relative to `docs/`.
+const RELEASED_DUMPS: &str = "../tools/lab/tests/lab/released/message-dumps.md";
+/// These dumps show forms that the previous release sends only to still older nodes.
+const UNSENT: [&str; 3] = ["list_consumers", "open_consumer", "read_table"];
+
+fn convert_and_back(frame: Frame<'_>) -> Vec<u8> {
+    let mut out = Vec::new();
+    match frame.header.kind {
+        0x00..0x40 => match Protocol::Previous.decode_peer_frame(frame).expect("a peer's frame") {
+            PeerFrame::Report { group, report } => Protocol::Previous.encode_report(&report, group, &mut out),
+            other => return encode_peer(&other),
+        },
+        0x40..0x80 => {
+            let message = Protocol::Previous.decode_request(frame).expect("a client's frame");
+            Protocol::Previous.encode_request(&message, GROUP, &mut out);
+        }
+        _ => return decode_and_encode(frame),
+    }
+    out
+}
+
+#[test]
+fn previous_protocol_has_the_released_bytes() {
+    let dumps = docs::hex_dumps(RELEASED_DUMPS);
+    assert!(dumps.len() > 100);
+    for (name, bytes) in dumps.iter().filter(|(name, _)| !UNSENT.contains(&name.as_str())) {
+        let (frame, _) = split_frame(bytes).expect("a valid frame").expect("a complete frame");
+        assert_eq!(&convert_and_back(frame), bytes, "{name}");
+    }
+}
+
+/// The previous release closes the connection at an unknown kind. So a new message needs a check of the protocol before it is sent.
+#[test]
+fn previous_release_knows_each_message() {
+    let kind_of =
+        |bytes: &[u8]| split_frame(bytes).expect("a valid frame").expect("a complete frame").0.header.kind;
+    let released =
+        BTreeSet::from_iter(docs::hex_dumps(RELEASED_DUMPS).iter().map(|(_, bytes)| kind_of(bytes)));
+    let unknown = Vec::from_iter(kind::ALL.iter().filter(|(kind, _)| !released.contains(kind)));
+    assert!(unknown.is_empty(), "{unknown:?}");
 }
 
 #[test]
