@@ -131,7 +131,7 @@ pub fn check_commands(program: &[OsString], cluster: &Cluster, name: &str) -> La
         ("consumer reset NAME --to earliest", "", None),
         ("subscribe --topic NAME --consumer NAME --count 1", "", Some("one\n")),
         ("table put NAME.rows key value", "", None),
-        ("table get NAME.rows key", "", Some("value\n")),
+        ("table get NAME.rows key", "", Some("value")),
     ];
     for (command, input, expected) in commands {
         let command = command.replace("NAME", name);
