@@ -27,7 +27,8 @@ impl<C: Clock> Batcher<C> {
             let text = format!(
                 "the cluster uses version {version}, which this client can't back up; upgrade `tercet` on this machine"
             );
-            return self.cx.refuse(reply_to, RequestErrorCode::NeedsUpgrade, &text);
+            // The previous release retries a copy after any other code.
+            return self.cx.refuse(reply_to, RequestErrorCode::NotAllowed, &text);
         }
         match what {
             CopyKind::Log => self.read_for_backup(reply_to, LogIndex(from.max(1))),

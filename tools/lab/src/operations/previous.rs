@@ -143,13 +143,13 @@ pub fn check_commands(program: &[OsString], cluster: &Cluster, name: &str) -> La
     Ok(())
 }
 
-/// The previous release can't check the entries of the new cluster version. It must say what to do, and not report a damaged log.
+/// The previous release can't check the entries of the new cluster version. It must end without a retry, say what to do, and not report a damaged log.
 pub fn check_backup_is_refused(program: &Path, cluster: &Cluster) -> LabResult<()> {
     let command = format!("backup --output {}", cluster.dir().join("refused").display());
     let output = run(&[program.into()], cluster, &command, "")?;
     let asks_for_upgrade =
         String::from_utf8_lossy(&output.stderr).contains("upgrade `tercet` on this machine");
-    if output.status.success() || !asks_for_upgrade {
+    if output.status.code() != Some(2) || !asks_for_upgrade {
         return Err(LabError::Violation(format!("`backup` of the previous release: {output:?}")));
     }
     Ok(())
