@@ -192,19 +192,6 @@ impl Cluster {
         Ok(first_offset)
     }
 
-    /// The same as `offset_since` with another error, which doesn't name the time.
-    ///
-    /// # Errors
-    /// [`Trimmed`](Error::Trimmed) in place of [`TimeTrimmed`](Error::TimeTrimmed).
-    pub fn offset_at_strict(&self, time: SystemTime) -> Result<u64, Error> {
-        self.offset_since(time).map_err(|error| match error {
-            Error::TimeTrimmed { first_offset, .. } => {
-                Error::Trimmed { asked: first_offset - 1, first_offset }
-            }
-            error => error,
-        })
-    }
-
     /// Fails if retention may have deleted events from `time` on. `offset` is the log's first event from that time on.
     fn check_kept(&self, time: SystemTime, offset: u64) -> Result<(), Error> {
         let first_offset = if offset > 1 { self.first_offset()? } else { 1 };
