@@ -47,6 +47,10 @@ pub fn use_certificate(file: Option<PathBuf>) {
 
 /// The command under test, to which the caller adds arguments.
 pub fn tercet() -> Command {
+    command_of(TERCET)
+}
+
+fn command_of(program: &[&str]) -> Command {
     // A script's background jobs ignore SIGINT, and `nohup` ignores SIGHUP. With handlers here, the command has the defaults.
     static HANDLER: Once = Once::new();
     HANDLER.call_once(|| {
@@ -55,8 +59,8 @@ pub fn tercet() -> Command {
                 .expect("a handler");
         }
     });
-    let mut command = Command::new(TERCET[0]);
-    command.args(&TERCET[1..]).env_remove("TERCET_SERVERS").env_remove("TERCET_CONFIG");
+    let mut command = Command::new(program[0]);
+    command.args(&program[1..]).env_remove("TERCET_SERVERS").env_remove("TERCET_CONFIG");
     match CERTIFICATE.with_borrow(Clone::clone) {
         Some(file) => command.env("TERCET_TLS_CERT", file),
         None => command.env_remove("TERCET_TLS_CERT"),
@@ -261,6 +265,8 @@ pub struct TestNode {
     pub open_files_max: Option<u32>,
     /// The same for the size of its files, in the blocks of `ulimit -f`.
     pub file_size_max: Option<u32>,
+    /// The program and its arguments from the next start on, such as a `tercet` with a service.
+    pub program: &'static [&'static str],
     process: NodeProcess,
     /// Lines on stderr since the last start.
     stderr: Arc<Mutex<Vec<String>>>,
@@ -279,6 +285,7 @@ impl TestNode {
             config,
             open_files_max: None,
             file_size_max: None,
+            program: TERCET,
             process: NodeProcess::default(),
             stderr: Arc::default(),
         }
@@ -310,10 +317,10 @@ impl TestNode {
         let file_size = self.file_size_max.map(|limit| format!("ulimit -f {limit} && "));
         let limits: String = open_files.into_iter().chain(file_size).collect();
         let command = if limits.is_empty() {
-            tercet()
+            command_of(self.program)
         } else {
             let mut shell = Command::new("sh");
-            shell.args(["-c", &format!("{limits}exec \"$@\""), "sh"]).args(TERCET);
+            shell.args(["-c", &format!("{limits}exec \"$@\""), "sh"]).args(self.program);
             shell
         };
         self.spawn(command, arguments);
@@ -322,7 +329,7 @@ impl TestNode {
     /// Starts it with a wall clock that is wrong by this much, such as `+400d`. Needs the library of `faketime`.
     pub fn start_with_wrong_clock(&mut self, error: &str) {
         // The program `faketime` would stay the node's parent. It also fails if a killed process with its pid has left a semaphore.
-        let mut command = tercet();
+        let mut command = command_of(self.program);
         command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
         command.env("FAKETIME", error).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         self.spawn(command, &[]);
@@ -477,24 +484,12 @@ impl TestCluster {
 
     /// Does what both of the above do.
     pub fn start_as(nodes: u16, mut prepare: impl FnMut(&Path), change: impl Fn(&mut Settings)) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let addresses: Vec<NodeAddresses> = free_addresses(2 * usize::from(nodes))
-            .chunks_exact(2)
-            .zip(1..)
-            .map(|(pair, id)| NodeAddresses { id: NodeId(id), client: pair[0].into(), peer: pair[1].into() })
-            .collect();
-        let nodes = addresses
-            .iter()
-            .map(|own| {
-                let settings = settings(dir.path(), own.id, &addresses, &change);
-                fs::create_dir(&settings.data_dir).expect("a writable directory");
-                prepare(&settings.data_dir);
-                let node = TestNode::new(dir.path(), &settings);
-                run(&["format", "--config", node.config()]).expect_code(0);
-                node
-            })
-            .collect();
-        let mut cluster = Self { nodes, dir };
+        let mut cluster = Self::in_dir(tempfile::tempdir().expect("a temporary directory"), nodes, change);
+        for node in &cluster.nodes {
+            fs::create_dir(&node.data_dir).expect("a writable directory");
+            prepare(&node.data_dir);
+            run(&["format", "--config", node.config()]).expect_code(0);
+        }
         if shared_memory_mode().is_some() {
             cluster.add_certificates();
         }
@@ -503,6 +498,20 @@ impl TestCluster {
         }
         cluster.leader();
         cluster
+    }
+
+    /// Writes only the settings of the nodes. Their data directories are `node-1`, `node-2` and so on, in `dir`.
+    pub fn in_dir(dir: tempfile::TempDir, nodes: u16, change: impl Fn(&mut Settings)) -> Self {
+        let addresses: Vec<NodeAddresses> = free_addresses(2 * usize::from(nodes))
+            .chunks_exact(2)
+            .zip(1..)
+            .map(|(pair, id)| NodeAddresses { id: NodeId(id), client: pair[0].into(), peer: pair[1].into() })
+            .collect();
+        let nodes = addresses
+            .iter()
+            .map(|own| TestNode::new(dir.path(), &settings(dir.path(), own.id, &addresses, &change)))
+            .collect();
+        Self { nodes, dir }
     }
 
     /// Does nothing if the test has chosen other certificates, or none.

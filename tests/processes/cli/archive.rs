@@ -744,6 +744,4 @@ fn bad_requests_change_nothing() {
         let kept = tercet(&cluster, &format!("topic keep {pattern} --forever")).expect_code(0);
         assert!(kept.stderr.contains(meant) && kept.text().contains("matches 0 topics"), "{kept:?}");
     }
-    let old = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
-    tercet(&old, "topic keep a --forever").expect_code(1).expect_line("upgrade it");
 }

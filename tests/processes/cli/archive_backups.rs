@@ -9,6 +9,7 @@ use tercet::config::Settings;
 use tercet::{Cluster, Event};
 
 use super::archive::keep_briefly;
+use super::archive_upgrades::start_old_data;
 use super::consumers::reject;
 use crate::certificates::Authority;
 use crate::cluster::{
@@ -551,40 +552,37 @@ fn import_takes_events_from_the_log_of_a_backup() {
 
 #[test]
 fn second_update_keeps_the_last_events_of_a_stopped_rule() {
-    [8, 9].into_iter().for_each(stop_rule_and_update_twice);
-}
-
-fn stop_rule_and_update_twice(cluster_version: u32) {
-    let mut cluster = TestCluster::start_with(1, |settings| {
-        settings.log.retention_age_ns = Some(HOUR_NS);
-        settings.cluster_version_max = cluster_version;
-    });
+    let cluster = TestCluster::start_with(1, keep_for_an_hour);
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     publish(&client(&cluster), "orders", &["ada"]);
-    let backup = back_up(&cluster);
+    back_up(&cluster);
     publish(&client(&cluster), "orders", &["bob"]);
     tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
+    assert_updates_keep_the_orders(cluster);
+}
+
+#[test]
+fn second_update_keeps_the_events_of_a_rule_stopped_in_version_8() {
+    assert_updates_keep_the_orders(start_old_data("stopped-rule-c8fbfd8f", keep_for_an_hour));
+}
+
+fn keep_for_an_hour(settings: &mut Settings) {
+    settings.log.retention_age_ns = Some(HOUR_NS);
+}
+
+fn assert_updates_keep_the_orders(mut cluster: TestCluster) {
     update(&cluster, "");
     restart_with(&mut cluster, keep_briefly);
     for _ in 0..2 {
         pass_the_backup(&cluster);
         assert_eq!(update(&cluster, "").json()["previous_backups"].as_array().expect("a list").len(), 2);
     }
-    assert_eq!(export(&backup.join("previous-2")), ["ada", "bob"]);
+    assert_eq!(export(&cluster.path("backup/previous-2")), ["ada", "bob"]);
 }
 
 #[test]
 fn erasure_from_before_the_upgrade_must_be_repeated() {
-    let mut cluster = TestCluster::start_with(1, |settings| {
-        keep_briefly(settings);
-        settings.cluster_version_max = 8;
-    });
-    tercet(&cluster, "topic keep users --forever").expect_code(0);
-    publish(&client(&cluster), "users", &["ada"]);
-    tercet(&cluster, "topic erase users --key ada --yes").expect_code(0);
-    client(&cluster).table("prices").unwrap().put("tea", "3").unwrap();
-    wait_archived(&client(&cluster));
-    restart_with(&mut cluster, |settings| settings.cluster_version_max = 9);
+    let cluster = start_old_data("erasure-c8fbfd8f", keep_briefly);
     let is_incomplete = |flags: &str| {
         publish(&client(&cluster), "other", &["filler"]);
         tercet(&cluster, &format!("topic erase users --key ada{flags}"))

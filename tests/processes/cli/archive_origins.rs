@@ -8,6 +8,7 @@ use tercet::archive::FileName;
 
 use super::archive::{archive_files, archive_orders, client, keep_briefly, publish_orders, tercet};
 use super::archive_backups::{restart_with, wait_archived};
+use super::archive_upgrades::unpack_node;
 use crate::cluster::{TestCluster, copy_dir, run, wait_for};
 
 const WARNING: &str = "of unknown origin";
@@ -149,9 +150,7 @@ fn files_of_a_backup_replace_damaged_ones() {
 
 #[test]
 fn first_start_adopts_no_file_of_a_later_version() {
-    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 8);
-    publish_orders(&cluster, &["ada"]);
-    cluster.nodes[0].stop();
+    let mut cluster = unpack_node("one-order-c8fbfd8f", |_| ());
     copy_foreign_files(&cluster.nodes[0].data_dir);
     fs::remove_dir_all(cluster.nodes[0].data_dir.join("group-0/marks")).unwrap();
     cluster.nodes[0].start();

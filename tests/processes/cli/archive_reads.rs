@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use tercet::base::ids::{ClusterId, GroupId, Offset};
 use tercet::entry::Passing;
-use tercet::protocol::client::{ClientHello, ClientMessage, Purpose};
-use tercet::protocol::frame::{ProtocolOffer, cluster_version_features};
+use tercet::protocol::client::{ClientHello, ClientMessage, Opening, Purpose};
+use tercet::protocol::frame::ProtocolOffer;
 use tercet::{Cluster, Error, Event, Read, ReadFrom, StartAt, Subscriber};
 
 use super::archive::{archive_orders, client, give_up, keep_briefly, publish_orders, tercet, to_order};
@@ -199,17 +199,9 @@ fn interrupted_creation_keeps_its_start() {
     let create = |name: &str, position: u64, is_shared: bool, last_name: &str| {
         let position = Offset(position);
         let passing = Passing::NONE;
-        let request = ClientMessage::PlaceConsumer {
-            request_id: 1,
-            name,
-            position,
-            passing,
-            is_new: true,
-            is_shared,
-            filter: "*",
-            table: "",
-        };
-        let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
+        let opening = Opening::Create { position, passing, is_shared, filter: "*", table: "" };
+        let request = ClientMessage::OpenConsumer { request_id: 1, name, opening };
+        let _stream = send_request(&cluster, &request);
         wait_for("a position", || nodes.consumer_status(last_name).ok()?.position)
     };
 
@@ -230,17 +222,15 @@ fn interrupted_creation_keeps_its_start() {
 #[test]
 fn creation_stores_the_state() {
     let cluster = TestCluster::start(1);
-    let request = ClientMessage::PlaceConsumer {
-        request_id: 1,
-        name: "team",
+    let opening = Opening::Create {
         position: Offset(1),
         passing: Passing::NONE,
-        is_new: true,
         is_shared: true,
         filter: "*",
         table: "totals",
     };
-    let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
+    let request = ClientMessage::OpenConsumer { request_id: 1, name: "team", opening };
+    let _stream = send_request(&cluster, &request);
     wait_for("a position", || client(&cluster).consumer_status("team*63").ok()?.position);
     let shown = tercet(&cluster, "consumer show team").expect_code(0).text();
     assert!(shown.contains("its state is the table 'totals'"), "{shown}");
@@ -266,28 +256,9 @@ fn one_request_deletes_all_partitions() {
     let nodes = client(&cluster);
     drop(nodes.shared_consumer("team", StartAt::Latest, "").unwrap());
     let request = ClientMessage::DeleteConsumer { request_id: 1, name: "team" };
-    let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
+    let _stream = send_request(&cluster, &request);
     wait_for("a deleted partition", || nodes.consumer_status("team*0").err());
     assert_eq!(nodes.consumers().unwrap().len(), 0);
-}
-
-#[test]
-fn leader_compares_a_start_with_the_other_partitions() {
-    let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 8);
-    publish_orders(&cluster, &["ada", "bob", "cyd"]);
-    let nodes = client(&cluster);
-    // The advised command must quote this name for a shell.
-    let name = "ada's";
-    drop(nodes.shared_consumer(name, StartAt::Offset(3), "").unwrap());
-    nodes.reset_consumer("ada's*7", StartAt::Offset(2)).unwrap();
-    let request = ClientMessage::DeleteConsumer { request_id: 1, name: "ada's*3" };
-    let _stream = send_request(&cluster, ProtocolOffer::OURS, &request);
-    wait_for("a deleted partition", || nodes.consumer_status("ada's*3").err());
-
-    // The missing partition gets the lowest position.
-    drop(nodes.shared_consumer(name, StartAt::Offset(3), "").unwrap());
-    cluster.nodes[0].wait_log("at offset 2, but other partitions are at offset 3");
-    cluster.nodes[0].wait_log(r"`tercet consumer reset 'ada'\''s' --to 2`");
 }
 
 #[test]
@@ -414,7 +385,8 @@ fn read_of_all_topics_continues_after_erased_events() {
     assert_eq!(first, Ok(Some(orders[0].0)));
 }
 
-fn send_request(cluster: &TestCluster, offer: ProtocolOffer, request: &ClientMessage<'_>) -> TcpStream {
+fn send_request(cluster: &TestCluster, request: &ClientMessage<'_>) -> TcpStream {
+    let offer = ProtocolOffer::OURS;
     let hello = ClientHello { offer, purpose: Purpose::Control, cluster_id: ClusterId(0), name: "test" };
     let mut frames = Vec::new();
     ClientMessage::Hello(hello).encode(GroupId(0), &mut frames);
@@ -422,45 +394,6 @@ fn send_request(cluster: &TestCluster, offer: ProtocolOffer, request: &ClientMes
     let mut stream = TcpStream::connect(cluster.server(0)).expect("a node");
     stream.write_all(&frames).expect("a node");
     stream
-}
-
-/// Resets a consumer as the command of release 0.3.1 does for `earliest`.
-fn reset_as_old_client(cluster: &TestCluster, nodes: &Cluster, name: &str) {
-    let reset_to = Offset(nodes.offset_at(SystemTime::UNIX_EPOCH).expect("a leader"));
-    let offer = ProtocolOffer { features: cluster_version_features(7), ..ProtocolOffer::OURS };
-    let epoch = || nodes.consumer_status(name).expect("a leader").epoch;
-    let before = epoch();
-    let _stream =
-        send_request(cluster, offer, &ClientMessage::OpenConsumer { request_id: 1, name, reset_to });
-    wait_for("a new epoch", || (epoch() > before).then_some(()));
-}
-
-#[test]
-fn old_reset_skips_no_archived_event() {
-    let cluster = start_keeping();
-    let orders = archive_orders(&cluster, &["ada", "bob"]);
-    tercet(&cluster, "subscribe --consumer mailer --topic orders.* --count 1").expect_code(0);
-    reset_as_old_client(&cluster, &client(&cluster), "mailer");
-    assert_eq!(
-        list_orders(&read(&cluster, "--consumer mailer --topic orders.*").expect_code(0)),
-        orders[1..]
-    );
-}
-
-#[test]
-fn old_cluster_version_warns_of_skipped_events() {
-    let cluster = TestCluster::start_with(1, |settings| {
-        keep_briefly(settings);
-        settings.cluster_version_max = 8;
-    });
-    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
-    let orders = archive_orders(&cluster, &["ada"]);
-    assert_eq!(list_orders(&read(&cluster, MIXED).expect_code(0)), orders);
-    read(&cluster, &format!("--consumer new {MIXED}")).expect_code(0).expect_line("skips the stored events");
-    tercet(&cluster, "topic keep o* --forever").expect_code(0);
-    tercet(&cluster, "topic keep orders.* --stop").expect_code(2).expect_line("deletes up to 1 event");
-    let erased = tercet(&cluster, "topic erase orders.new --all --yes").expect_code(0);
-    assert!(erased.stderr.contains("a node of release 0.4 keeps erased events"), "{}", erased.stderr);
 }
 
 #[test]
@@ -528,18 +461,6 @@ fn erasure_names_retried_events_that_it_cannot_trace() {
     tercet(&cluster, "topic erase orders.new --offset 1 --yes").expect_code(0);
     let checked = tercet(&cluster, "topic erase orders.new --offset 1").expect_code(0).stderr;
     assert!(checked.contains("may be its copy"), "{checked}");
-}
-
-#[test]
-fn old_cluster_version_warns_that_a_rule_takes_nothing_over() {
-    let cluster = TestCluster::start_with(1, |settings| {
-        keep_briefly(settings);
-        settings.cluster_version_max = 8;
-    });
-    tercet(&cluster, "topic keep orders.* --for 1h").expect_code(0);
-    archive_orders(&cluster, &["ada"]);
-    let kept = tercet(&cluster, "topic keep *.dead-letter --forever").expect_code(0);
-    kept.expect_line("may not keep the events of 'orders.*'");
 }
 
 #[test]
@@ -653,63 +574,7 @@ fn event_from_the_past_in_the_log_hides_no_archive() {
 
 #[test]
 fn time_window_warns_if_a_clock_went_back() {
-    check_warnings_of_clock(9);
-}
-
-#[test]
-fn time_window_warns_of_a_step_that_is_not_recorded() {
-    check_warnings_of_clock(8);
-}
-
-#[test]
-fn old_step_is_found_anywhere_in_the_log() {
-    crate::needs::require(&["faketime"]);
-    let mut cluster = TestCluster::start_with(1, |settings| {
-        settings.cluster_version_max = 8;
-        settings.log.segment_bytes = 8 << 20;
-    });
-    let before = format_now();
-    cluster.nodes[0].kill();
-    cluster.nodes[0].start_with_wrong_clock("+1h");
-    cluster.publish(b"wrong\n");
-    cluster.nodes[0].kill();
-    cluster.nodes[0].start();
-    // After several segments, a start doesn't read the step.
-    cluster.publish(format!("{}\n", "x".repeat(20_000)).repeat(1500));
-    let within = format_now();
-    cluster.nodes[0].kill();
-    cluster.nodes[0].start();
-    let read = |from| {
-        tercet(&cluster, &format!("subscribe --topic none --from {from} --until-end")).expect_code(0).stderr
-    };
-    assert!(read(&within).contains("a leader's clock was wrong: at offset 2,"));
-    crate::cluster::wait_for("no warning", || read(&before).is_empty().then_some(()));
-}
-
-#[test]
-fn step_at_the_upgrade_is_found_after_a_deleted_event() {
-    let mut cluster = TestCluster::start_with(1, |settings| {
-        keep_briefly(settings);
-        settings.cluster_version_max = 8;
-    });
-    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
-    archive_with_wrong_clock(&mut cluster, "+1h");
-    super::archive_backups::restart_with(&mut cluster, |settings| settings.cluster_version_max = 9);
-    crate::cluster::wait_for("the version", || (cluster.status()[0]["cluster_version"] == 9).then_some(()));
-    cluster.publish("not kept\n");
-    super::archive_backups::wait_archived(&client(&cluster));
-    archive_orders(&cluster, &["bob"]);
-    let read =
-        tercet(&cluster, &format!("subscribe --topic orders.* --until-time {}", format_now())).expect_code(0);
-    assert_eq!(read.expect_line("a leader's clock was wrong").text(), "order of wrong\norder of bob\n");
-}
-
-fn check_warnings_of_clock(cluster_version: u32) {
-    let mut cluster = TestCluster::start_with(1, |settings| {
-        keep_briefly(settings);
-        settings.cluster_version_max = cluster_version;
-    });
-    tercet(&cluster, "topic keep orders.* --forever").expect_code(0);
+    let mut cluster = start_keeping();
     let before = format_now();
     archive_orders(&cluster, &["ada"]);
     archive_with_wrong_clock(&mut cluster, "+1h");
@@ -718,13 +583,18 @@ fn check_warnings_of_clock(cluster_version: u32) {
     // The step is in a checkpoint by now.
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
+    assert_warnings_of_clock(&cluster, &before, &within);
+}
+
+/// `within` is a time that a wrong clock had passed earlier. `before` is from before that clock.
+pub fn assert_warnings_of_clock(cluster: &TestCluster, before: &str, within: &str) {
     for (window, is_warned) in [
         (format!("--from {before} --until-end"), false),
         (format!("--from {within} --until-end"), true),
         (format!("--from earliest --until-time {before}"), false),
         (format!("--from earliest --until-time {within}"), true),
     ] {
-        let read = tercet(&cluster, &format!("subscribe --topic orders.* {window}")).expect_code(0);
+        let read = tercet(cluster, &format!("subscribe --topic orders.* {window}")).expect_code(0);
         assert_eq!(
             read.stderr.contains("a leader's clock was wrong"),
             is_warned,

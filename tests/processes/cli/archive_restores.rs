@@ -11,6 +11,7 @@ use super::archive::keep_briefly;
 use super::archive_backups::{
     HOUR_NS, assert_says, back_up, client, publish, read, restart_with, restore, tercet, wait_archived,
 };
+use super::archive_upgrades::{start_old_data, unpack_node};
 use crate::cluster::{TestCluster, copy_dir, wait_for};
 
 #[test]
@@ -191,16 +192,8 @@ fn earlier_rule_promises_no_deleted_event() {
 
 #[test]
 fn restore_reaches_before_the_version_of_its_rules() {
-    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 7);
-    cluster.publish("ada\n");
-    cluster.nodes[0].stop();
-    let mut settings = Settings::from_file(Path::new(cluster.nodes[0].config())).unwrap();
-    settings.cluster_version_max = 9;
-    fs::write(cluster.nodes[0].config(), settings.render()).unwrap();
-    cluster.nodes[0].start();
-    wait_for("the version", || {
-        (tercet(&cluster, "topic keep orders --forever").code == Some(0)).then_some(())
-    });
+    let mut cluster = start_old_data("one-event-ff3b443d", |_| ());
+    tercet(&cluster, "topic keep orders --forever").expect_code(0);
     let backup = back_up(&cluster);
 
     let earlier = restore(&mut cluster, &backup, &["--until", "1", "--rules-at-point"]).expect_code(0);
@@ -273,18 +266,10 @@ fn kept_pattern_is_in_force_from_the_start() {
 
 #[test]
 fn kept_pattern_hides_no_deletion_of_version_8() {
-    let mut cluster = TestCluster::start_with(1, |settings| {
-        keep_briefly(settings);
-        settings.cluster_version_max = 8;
-    });
-    tercet(&cluster, "topic keep orders --forever").expect_code(0);
-    publish(&client(&cluster), "orders", &["ada"]);
-    wait_archived(&client(&cluster));
-    restart_with(&mut cluster, |settings| settings.log.retention_age_ns = None);
-    let point = publish(&client(&cluster), "orders", &["bob"]).to_string();
-    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
-    let old = copy_cleaned_directory(&mut cluster);
-    let restored = restore(&mut cluster, &old, &["--until", &point, "--keep", "orders"]).expect_code(0);
+    let mut cluster = unpack_node("deleted-archive-c8fbfd8f", |_| ());
+    let old = cluster.path("old");
+    copy_dir(&cluster.nodes[0].data_dir, &old);
+    let restored = restore(&mut cluster, &old, &["--until", "2", "--keep", "orders"]).expect_code(0);
     assert_says(&restored, &["may have already deleted archived events of 'orders'"]);
 }
 
@@ -305,10 +290,8 @@ fn wide_rule_at_the_limit_replaces_no_rule_in_silence() {
 
 #[test]
 fn kept_pattern_raises_the_cluster_version() {
-    let mut cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = 8);
-    publish(&client(&cluster), "orders", &["ada"]);
-    let backup = back_up(&cluster);
-    restart_with(&mut cluster, |settings| settings.cluster_version_max = 9);
+    let mut cluster = unpack_node("one-order-c8fbfd8f", |_| ());
+    let backup = cluster.path("backup");
     restore(&mut cluster, &backup, &["--keep", "orders"]).expect_code(0).expect_line("need version 9");
     cluster.nodes[0].start();
     assert_eq!(client(&cluster).archive_state().unwrap().rules.keeps_topic_from("orders").0, 1);

@@ -7,6 +7,7 @@ mod archive_operation;
 mod archive_origins;
 mod archive_reads;
 mod archive_restores;
+mod archive_upgrades;
 mod arguments;
 mod backup;
 mod balancer;

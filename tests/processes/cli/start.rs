@@ -295,8 +295,8 @@ fn older_release_is_named() {
 
 #[test]
 fn previous_release_can_read_the_data() {
-    // Release 0.4 knows version 8. Release 0.1 can't read any.
-    for (version, is_possible) in [(1, false), (2, true), (8, true), (9, false)] {
+    // Release 0.5 knows version 9.
+    for (version, is_possible) in [(9, true), (10, false)] {
         let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = version);
         let row = &cluster.status()[0];
         let found = (&row["cluster_version"], &row["downgrade_possible"]);

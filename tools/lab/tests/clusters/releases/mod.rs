@@ -1,13 +1,24 @@
 //! Data directories of released programs. Today's program must open, read and continue them.
 //!
-//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes four files into
+//! Each release adds its own: `TERCET_WRITE_RELEASE=1 cargo test --test clusters releases` writes five files into
 //! `tools/lab/tests/releases/`. Their name is the version, so raise that first. Files of earlier releases never change.
+//!
+//! | directory | content of each file |
+//! |---|---|
+//! | `.` | three nodes with several segments, after a node was replaced |
+//! | `ledger`, `tables`, `archive` | one node with this feature |
+//! | `features` | a cluster with all features of its version, and a backup; see [`features`] |
+//!
+//! The program of commit 69504cb5 wrote the files `0.5.0`.
 
 #![allow(clippy::unwrap_used)]
 
+mod features;
+mod steps;
+mod write;
+
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,72 +32,9 @@ use tercet_lab::services::WITH_LEDGER;
 use tercet_lab::services::ledger::{LEDGER, RECEIPTS, TRANSFERS};
 
 use crate::cluster::{CommandOutput, LIMIT, TestCluster, copy_dir, run, run_with, wait_for};
+use crate::packed::{pack, pack_dir, unpack};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
-/// Shorter runs of equal bytes are not worth a block of their own.
-const RUN_BYTES_MIN: usize = 16;
-
-/// Appends a file: its name and length, then blocks. A block is a count, a length, and bytes that are repeated as often
-/// as the count says. So the long runs of equal bytes in a log need no space.
-fn pack(name: &str, bytes: &[u8], out: &mut Vec<u8>) {
-    writeln!(out, "{name} {}", bytes.len()).unwrap();
-    let mut add = |count: usize, block: &[u8]| {
-        if !block.is_empty() {
-            out.extend((count as u32).to_le_bytes());
-            out.extend((block.len() as u32).to_le_bytes());
-            out.extend(block);
-        }
-    };
-    let mut packed = 0;
-    let mut at = 0;
-    for equal in bytes.chunk_by(|a, b| a == b) {
-        if equal.len() >= RUN_BYTES_MIN {
-            add(1, &bytes[packed..at]);
-            add(equal.len(), &equal[..1]);
-            packed = at + equal.len();
-        }
-        at += equal.len();
-    }
-    add(1, &bytes[packed..]);
-}
-
-fn unpack(mut packed: &[u8], dir: &Path) {
-    while let Some(end) = packed.iter().position(|byte| *byte == b'\n') {
-        let (name, length) = std::str::from_utf8(&packed[..end]).unwrap().rsplit_once(' ').unwrap();
-        let path = dir.join(name);
-        let length = length.parse().unwrap();
-        packed = &packed[end + 1..];
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        let file = File::create(path).unwrap();
-        file.set_len(length).unwrap();
-        let mut at = 0;
-        while at < length {
-            let number =
-                |from: usize| u32::from_le_bytes(packed[from..from + 4].try_into().unwrap()) as usize;
-            let count = number(0);
-            let len = number(4);
-            let block = &packed[8..8 + len];
-            // Zeros stay holes.
-            if block != [0] {
-                file.write_all_at(&block.repeat(count), at).unwrap();
-            }
-            at += (count * len) as u64;
-            packed = &packed[8 + len..];
-        }
-    }
-}
-
-fn pack_dir(dir: &Path, name: &str, out: &mut Vec<u8>) {
-    let mut entries: Vec<_> = fs::read_dir(dir.join(name)).unwrap().map(|entry| entry.unwrap()).collect();
-    entries.sort_by_key(fs::DirEntry::file_name);
-    for entry in entries {
-        let name = format!("{name}/{}", entry.file_name().to_str().unwrap());
-        match entry.file_type().unwrap().is_dir() {
-            true => pack_dir(dir, &name, out),
-            false => pack(&name, &fs::read(entry.path()).unwrap(), out),
-        }
-    }
-}
 
 fn publish(cluster: &TestCluster, topic: &str, producer: &str, lines: &[u8]) -> Value {
     let servers = cluster.servers();
@@ -161,16 +109,25 @@ fn pack_cluster() -> Vec<u8> {
     packed
 }
 
-/// The files of all releases in this directory. With `TERCET_WRITE_RELEASE`, it first adds that of this version.
-fn list_releases(dir: &str, pack_release: fn() -> Vec<u8>) -> Vec<PathBuf> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
+/// With `TERCET_WRITE_RELEASE`, writes a new file. `name` gets the version of this program.
+fn write_if_asked(dir: &Path, name: fn(&str) -> String, pack_release: fn() -> Vec<u8>) {
     if std::env::var_os("TERCET_WRITE_RELEASE").is_some() {
         let version = run(&["--version"]).expect_code(0).text();
         let packed = pack_release();
         let version = version.trim().rsplit_once(' ').unwrap().1;
-        File::create_new(dir.join(version)).unwrap().write_all(&packed).unwrap();
+        File::create_new(dir.join(name(version))).unwrap().write_all(&packed).unwrap();
     }
+}
+
+fn list_files(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|path| path.is_file()).collect()
+}
+
+/// The files of all releases in this directory. With `TERCET_WRITE_RELEASE`, it first adds that of this version.
+fn list_releases(dir: &str, pack_release: fn() -> Vec<u8>) -> Vec<PathBuf> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
+    write_if_asked(&dir, str::to_owned, pack_release);
+    list_files(&dir)
 }
 
 #[test]
@@ -184,7 +141,7 @@ fn released_data_is_read_and_continued() {
             node.kill();
             fs::remove_dir_all(&node.data_dir).unwrap();
         }
-        unpack(&fs::read(&release).unwrap(), &cluster.path(""));
+        unpack(&release, &cluster.path(""));
         cluster.nodes.iter_mut().for_each(crate::cluster::TestNode::start);
         wait_for("the newest cluster version", || {
             let is_newest = |row: &Value| row["cluster_version"] == CLUSTER_VERSION_MAX;
@@ -232,7 +189,7 @@ fn start_released(release: &Path) -> Cluster {
     let mut cluster = start_ledger();
     cluster.terminate(1).unwrap();
     fs::remove_dir_all(&cluster.node(1).data_dir).unwrap();
-    unpack(&fs::read(release).unwrap(), &cluster.node(1).data_dir);
+    unpack(release, &cluster.node(1).data_dir);
     cluster.restart(1).unwrap();
     cluster
 }
@@ -387,7 +344,7 @@ fn released_archive_and_its_backup_are_continued() {
         let mut cluster = start_archiving();
         cluster.nodes[0].kill();
         fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
-        unpack(&fs::read(&release).unwrap(), &cluster.path(""));
+        unpack(&release, &cluster.path(""));
         cluster.nodes[0].start();
         assert_released_archive(&cluster);
         let unread = run_on(&cluster, "subscribe --consumer mailer --topic orders.* --until-end");

@@ -1,0 +1,108 @@
+//! Commands with the output that a released program has printed for them.
+//!
+//! The file `steps` has a JSON object on each line, with `command`, `output`, and optionally `input` and `code`. A command is
+//! `tercet ...`, `kcat ...`, or `add COUNT NAME TOPIC` for a consumer with a state. `output` has an item for each line. An item is
+//! a text, or those fields of a JSON object that don't depend on the time.
+
+use std::fs;
+use std::net::TcpStream;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tercet::{Cluster, StartAt};
+
+use crate::cluster::{
+    CommandOutput, LIMIT, TestCluster, run_with, spawn, spawn_program, unused_address, wait_for,
+};
+
+pub fn client(cluster: &TestCluster) -> Cluster {
+    Cluster::new(&cluster.servers()).unwrap().with_timeout(LIMIT)
+}
+
+pub fn tercet(cluster: &TestCluster, command: &str, input: &str) -> CommandOutput {
+    let servers = cluster.servers();
+    run_with(&Vec::from_iter(command.split(' ').chain(["--servers", &servers])), input.as_bytes())
+}
+
+pub fn kcat(cluster: &TestCluster, command: &str, input: &str) -> CommandOutput {
+    crate::needs::require(&["kcat"]);
+    let address = unused_address();
+    let _gateway =
+        spawn(&["kafka", "--servers", &cluster.servers(), "--listen", &address, "--allow-publish"]);
+    wait_for("the gateway", || TcpStream::connect(&address).ok());
+    let mut kcat = spawn_program(Command::new("kcat").args(["-b", &address]).args(command.split(' ')));
+    kcat.feed(input.as_bytes());
+    kcat.wait()
+}
+
+/// Appends the offsets of the consumer's next events to its state, which is the table with its name.
+pub fn add_offsets(cluster: &TestCluster, count: usize, name: &str, topic: &str) {
+    let table = client(cluster).table(name).unwrap();
+    let mut consumer = table.consumer(name, StartAt::Earliest, &[topic]).unwrap();
+    for _ in 0..count {
+        let (event, mut outputs) = consumer.begin(LIMIT).unwrap().unwrap();
+        let mut offsets = outputs.get(name, "offsets").unwrap().unwrap_or_default();
+        offsets.extend(format!("{};", event.offset).bytes());
+        outputs.put(name, "offsets", offsets).unwrap();
+        consumer.commit(outputs).unwrap();
+    }
+    consumer.flush().unwrap();
+    consumer.release().unwrap();
+}
+
+/// Runs a step without regard to its `output`, and returns the lines that it prints.
+#[track_caller]
+pub fn run_step(cluster: &TestCluster, step: &Value) -> Vec<String> {
+    let input = step["input"].as_str().unwrap_or_default();
+    let (program, command) = step["command"].as_str().unwrap().split_once(' ').unwrap();
+    let output = match (program, &Vec::from_iter(command.split(' '))[..]) {
+        ("tercet", _) => tercet(cluster, command, input),
+        ("kcat", _) => kcat(cluster, command, input),
+        ("add", [count, name, topic]) => {
+            add_offsets(cluster, count.parse().unwrap(), name, topic);
+            return Vec::new();
+        }
+        _ => panic!("unknown command in {step}"),
+    };
+    assert_eq!(json!(output.code), step["code"].as_i64().unwrap_or(0), "{command}: {}", output.stderr);
+    let mut lines = Vec::from_iter(output.text().lines().map(str::to_owned));
+    // A shared consumer keeps only the order of each key.
+    if command.contains("--share") {
+        lines.sort();
+    }
+    lines
+}
+
+/// Removes the fields that `expected` lacks. Lists keep their length.
+fn keep_fields_of(expected: &Value, found: &mut Value) {
+    match found {
+        Value::Object(fields) => {
+            fields.retain(|name, _| expected.get(name).is_some());
+            fields.iter_mut().for_each(|(name, field)| keep_fields_of(&expected[name], field));
+        }
+        Value::Array(items) => {
+            items.iter_mut().enumerate().for_each(|(at, item)| keep_fields_of(&expected[at], item));
+        }
+        _ => {}
+    }
+}
+
+#[track_caller]
+pub fn assert_step(cluster: &TestCluster, step: &Value) {
+    let command = step["command"].as_str().unwrap();
+    let expected = step["output"].as_array().unwrap();
+    let lines = run_step(cluster, step);
+    for (line, expected) in lines.iter().zip(expected) {
+        let mut found = if expected.is_string() { json!(line) } else { serde_json::from_str(line).unwrap() };
+        keep_fields_of(expected, &mut found);
+        assert!(found == *expected, "{command}\n   found: {found}\nexpected: {expected}");
+    }
+    assert_eq!(lines.len(), expected.len(), "{command}: {lines:?}");
+}
+
+pub fn read_steps(cluster: &TestCluster) -> Vec<Value> {
+    let text = fs::read_to_string(cluster.path("steps")).unwrap();
+    let steps = Vec::from_iter(text.lines().map(|line| serde_json::from_str(line).unwrap()));
+    assert!(!steps.is_empty());
+    steps
+}
