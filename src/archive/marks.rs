@@ -21,7 +21,7 @@ use crate::log::layout::{MARKS_NAME, RULES_NAME};
 use crate::log::{Directory, Disk, DiskError, Identity};
 
 /// The warning for events that come from an archive without marks.
-pub fn describe_unrecorded_origin(archive: impl Display) -> String {
+fn describe_unrecorded_origin(archive: impl Display) -> String {
     format!(
         "{archive} has no record of where its files come from, as is normal for release 0.4. No action is needed, unless somebody \
          has copied files of another cluster or history into it; then see {}",

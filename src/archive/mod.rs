@@ -43,7 +43,7 @@ pub use self::clean::ErasureLimits;
 pub use self::file::{Block, FileHeader, FileName};
 pub use self::keep_filter::{Erased, KeepFilter, list_selectors};
 use self::log_times::Moment;
-pub use self::marks::{Marks, describe_unrecorded_origin};
+pub use self::marks::Marks;
 use self::read::Opened;
 pub use self::read::{ArchiveError, FoundTime};
 pub use self::runs::{Archived, RunWriter, visit_entry, visit_runs};

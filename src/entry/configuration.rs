@@ -32,27 +32,19 @@ use crate::base::settings::Durability;
 /// The first cluster version whose configurations contain addresses.
 const ADDRESSES_SINCE: u32 = 2;
 /// The first cluster version with consumers.
-pub const CONSUMERS_SINCE: u32 = 3;
-/// The first cluster version with services.
-pub const SERVICES_SINCE: u32 = 4;
+const CONSUMERS_SINCE: u32 = 3;
 /// The first cluster version with ids of events.
 pub const IDS_SINCE: u32 = 5;
-/// The first cluster version that stores the filters of consumers.
-pub const FILTERS_SINCE: u32 = 6;
 /// The first cluster version in which ids have their own limit, and a table that is half as large again.
 pub const IDS_MAX_SINCE: u32 = 6;
 /// The first cluster version with tables.
 pub const TABLES_SINCE: u32 = 7;
 /// The first cluster version with standby nodes.
-pub const STANDBYS_SINCE: u32 = 8;
-/// The first cluster version in which rows can have a due time.
-pub const TIMES_SINCE: u32 = 8;
+const STANDBYS_SINCE: u32 = 8;
 /// The first cluster version that keeps topics in an archive.
 pub const ARCHIVE_SINCE: u32 = 8;
 /// The first cluster version in which the rules of the archive have a history, and a consumer can pass missing events.
 pub const HISTORY_SINCE: u32 = 9;
-/// The first cluster version in which every leader can answer a transaction.
-pub const TRANSACTIONS_SINCE: u32 = 9;
 
 layout! {
     pub(super) struct ConfigurationHeader {

@@ -49,8 +49,8 @@ pub use archive::{
 pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE, WRITES_ATTRIBUTE, check_id};
 pub use batch::BatchAccumulator;
 pub use configuration::{
-    ARCHIVE_SINCE, CONSUMERS_SINCE, Configuration, FILTERS_SINCE, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE,
-    Member, MemberAddresses, SERVICES_SINCE, STANDBYS_SINCE, TABLES_SINCE, TIMES_SINCE, TRANSACTIONS_SINCE,
+    ARCHIVE_SINCE, Configuration, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
+    TABLES_SINCE,
 };
 pub use dead_letter::{
     DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE,

@@ -101,16 +101,15 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
-        name: "old-clock-steps",
-        about: "clocks go back under a cluster version that doesn't record that",
+        name: "clock-steps",
+        about: "clocks go back, and readers from a time ask about that",
         adjust: |plan| {
             plan.publishers.truncate(1);
-            plan.shape.has_upgrades = true;
             plan.shape.retention =
                 [RetentionSettings { bytes: None, age_ns: None, slack_bytes: 0, slack_age_ns: None }; 2];
         },
-        script: Some(|cluster| cluster.run_checks(Kind::ClockChecker, 4, rare::OLD_CLOCK_STEP_FOUND)),
-        reaches: &[rare::OLD_CLOCK_STEP_FOUND],
+        script: Some(|cluster| cluster.run_checks(Kind::ClockChecker, 4, rare::CLOCK_STEP_FOUND)),
+        reaches: &[rare::CLOCK_STEP_FOUND],
         ..Profile::PLAIN
     },
     Profile {

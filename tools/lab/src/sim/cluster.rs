@@ -24,7 +24,7 @@ use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset};
 use tercet::base::prng::Prng;
 use tercet::base::units::show_ns;
-use tercet::entry::{Durability, IDS_SINCE, Member};
+use tercet::entry::{Durability, Member};
 use tercet::log::LogError;
 use tercet::protocol::client::{ChangeKind, MemberChange};
 
@@ -86,7 +86,7 @@ pub struct Cluster {
     pub faulty: Vec<usize>,
     /// The place of a node that the invariants don't see, because it still has a log that the cluster has given up.
     pub unchecked: Option<usize>,
-    /// Publishers send ids, as soon as the cluster version allows that.
+    /// Publishers send ids.
     pub has_ids: bool,
     /// A node has got a log without the service's state for a valid reason. It can pass that log on.
     pub may_lack_state: bool,
@@ -414,7 +414,7 @@ impl Cluster {
         };
         self.invariants.observe(&view)?;
         self.coverage.observe(&self.nodes, place);
-        if self.has_ids && serving.batcher.configurations().committed().cluster_version >= IDS_SINCE {
+        if self.has_ids {
             self.publishers.iter_mut().for_each(Publisher::begin_ids);
         }
         self.check_standby(place)?;

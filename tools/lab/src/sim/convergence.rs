@@ -18,17 +18,9 @@ impl Cluster {
     }
 
     /// Whether another node cannot continue without the faulty ones: to settle its unconfirmed tail, to repair its
-    /// disk, or because all voters of a new cluster must connect first. The cluster version, too, rises only with all nodes.
+    /// disk, or because all voters of a new cluster must connect first.
     #[must_use]
     pub fn needs_faulty_nodes(&self) -> bool {
-        if self
-            .programs
-            .iter()
-            .filter_map(Program::find_unfinished)
-            .any(|why| why.contains("needs all nodes once"))
-        {
-            return true;
-        }
         let others = self.nodes.iter().enumerate().filter(|(place, _)| !self.faulty.contains(place));
         others.into_iter().any(|(place, node)| {
             let claims_or_waits = node.serving().is_some_and(|serving| {

@@ -132,7 +132,6 @@ struct Listening {
 /// What a run has that can end a program.
 #[derive(Clone, Copy, Default)]
 pub struct Causes {
-    pub has_old_nodes: bool,
     pub has_many_names: bool,
     pub has_bad_disks: bool,
 }

@@ -36,7 +36,7 @@ pub enum Feature {
     MemberChanges,
     /// One more node is a standby node. If the cluster is restored, then from that node.
     Standby,
-    /// The nodes start with an older build.
+    /// The nodes start with the cluster version and the protocol of the previous release.
     Upgrades,
     /// The durability is `memory`.
     Memory,
@@ -211,7 +211,6 @@ impl Plan {
         let adds_names =
             |publisher: &PublisherPlan| publisher.unused_names_per_million > 0 || publisher.is_anonymous;
         Causes {
-            has_old_nodes: self.shape.has_upgrades,
             has_many_names: self.publishers.iter().any(adds_names),
             // Any node can lack a part of the archive for a while.
             has_bad_disks: self.has(Feature::Archive)

@@ -6,7 +6,6 @@ use super::report::Violation;
 use tercet::base::ids::{LogIndex, Offset};
 use tercet::base::service::ServiceCondition;
 use tercet::base::service::ServiceKind as Kind;
-use tercet::entry::SERVICES_SINCE;
 
 impl Cluster {
     /// Checks the service of a node after one of its turns.
@@ -64,9 +63,6 @@ impl Cluster {
             let has_kept = serving.services[kind as usize].as_ref()?.runner.has_kept_outputs();
             let report = serving.batcher.service_report(kind);
             let is_done = match report.condition {
-                ServiceCondition::Waiting => {
-                    serving.batcher.configurations().newest().cluster_version < SERVICES_SINCE
-                }
                 ServiceCondition::Running => {
                     report.offset.next() == serving.batcher.applied_next_offset() && !has_kept
                 }

@@ -157,7 +157,7 @@ impl<'a> Log<'a> {
         if !self.started.insert(open.name) {
             return Err(format!("{} gets a second start", open.name));
         }
-        // Otherwise workers may have stored starts themselves, before cluster version 9.
+        // A failover can have separated the first two entries.
         if index == first_index.next() {
             self.first_starts.insert(consumer, open);
         }

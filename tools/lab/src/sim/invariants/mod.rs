@@ -34,6 +34,7 @@ mod term_starts;
 mod time;
 mod topics;
 pub(super) mod transactions;
+mod versions;
 mod votes;
 
 pub use self::archive::{Archives, FilesState, is_erased};
@@ -241,6 +242,7 @@ impl Invariants {
             Box::new(leader_votes::LeaderVotes::default()),
             Box::new(promises::Promises::default()),
             Box::new(credit::Credit::default()),
+            Box::new(versions::SupportedVersion),
             Box::new(one_change::OneChange::default()),
             Box::new(log_matching::LogMatching::default()),
             Box::new(leader_append_only::LeaderAppendOnly::default()),

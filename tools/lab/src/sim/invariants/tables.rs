@@ -168,7 +168,6 @@ impl History {
         missed.map_or(Ok(()), |(offset, _)| Err(format!("it has the row of offset {read}, not {offset}")))
     }
 
-    /// False if the cluster version has no tables, for example.
     #[must_use]
     pub const fn has_rows(&self) -> bool {
         self.known > 0

@@ -65,11 +65,7 @@ pub fn erase_often(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
 }
 
 fn erase(cluster: &Cluster, erased: Erased<'_>) -> Result<(), Error> {
-    match cluster.change_archive(ArchiveChange::erase(erased.hash(ERASED_TOPIC))) {
-        // Before cluster version 9, no record can go at the limit.
-        Err(Error::BadName(text)) if text.contains("upgrade all nodes") => Ok(()),
-        erased => erased,
-    }
+    cluster.change_archive(ArchiveChange::erase(erased.hash(ERASED_TOPIC)))
 }
 
 /// Reads one filter for a while, from its first kept event or from any offset.

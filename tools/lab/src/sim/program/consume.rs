@@ -9,43 +9,28 @@ use super::{Kind, Running, release, run_until_stop};
 use crate::sim::workload::is_input;
 use crate::sim::workload::{Output, has_outputs};
 use crate::sim::workload::{filter_of, is_poison};
-use tercet::base::clock::{NS_PER_MS, NS_PER_S};
+use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::Offset;
 use tercet::entry::partition_of;
 use tercet::{Cluster, Consumer, Error, Event, Outputs, Reject, StartAt, StoredEvent};
 
 /// A program checks this often whether it should stop.
 const WAIT: Duration = Duration::from_millis(300);
-/// For at least this long after its start, the client stores an attempt before its event begins.
-const COUNTED_NS: u64 = 50 * NS_PER_S;
 
 pub fn run(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let kind = machine.record.borrow().kind;
     let number = machine.record.borrow().number;
     let name = format!("c{number}");
-    let started_ns = machine.now_ns();
     let open = if kind == Kind::Shared { Cluster::shared_consumer } else { Cluster::consumer };
     let mut consumer =
         open(cluster, &name, StartAt::Earliest, &format!("{}*", filter_of(&name)))?.keep_thread();
     // Each counted attempt needs a commit, so a slow cluster would need hours.
-    let mut is_counted =
-        machine.record.borrow().is_reliable || (!machine.is_slow() && machine.chance(400_000));
+    let is_counted = machine.record.borrow().is_reliable || (!machine.is_slow() && machine.chance(400_000));
     if !is_counted {
         consumer = consumer.with_attempts(0);
     }
     machine.record.borrow_mut().next = Some(BTreeMap::new());
-    let mut begin = |events: &[Begun], is_takeover: bool| {
-        let is_first = std::mem::take(&mut is_counted) && machine.now_ns() < started_ns + COUNTED_NS;
-        let mut record = machine.record.borrow_mut();
-        let offset = events[0].offset;
-        // Other programs know from the leader which events are too new to have killed one.
-        if is_first && kind == Kind::OldConsumer && !(record.stored.0 <= offset && record.stored.1 > 0) {
-            let what = format!("{name} begins event {offset}, but the cluster has {:?}", record.stored);
-            record.fail("an event that kills its program counts as an attempt", what);
-        }
-        drop(record);
-        note_running(machine, events, is_takeover);
-    };
+    let begin = |events: &[Begun], is_takeover: bool| note_running(machine, events, is_takeover);
     let batch_max = machine.between(1, 30) as usize;
     let wait = Duration::from_millis(machine.between(0, 40));
     let has_batches = machine.chance(300_000);
@@ -97,7 +82,7 @@ fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
     for &Begun { offset, partition, .. } in events {
         let partition = if kind == Kind::Shared { partition } else { 0 };
         partitions |= 1 << partition;
-        record.started.extend((kind != Kind::OldConsumer).then_some((partition, offset)));
+        record.started.extend((kind != Kind::Consumer).then_some((partition, offset)));
         record.next.get_or_insert_default().insert(partition, offset.next());
     }
     let takeover_ns = is_takeover.then(|| machine.now_ns());
@@ -114,9 +99,9 @@ fn note_running(machine: &Machine, events: &[Begun], is_takeover: bool) {
 
 fn draw_time_ms(machine: &Machine, kind: Kind) -> u64 {
     match (kind, machine.between(0, 2999)) {
-        (Kind::OldConsumer, 0..100) => machine.between(1, 300),
-        (Kind::OldConsumer, 100..1000) => machine.between(1, 20),
-        (Kind::OldConsumer, _) => 0,
+        (Kind::Consumer, 0..100) => machine.between(1, 300),
+        (Kind::Consumer, 100..1000) => machine.between(1, 20),
+        (Kind::Consumer, _) => 0,
         (_, 0) => 15_000,
         (_, 1..=10) => machine.between(0, 2500),
         (_, 11..=70) => machine.between(0, 200),
@@ -177,7 +162,7 @@ fn finish(
         0..2 => consumer.fail(Reject::new("the event is malformed")),
         2..7 => consumer.fail("the database is down"),
         // Workers crash in their own phase.
-        7..12 if kind == Kind::OldConsumer => {
+        7..12 if kind == Kind::Consumer => {
             machine.crash();
             Ok(())
         }

@@ -18,8 +18,8 @@ const RESTORES: Host = 880;
 pub fn draw_consumers(plan: &Plan) -> impl Iterator<Item = ((Kind, u16), Host)> {
     let names = plan.generator("consumers").between(1, 2) as u16;
     let reader = (Kind::Reader { is_shared: is_reader_shared(plan.seed) }, FIRST_READER);
-    let old = (0..2 * names).map(|place| ((Kind::OldConsumer, place / 2), CONSUMERS + place));
-    old.chain([(reader, READERS), (reader, READERS + 1)]).filter(|_| plan.has(Feature::Consumers))
+    let consumers = (0..2 * names).map(|place| ((Kind::Consumer, place / 2), CONSUMERS + place));
+    consumers.chain([(reader, READERS), (reader, READERS + 1)]).filter(|_| plan.has(Feature::Consumers))
 }
 
 /// The programs of tables, timers, transactions, the archive and restores.

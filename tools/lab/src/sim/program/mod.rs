@@ -44,8 +44,8 @@ pub enum Kind {
     Publisher,
     /// A subscriber of the node with the program's number.
     Subscriber,
-    /// Like release 0.2, it takes the consumer from the program that has it. Sometimes one of its requests is lost.
-    OldConsumer,
+    /// One of two programs of a consumer. Sometimes it crashes, or one of its requests is lost.
+    Consumer,
     /// It stands by while another program has the consumer.
     Standby,
     Shared,
@@ -216,14 +216,12 @@ impl Record {
                 self.is_overtaken = true;
                 self.facts.push(Fact::LogTrimmed { asked: Offset(asked), first: Offset(first_offset) });
             }
-            Error::ConsumerFenced { .. } if self.kind == Kind::OldConsumer => {}
             // The leader stores the start of a new consumer as a reset.
             Error::ConsumerReset { .. } if self.has_lost_start => {}
             // A late request of an earlier start can have opened the name again.
             Error::Fenced { .. } if self.kind == Kind::Publisher && self.starts > 1 => {}
             // The cluster forgets a name until it has an event.
             Error::IdentityExpired { .. } if self.acknowledged == 0 => {}
-            Error::NeedsUpgrade { .. } if causes.has_old_nodes => {}
             Error::TooManyProducers { .. } if causes.has_many_names => {}
             Error::ReadFailed { .. } if causes.has_bad_disks => {}
             _ if error.is_temporary() => {}

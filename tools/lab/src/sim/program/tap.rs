@@ -8,7 +8,7 @@ use super::machine::{Local, Machine};
 use super::{Kind, Record};
 use crate::sim::net::SimStream;
 use crate::sim::workload::Fact;
-use crate::sim::workload::is_poison;
+use crate::sim::workload::{is_poison, protocol_of};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Term};
 use tercet::base::net::{NetStream, Token};
@@ -17,7 +17,7 @@ use tercet::protocol::client::{
     Advance, AdvanceOutcome, ClientHelloReply, ClientMessage, ConsumerOpened, Purpose, ServerMessage,
     WORKER_SILENCE_NS,
 };
-use tercet::protocol::frame::{FrameHeader, split_frame};
+use tercet::protocol::frame::{FrameHeader, Protocol, split_frame};
 
 /// After a lost request, the connection breaks. Otherwise the client would wait for the reply for ever.
 const BREAK_AFTER_NS: u64 = 200 * NS_PER_MS;
@@ -38,6 +38,7 @@ pub struct Tap {
     token: Token,
     machine: Rc<Machine>,
     purpose: Purpose,
+    protocol: Protocol,
     /// The backups that were restored before this connection.
     restores: usize,
     is_accepted: bool,
@@ -66,6 +67,7 @@ impl Tap {
             token,
             machine,
             purpose: Purpose::Control,
+            protocol: Protocol::Current,
             restores,
             is_accepted: false,
             unwritten: 0,
@@ -89,14 +91,14 @@ impl Tap {
         }
     }
 
-    /// Returns the bytes to send in place of this message.
-    fn note_request(&mut self, message: ClientMessage<'_>) -> Option<Vec<u8>> {
+    /// Returns false if the message is lost.
+    fn note_request(&mut self, message: ClientMessage<'_>) -> bool {
         let mut record = self.machine.record.borrow_mut();
         let now_ns = self.machine.now_ns();
-        let is_old = record.kind == Kind::OldConsumer;
+        let loses_requests = record.kind == Kind::Consumer;
         match message {
             ClientMessage::Hello(hello) => self.purpose = hello.purpose,
-            _ if record.outage.is_some_and(|outage| outage.hits(&message, now_ns)) => return Some(Vec::new()),
+            _ if record.outage.is_some_and(|outage| outage.hits(&message, now_ns)) => return false,
             // Its groups have checks of their own.
             _ if record.kind == Kind::Gateway => {}
             ClientMessage::OpenConsumer { request_id, name, .. } => {
@@ -108,10 +110,10 @@ impl Tap {
             }
             // The leader must refuse the requests after a lost one.
             ClientMessage::Advance(Advance { event_count: 1.., .. })
-                if is_old && self.machine.chance(20_000) =>
+                if loses_requests && self.machine.chance(20_000) =>
             {
                 self.broken_ns = self.broken_ns.min(now_ns + BREAK_AFTER_NS);
-                return Some(Vec::new());
+                return false;
             }
             ClientMessage::Advance(advance) => {
                 check_advance(&mut record, &advance);
@@ -126,7 +128,7 @@ impl Tap {
             }
             _ => {}
         }
-        None
+        true
     }
 
     /// Whether the program has a reason to close this connection, although that ends its work.
@@ -162,6 +164,7 @@ impl Tap {
             ServerMessage::HelloReply(ClientHelloReply::Accept(ref accept)) => {
                 self.node = (accept.node_id, accept.term);
                 self.is_accepted = true;
+                self.protocol = protocol_of(accept);
                 if !self.stream.is_right_cluster(accept.cluster_id, self.restores) {
                     let what = format!("the cluster's id has changed: {message:?}");
                     self.machine.record.borrow_mut().fail("nodes send valid messages", what);
@@ -232,7 +235,7 @@ impl Tap {
                 record.has_lost_start = true;
             }
             AdvanceOutcome::Fenced { .. }
-                if record.kind == Kind::OldConsumer && self.stored.contains(&stored) =>
+                if record.kind == Kind::Consumer && self.stored.contains(&stored) =>
             {
                 record.facts.push(Fact::ConsumerReplaced {
                     consumer,
@@ -304,11 +307,10 @@ impl Write for Local<Tap> {
             let header = FrameHeader::decode(bytes).ok().flatten().expect("the client writes whole headers");
             let length = header.length_bytes as usize;
             let frame = split_frame(bytes).ok().flatten().map(|(frame, _)| frame);
-            let message =
-                frame.map(|frame| ClientMessage::decode(frame).expect("the client sends valid messages"));
-            if let Some(changed) = message.and_then(|message| tap.note_request(message)) {
-                // A hello always fits into the socket.
-                return tap.stream.write_all(&changed).map(|()| length);
+            let message = frame
+                .map(|frame| tap.protocol.decode_request(frame).expect("the client sends valid messages"));
+            if message.is_some_and(|message| !tap.note_request(message)) {
+                return Ok(length);
             }
             tap.unwritten = length;
         }

@@ -64,12 +64,7 @@ pub fn set_timers(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
             done => done,
         }
     };
-    // The cluster version waits for each node, also for one that stays down.
-    let flush = |publisher: &mut Publisher| match publisher.flush() {
-        Err(error) if error.to_string().contains("needs all nodes once") => Ok(()),
-        flushed => flushed,
-    };
-    let ended = run_until_stop(machine, &mut cluster.anonymous_publisher()?, step, flush);
+    let ended = run_until_stop(machine, &mut cluster.anonymous_publisher()?, step, Publisher::flush);
     match ended {
         Err(Error::NotAcknowledged { reason, .. }) => Err(*reason),
         ended => ended,

@@ -9,7 +9,7 @@ use crate::sim::report::Violation;
 use crate::sim::run::{LIVENESS_LIMIT_NS, advance_until};
 use crate::sim::workload::{POISON_END, has_outputs};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
-use tercet::entry::{CONSUMERS_SINCE, PARTITIONS};
+use tercet::entry::PARTITIONS;
 
 impl Cluster {
     /// Waits until a worker has begun an event with outputs, and makes that take `duration_ns`. Returns its place.
@@ -141,12 +141,9 @@ impl Cluster {
 
     /// The workers' phase.
     pub(in crate::sim) fn disturb_workers(&mut self) -> Result<(), Violation> {
-        let leader = self.leading_place().and_then(|place| self.nodes[place].serving());
-        let version = leader.map(|leader| leader.batcher.configurations().committed().cluster_version);
+        let has_leader = self.leading_place().is_some();
         let now_ns = self.now_ns();
-        let Some(workers) =
-            self.workers.as_mut().filter(|it| version >= Some(CONSUMERS_SINCE) && !it.is_overtaken)
-        else {
+        let Some(workers) = self.workers.as_mut().filter(|it| has_leader && !it.is_overtaken) else {
             return Ok(());
         };
         workers.begin_checks(now_ns);

@@ -7,8 +7,10 @@ use crate::sim::net::{SimNet, SimStream};
 use crate::sim::node::GROUP;
 use tercet::base::ids::ClusterId;
 use tercet::base::net::{Net, NetStream, Token};
-use tercet::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
-use tercet::protocol::frame::{ProtocolOffer, RefuseCode, split_frame};
+use tercet::protocol::client::{
+    ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Purpose, ServerMessage,
+};
+use tercet::protocol::frame::{Protocol, ProtocolOffer, RefuseCode, negotiate, split_frame};
 
 pub(super) struct Link {
     stream: SimStream,
@@ -18,6 +20,13 @@ pub(super) struct Link {
     connected: bool,
     inbox: Vec<u8>,
     outbox: Vec<u8>,
+    /// The choice of the node. A hello is the same in all protocols.
+    protocol: Protocol,
+}
+
+pub fn protocol_of(accept: &ClientHelloAccept<'_>) -> Protocol {
+    let chosen = ProtocolOffer::chosen(accept.protocol, accept.flags);
+    negotiate(ProtocolOffer::OURS, chosen).expect("a node chooses from the offer")
 }
 
 impl Link {
@@ -26,8 +35,15 @@ impl Link {
         let mut stream = net.connect(address, None).ok()?;
         net.register(&mut stream, Token(0)).ok()?;
         let (expected, restores) = net.expected_cluster();
-        let mut link =
-            Self { stream, purpose, restores, connected: false, inbox: Vec::new(), outbox: Vec::new() };
+        let mut link = Self {
+            stream,
+            purpose,
+            restores,
+            connected: false,
+            inbox: Vec::new(),
+            outbox: Vec::new(),
+            protocol: Protocol::Current,
+        };
         link.send(&ClientMessage::Hello(ClientHello {
             offer: ProtocolOffer::OURS,
             purpose,
@@ -39,7 +55,7 @@ impl Link {
     }
 
     pub(super) fn send(&mut self, message: &ClientMessage<'_>) {
-        message.encode(GROUP, &mut self.outbox);
+        self.protocol.encode_request(message, GROUP, &mut self.outbox);
     }
 
     /// Moves bytes in both directions. Returns false if the connection is closed and no complete frame is left.
@@ -87,6 +103,9 @@ impl Link {
         let Some((frame, consumed)) = split else { return Ok(None) };
         let message = ServerMessage::decode(frame).map_err(|error| error.to_string())?;
         self.check_cluster(&message)?;
+        if let ServerMessage::HelloReply(ClientHelloReply::Accept(accept)) = &message {
+            self.protocol = protocol_of(accept);
+        }
         let taken = take(message);
         self.inbox.drain(..consumed);
         Ok(Some(taken))

@@ -17,6 +17,7 @@ mod publisher;
 mod service;
 mod short_subscriber;
 
+pub use self::link::protocol_of;
 pub use backup::Backup;
 pub use commit_reader::CommitReader;
 pub use inputs::Inputs;

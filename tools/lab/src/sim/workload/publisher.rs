@@ -285,6 +285,9 @@ impl Publisher {
             let request_id = self.request_id;
             let is_anonymous = self.plan.is_anonymous;
             link.send(&ClientMessage::OpenProducer { request_id, name: &name, is_anonymous });
+            if is_anonymous {
+                link.send(&ClientMessage::UseProducer { name: &name });
+            }
         }
     }
 
@@ -477,10 +480,6 @@ impl Publisher {
             PublishErrorCode::UnknownProducer if self.plan.is_anonymous => {
                 self.change_producer();
                 Step::Reopen
-            }
-            // A deposed leader may have an older cluster version.
-            PublishErrorCode::NeedsUpgrade | PublishErrorCode::Malformed if self.first_with_id.is_some() => {
-                Step::Leave(None)
             }
             PublishErrorCode::UnknownProducer
             | PublishErrorCode::NeedsUpgrade

@@ -31,7 +31,7 @@ use tercet::entry::{
 use tercet::log::{DiskProgress, Identity, LogOptions, Pin, StoredHardState, format};
 use tercet::metrics::Counters;
 use tercet::protocol::client::{ClientMessage, ServerMessage};
-use tercet::protocol::frame::split_frame;
+use tercet::protocol::frame::{Protocol, split_frame};
 use tercet::protocol::peer::{CopyState, RepairMessage};
 use tercet::raft::{AppendOutcome, Message, Role};
 use tercet_lab::sim::disk::{SimDisk, SimFile};
@@ -70,7 +70,8 @@ pub const fn identity(incarnation: Incarnation, configuration_index: u64) -> Pee
         incarnation,
         start: START,
         configuration_index: LogIndex(configuration_index),
-        features: 0,
+        protocol: Protocol::Current,
+        process_tag: 1,
     }
 }
 
@@ -170,7 +171,7 @@ pub fn formatted(seed: u64) -> SimDisk {
 pub fn request(message: &ClientMessage<'_>) -> BatcherRequest {
     let mut frame = Vec::new();
     message.encode(GroupId(0), &mut frame);
-    BatcherRequest::message(CLIENT, None, split_frame(&frame).unwrap().unwrap().0)
+    BatcherRequest::message(CLIENT, None, Protocol::Current, split_frame(&frame).unwrap().unwrap().0)
 }
 
 /// Node 1's batcher and the other ends of its rings.

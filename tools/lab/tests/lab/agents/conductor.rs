@@ -31,7 +31,7 @@ fn conductor() -> (Conductor<PipeNet>, Backlog) {
         incarnation: Incarnation(1),
         start: StartId { count: 1, nonce: 1 },
         group: GroupId(0),
-        cluster_version_max: 1,
+        cluster_version_max: tercet::entry::CLUSTER_VERSION_MAX,
         listed: BTreeMap::new(),
         configuration: configuration(1),
         configuration_index: LogIndex::ZERO,

@@ -1,20 +1,29 @@
 //! A leader's answers to consumers.
 
-use tercet::agent::batcher::BatcherLimits;
 use tercet::agent::rings::commands::{AdvanceFrame, BatcherReply, BatcherRequest, PublishFrame};
 use tercet::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use tercet::entry::{EntryKind, EventParts, POSITION_ATTRIBUTE, Passing, TIMERS_PRODUCER, encode_event};
+use tercet::protocol::archive::ArchiveQuestion;
 use tercet::protocol::client::{
-    AdvanceOutcome, ClientMessage, ConsumerOpened, RequestErrorCode, ServerMessage,
+    AdvanceOutcome, ClientMessage, ConsumerOpened, Opening, RequestErrorCode, ServerMessage,
 };
-use tercet::protocol::frame::{FEATURE_CLUSTER_VERSION_3, FEATURES_KNOWN};
+use tercet::protocol::frame::Protocol;
 
-use super::bench::{Bench, CLIENT, formatted};
+use super::bench::{Bench, CLIENT};
 use super::members::elect_with;
 use super::reads::{receive_heartbeat_reply, round_to};
 
+/// With zero, the consumer continues at its stored position.
+pub const fn open_request(name: &str, reset_to: u64) -> ClientMessage<'_> {
+    let opening = match reset_to {
+        0 => Opening::Continue { filter: "", table: "" },
+        _ => Opening::Reset { position: Offset(reset_to), passing: Passing::NONE },
+    };
+    ClientMessage::OpenConsumer { request_id: 1, name, opening }
+}
+
 fn open(bench: &mut Bench, term: u64, reset_to: u64) -> ConsumerOpened {
-    bench.ask(&ClientMessage::OpenConsumer { request_id: 1, name: "c", reset_to: Offset(reset_to) });
+    bench.ask(&open_request("c", reset_to));
     bench.settle(term);
     match &bench.answers()[..] {
         [ServerMessage::ConsumerOpened(opened)] => *opened,
@@ -61,7 +70,7 @@ const fn done(first_offset: u64) -> AdvanceOutcome {
 }
 
 pub fn leader() -> (Bench, u64) {
-    let (mut bench, term) = elect_with([FEATURES_KNOWN; 2]);
+    let (mut bench, term) = elect_with([Protocol::Current; 2]);
     bench.settle(term);
     (bench, term)
 }
@@ -72,7 +81,7 @@ fn is_not_ready(bench: &mut Bench) -> bool {
 
 #[test]
 fn new_leader_reports_no_old_positions() {
-    let (mut bench, term) = elect_with([FEATURES_KNOWN; 2]);
+    let (mut bench, term) = elect_with([Protocol::Current; 2]);
     let request = ClientMessage::DescribeConsumers { request_id: 1, is_single: true, name: "c" };
     bench.ask(&request);
     assert!(is_not_ready(&mut bench));
@@ -94,16 +103,14 @@ fn second_deletion_waits_for_the_first() {
 }
 
 const fn create_at_offset_2(name: &str) -> ClientMessage<'_> {
-    ClientMessage::PlaceConsumer {
-        request_id: 1,
-        name,
+    let opening = Opening::Create {
         position: Offset(2),
         passing: Passing::NONE,
-        is_new: true,
         is_shared: false,
         filter: "*",
         table: "",
-    }
+    };
+    ClientMessage::OpenConsumer { request_id: 1, name, opening }
 }
 
 #[test]
@@ -211,15 +218,17 @@ fn names_of_publishers_and_consumers_are_kept_apart() {
     bench.open("c", false);
     bench.ask(&ClientMessage::DeleteProducer { request_id: 1, name: "c" });
     bench.ask(&ClientMessage::DeleteConsumer { request_id: 1, name: "p" });
-    let open = |name, reset_to| ClientMessage::OpenConsumer { request_id: 1, name, reset_to };
-    bench.ask(&open("p", Offset(0)));
-    bench.ask(&open("q", Offset(1)));
+    bench.ask(&open_request("p", 0));
+    bench.ask(&open_request("q", 1));
     let codes: Vec<_> = bench.answers().iter().map(code_of).collect();
     let bad_name = RequestErrorCode::BadProducerName;
     let other_kind = RequestErrorCode::OtherKindOfName;
     assert_eq!(codes, [bad_name, bad_name, other_kind, other_kind, RequestErrorCode::UnknownConsumer]);
     bench.ask(&ClientMessage::ListProducers { request_id: 1, after: "" });
-    bench.ask(&ClientMessage::ListConsumers { request_id: 1, after: "" });
+    bench.ask(&ClientMessage::AskArchive {
+        request_id: 1,
+        question: ArchiveQuestion::Consumers { topic: "t", after: "" },
+    });
     bench.ask(&ClientMessage::DeleteConsumer { request_id: 1, name: "c" });
     bench.settle(term);
     let answers = bench.answers();
@@ -244,25 +253,18 @@ fn code_of(answer: &ServerMessage<'_>) -> RequestErrorCode {
 }
 
 #[test]
-fn consumers_need_a_cluster_version_that_all_nodes_support() {
-    let refusal = |mut bench: Bench, term| {
-        bench.settle(term);
-        bench.ask(&ClientMessage::OpenConsumer { request_id: 1, name: "c", reset_to: Offset(0) });
-        match &bench.answers()[..] {
-            [ServerMessage::RequestError { code, text, .. }] => (*code, (*text).to_owned()),
-            other => panic!("{other:?}"),
-        }
-    };
-    let (bench, term) = elect_with([FEATURES_KNOWN, FEATURES_KNOWN & !FEATURE_CLUSTER_VERSION_3]);
-    assert_eq!(bench.batcher.configurations().newest().cluster_version, 2);
-    let text = "consumers need cluster version 3, which node 3 does not support; upgrade it, or remove \
-                cluster_version_max from its settings";
-    assert_eq!(refusal(bench, term), (RequestErrorCode::NeedsUpgrade, text.to_owned()));
-    let mut bench = Bench::new(&formatted(1), BatcherLimits::default());
-    let term = bench.elect();
-    let text = "consumers need cluster version 3, which needs all nodes once: node 2 is not connected; start it, or \
-                remove it with 'tercet member remove'";
-    assert_eq!(refusal(bench, term), (RequestErrorCode::NotReady, text.to_owned()));
+fn consumer_gets_no_position_zero() {
+    let (mut bench, term) = leader();
+    open(&mut bench, term, 0);
+    let position = Offset::ZERO;
+    let passing = Passing::NONE;
+    for opening in [
+        Opening::Reset { position, passing },
+        Opening::Create { position, passing, is_shared: false, filter: "*", table: "" },
+    ] {
+        bench.ask(&ClientMessage::OpenConsumer { request_id: 1, name: "c", opening });
+        assert_eq!(code_of(&bench.answers()[0]), RequestErrorCode::BadFilter);
+    }
 }
 
 #[test]

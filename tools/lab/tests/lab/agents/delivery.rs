@@ -15,9 +15,9 @@ use tercet::entry::{
 };
 use tercet::metrics::Counters;
 use tercet::protocol::client::{
-    ClientMessage, Purpose, ServerMessage, Subscribe, SubscribeFrom, SubscriptionErrorCode,
+    ClientMessage, Purpose, ServerMessage, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionErrorCode,
 };
-use tercet::protocol::frame::split_frame;
+use tercet::protocol::frame::{Protocol, split_frame};
 use tercet_lab::sim::disk::SimFile;
 
 use super::bench::{context_after, first_entry, n};
@@ -96,8 +96,7 @@ impl Harness {
         let new = NewClient {
             stream,
             purpose: Purpose::Subscriber,
-            protocol: 1,
-            features: 0,
+            protocol: Protocol::Current,
             cluster_id: ClusterId(0xc1),
             leftover: Vec::new(),
         };
@@ -114,7 +113,7 @@ impl Harness {
     }
 
     fn subscribe(&mut self, who: &Subscriber, from: SubscribeFrom, filter: &str, credit_bytes: u32) {
-        let wish = Subscribe { subscription: 1, from, credit_bytes, filter };
+        let wish = Subscribe { subscription: 1, from, credit_bytes, filter, mode: SubscribeMode::Complete };
         self.send(who, &ClientMessage::Subscribe(wish));
     }
 

@@ -10,8 +10,9 @@ use tercet::base::ids::{ClusterId, Epoch, GroupId, Offset, ProducerId, Sequence}
 use tercet::entry::{Durability, EventParts, encode_event};
 use tercet::metrics::Counters;
 use tercet::protocol::client::{
-    AckKind, AckRun, Advance, AdvanceOutcome, ClientMessage, Publish, Purpose, ServerMessage,
+    AckKind, AckRun, Advance, AdvanceOutcome, ClientMessage, Opening, Publish, Purpose, ServerMessage,
 };
+use tercet::protocol::frame::Protocol;
 use tercet_lab::sim::disk::SimFile;
 
 use super::bench::n;
@@ -69,8 +70,7 @@ fn client_that_exceeds_its_credits_blocks_no_other() {
         let new = NewClient {
             stream,
             purpose,
-            protocol: 1,
-            features: 0,
+            protocol: Protocol::Current,
             cluster_id: ClusterId(0xc1),
             leftover: publish_frame(event_count),
         };
@@ -98,7 +98,7 @@ fn end_of_a_consumer_is_not_lost_when_the_ring_is_full() {
         let (stream, end) = pipe(1 << 20);
         let purpose = Purpose::Publisher;
         let cluster_id = ClusterId(0xc1);
-        let new = NewClient { stream, purpose, protocol: 1, features: 0, cluster_id, leftover };
+        let new = NewClient { stream, purpose, protocol: Protocol::Current, cluster_id, leftover };
         assert!(rings.conductor.gauge.try_enter(100) && rings.conductor.to_dispatcher.push(new).is_ok());
         end
     };
@@ -112,7 +112,11 @@ fn end_of_a_consumer_is_not_lost_when_the_ring_is_full() {
         event_count: 0,
         bytes: &[],
     };
-    let open = |request_id| ClientMessage::OpenConsumer { request_id, name: "c", reset_to: Offset::ZERO };
+    let open = |request_id| ClientMessage::OpenConsumer {
+        request_id,
+        name: "c",
+        opening: Opening::Continue { filter: "", table: "" },
+    };
     let old = connect(&ClientMessage::Advance(advance), 1);
     agent.do_work(1, &[]);
     let other = connect(&open(2), REQUESTS - 1);
@@ -154,7 +158,7 @@ fn import_continues_only_after_commits_while_others_publish() {
         let leftover = publish_frame(1).repeat(frames);
         let purpose = Purpose::Publisher;
         let cluster_id = ClusterId(0xc1);
-        let new = NewClient { stream, purpose, protocol: 1, features: 0, cluster_id, leftover };
+        let new = NewClient { stream, purpose, protocol: Protocol::Current, cluster_id, leftover };
         assert!(rings.conductor.gauge.try_enter(100) && rings.conductor.to_dispatcher.push(new).is_ok());
         agent.do_work(1, &[]);
         ends.push(end);
@@ -223,8 +227,7 @@ fn outputs_of_consumers_count_as_published() {
             let new = NewClient {
                 stream,
                 purpose,
-                protocol: 1,
-                features: 0,
+                protocol: Protocol::Current,
                 cluster_id: ClusterId(0xc1),
                 leftover,
             };

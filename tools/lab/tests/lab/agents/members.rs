@@ -2,18 +2,19 @@
 
 use tercet::agent::batcher::BatcherLimits;
 use tercet::agent::rings::commands::{
-    ConductorNotice, ConductorRequest, Contact, Exclusion, LinkState, PeerIdentity, SenderCommand,
+    BatcherRequest, ConductorNotice, ConductorRequest, Contact, Exclusion, LinkState, PeerIdentity,
+    SenderCommand,
 };
 use tercet::base::ids::{ClusterId, Epoch, Incarnation, LogIndex, ProducerId, Term};
-use tercet::entry::{Entry, Member};
+use tercet::entry::{CLUSTER_VERSION_FIRST, CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Entry, Member};
 use tercet::protocol::client::{
-    ChangeKind, ChangeOutcome, ClientMessage, Leader, LeaderMembers, MemberChange, MembersAnswer,
+    ChangeKind, ChangeOutcome, ClientMessage, CopyKind, Leader, LeaderMembers, MemberChange, MembersAnswer,
     ServerMessage,
 };
-use tercet::protocol::frame::{FEATURE_RANDOM_ID, FEATURES_KNOWN};
+use tercet::protocol::frame::Protocol;
 use tercet::raft::{AppendOutcome, Message};
 
-use super::bench::{Bench, first_entry, formatted, id, identity, n, noop_after, pinned};
+use super::bench::{Bench, first_entry, formatted, id, identity, n, noop_after, pinned, request};
 
 const NEW: Incarnation = Incarnation(0x99);
 const FORMATTED: ClusterId = ClusterId(0xc1);
@@ -120,11 +121,11 @@ fn pitfall_48_other_incarnations_acknowledge_nothing() {
     assert_eq!(bench.batcher.applied().index, last);
 }
 
-/// Connects both peers with these features, and elects this node.
-pub fn elect_with(features: [u64; 2]) -> (Bench, u64) {
+/// Connects both peers with these protocols, and elects this node.
+pub fn elect_with(protocols: [Protocol; 2]) -> (Bench, u64) {
     let mut bench = Bench::fresh();
-    for (place, features) in features.into_iter().enumerate() {
-        let connected = Some(PeerIdentity { features, ..identity(pinned(place as u16 + 2), 1) });
+    for (place, protocol) in protocols.into_iter().enumerate() {
+        let connected = Some(PeerIdentity { protocol, ..identity(pinned(place as u16 + 2), 1) });
         assert!(bench.senders[place].to_batcher.push(LinkState { connected }).is_ok());
     }
     bench.turn();
@@ -134,7 +135,7 @@ pub fn elect_with(features: [u64; 2]) -> (Bench, u64) {
 
 #[test]
 fn clients_get_a_random_id_once_it_is_committed() {
-    let (mut bench, term) = elect_with([FEATURES_KNOWN; 2]);
+    let (mut bench, term) = elect_with([Protocol::Current; 2]);
     let (id, for_clients) = ids_sent(&mut bench).unwrap();
     assert!(id != FORMATTED && id.0 >> 64 == FORMATTED.0 >> 64, "{id}");
     assert_eq!(for_clients, None, "another leader could still choose another one");
@@ -142,18 +143,41 @@ fn clients_get_a_random_id_once_it_is_committed() {
     assert_eq!(ids_sent(&mut bench), Some((id, Some(id))));
     let client = "127.0.0.1:9";
     let peer = "127.0.0.1:10";
-    bench.ask(&ClientMessage::AddMember { request_id: 1, node: n(2), client, peer });
+    bench.ask(&ClientMessage::AddMember { request_id: 1, node: n(2), client, peer, is_standby: false });
     bench.settle(term);
     assert_eq!(answers(&mut bench), [(1, ChangeOutcome::Done)]);
     assert_eq!(ids_sent(&mut bench), Some((id, Some(id))), "later configurations keep it");
 }
 
 #[test]
-fn clients_get_the_formatted_id_if_a_node_is_old() {
-    for features in [[FEATURES_KNOWN, FEATURES_KNOWN & !FEATURE_RANDOM_ID], [FEATURES_KNOWN, 0]] {
-        let (mut bench, term) = elect_with(features);
+fn only_the_newest_version_waits_for_all_members() {
+    let version = |bench: &Bench| bench.batcher.configurations().newest().cluster_version;
+    let mut alone = Bench::fresh();
+    assert_eq!(version(&alone), CLUSTER_VERSION_FIRST);
+    alone.elect();
+    assert_eq!(version(&alone), CLUSTER_VERSION_MIN, "no member is connected");
+    assert_eq!(alone.batcher.configurations().index(), LogIndex(2), "the first entry of the term");
+    let (mut mixed, term) = elect_with([Protocol::Current, Protocol::Previous]);
+    mixed.settle(term);
+    assert_eq!(version(&mixed), CLUSTER_VERSION_MIN);
+    mixed.connect(3);
+    mixed.settle(term);
+    assert_eq!(version(&mixed), CLUSTER_VERSION_MAX);
+}
+
+#[test]
+fn previous_release_copies_only_its_own_version() {
+    for (protocol, is_refused) in [(Protocol::Previous, false), (Protocol::Current, true)] {
+        let (mut bench, term) = elect_with([protocol; 2]);
         bench.settle(term);
-        assert_eq!(ids_sent(&mut bench), Some((FORMATTED, Some(FORMATTED))));
+        let mut copy = request(&ClientMessage::Copy { request_id: 1, what: CopyKind::Log, from: 1000 });
+        let BatcherRequest::Message { protocol, .. } = &mut copy else { panic!("a message") };
+        *protocol = Protocol::Previous;
+        assert!(bench.dispatcher.control_to_batcher.push(copy).is_ok());
+        bench.turn();
+        let answers = bench.answers();
+        assert_eq!(matches!(answers[..], [ServerMessage::RequestError { .. }]), is_refused, "{answers:?}");
+        assert_eq!(answers.len(), 1);
     }
 }
 

@@ -83,7 +83,7 @@ fn leader_knows_how_far_consumers_are_behind() {
     let (mut bench, term) = consumers::leader();
     let (producer, epoch) = bench.open_producer(term, "p");
     for name in ["a", "b"] {
-        bench.ask(&ClientMessage::OpenConsumer { request_id: 1, name, reset_to: Offset(0) });
+        bench.ask(&consumers::open_request(name, 0));
     }
     bench.settle(term);
     let Some(ServerMessage::ConsumerOpened(opened)) = bench.answers().pop() else { panic!("not opened") };
