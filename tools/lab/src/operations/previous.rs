@@ -149,7 +149,7 @@ pub fn check_backup_is_refused(program: &Path, cluster: &Cluster) -> LabResult<(
     let output = run(&[program.into()], cluster, &command, "")?;
     let asks_for_upgrade =
         String::from_utf8_lossy(&output.stderr).contains("upgrade `tercet` on this machine");
-    if output.status.code() != Some(2) || !asks_for_upgrade {
+    if output.status.code() != Some(1) || !asks_for_upgrade {
         return Err(LabError::Violation(format!("`backup` of the previous release: {output:?}")));
     }
     Ok(())

@@ -104,7 +104,7 @@ fn client_refuses_an_old_node() {
     ServerMessage::HelloReply(ClientHelloReply::Accept(accept)).encode(GROUP, &mut reply);
     let node = std::thread::spawn(move || reply_once(&listener, &reply));
     run(&["subscribe", "--servers", &server])
-        .expect_code(2)
+        .expect_code(1)
         .expect_line("this node is older than release 0.5; upgrade the nodes");
     node.join().unwrap();
 }

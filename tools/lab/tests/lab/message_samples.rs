@@ -308,7 +308,10 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::StatusQuery { request_id: 5 }),
         ("", ClientMessage::CommitQuery { request_id: 5, leader_required: true }),
         ("", ClientMessage::OpenProducer { request_id: 5, name: "usgs", is_anonymous: false }),
-        ("anonymous", ClientMessage::OpenProducer { request_id: 5, name: "publish-1", is_anonymous: true }),
+        (
+            " (anonymous)",
+            ClientMessage::OpenProducer { request_id: 5, name: "publish-1", is_anonymous: true },
+        ),
         ("", ClientMessage::DeleteProducer { request_id: 5, name: "usgs" }),
         ("", ClientMessage::ListProducers { request_id: 5, after: "" }),
         ("", ClientMessage::Subscribe(subscribe)),
@@ -319,7 +322,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::LatencyQuery { request_id: 5 }),
         ("", ClientMessage::Copy { request_id: 5, what: CopyKind::Log, from: 1 }),
         ("", open(Opening::Continue { filter: "orders.*", table: "totals" })),
-        ("reset", open(Opening::Reset { position: Offset(20), passing: Passing::NONE })),
+        (" (reset)", open(Opening::Reset { position: Offset(20), passing: Passing::NONE })),
         ("", ClientMessage::OffsetAt { request_id: 5, unix_ns: 1_700_000_000_000_000_000 }),
         ("", ClientMessage::WindowEnd { request_id: 5, unix_ns: 1_700_000_000_000_000_000 }),
         ("", ClientMessage::DescribeConsumers { request_id: 5, is_single: true, name: "mailer" }),
@@ -333,7 +336,7 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
         ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
-        ("keys", ClientMessage::Subscribe(latest)),
+        (" (keys)", ClientMessage::Subscribe(latest)),
         ("", ClientMessage::AddMember { request_id: 5, node, client, peer, is_standby: true }),
         ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
     ]
@@ -681,7 +684,7 @@ const PASSING: Passing = Passing { before: Offset(500), rules_index: LogIndex(7)
 
 const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
     (
-        "stored",
+        " (stored)",
         ClientMessage::Subscribe(Subscribe {
             subscription: 1,
             from: SubscribeFrom::Offset(Offset(20)),
@@ -691,7 +694,7 @@ const ARCHIVE_REQUESTS: [(&str, ClientMessage<'_>); 4] = [
         }),
     ),
     (
-        "create",
+        " (create)",
         ClientMessage::OpenConsumer {
             request_id: 5,
             name: "mailer",

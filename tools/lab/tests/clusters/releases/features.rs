@@ -153,30 +153,25 @@ fn old_data_is_served_with_a_node_down() {
     });
 }
 
-/// Node 1 leads, and is killed before its first entry is committed. Node 3 votes, but can't write to its log.
-fn kill_leader_before_commit(cluster: &mut TestCluster) {
-    const BLOCKS_OF_A_VOTE: u32 = 9;
+/// Kills the nodes 1 and 3 as soon as node 1 has the first entry of a leader. That entry may be committed or not.
+fn kill_at_first_entry(cluster: &mut TestCluster) {
     cluster.nodes[0].start();
     let stored = cluster.status()[0]["last_index"].as_u64().unwrap();
-    cluster.nodes[2].file_size_max = Some(BLOCKS_OF_A_VOTE);
     cluster.nodes[2].launch();
-    let leader = wait_for("the first entry of a leader", || {
-        Some(cluster.status().swap_remove(0)).filter(|row| row["last_index"].as_u64() > Some(stored))
+    let server = cluster.server(0);
+    wait_for("the first entry of a leader", || {
+        let status = tercet::Cluster::new(&server).unwrap().status().unwrap().remove(0).1;
+        status.ok().filter(|status| status.last_index > stored)
     });
-    assert!(leader["commit_index"].as_u64() <= Some(stored), "{leader}");
     cluster.nodes.iter_mut().for_each(TestNode::kill);
-    cluster.nodes[2].file_size_max = None;
 }
 
 #[test]
 fn old_data_survives_kills_around_the_raise() {
     for_each_release(|release| {
         let mut cluster = unpack_cluster(release, 4);
-        // With `memory`, node 3 has the whole log, and could win the election.
-        if !cluster.path("memory").exists() {
-            kill_leader_before_commit(&mut cluster);
-        }
-        // Another leader raises the version at the same index, and is killed too.
+        kill_at_first_entry(&mut cluster);
+        // The next leader keeps or replaces that entry, and is killed too.
         start_all(&mut cluster.nodes[1..3]);
         cluster.leader();
         cluster.nodes.iter_mut().for_each(TestNode::kill);

@@ -70,7 +70,8 @@ pub const fn identity(incarnation: Incarnation, configuration_index: u64) -> Pee
         incarnation,
         start: START,
         configuration_index: LogIndex(configuration_index),
-        protocol: Protocol::Current,
+        // So the leader appends no entry that raises the cluster version.
+        protocol: Protocol::Previous,
         process_tag: 1,
     }
 }

@@ -160,7 +160,9 @@ fn only_the_newest_version_waits_for_all_members() {
     let (mut mixed, term) = elect_with([Protocol::Current, Protocol::Previous]);
     mixed.settle(term);
     assert_eq!(version(&mixed), CLUSTER_VERSION_MIN);
-    mixed.connect(3);
+    let connected = Some(PeerIdentity { protocol: Protocol::Current, ..identity(pinned(3), 1) });
+    assert!(mixed.senders[1].to_batcher.push(LinkState { connected }).is_ok());
+    mixed.turn();
     mixed.settle(term);
     assert_eq!(version(&mixed), CLUSTER_VERSION_MAX);
 }
