@@ -450,6 +450,18 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         }
         ClientMessage::SubscribeCredit { bytes, .. } => state.credits += u64::from(*bytes),
         ClientMessage::DeleteProducer { request_id, .. } => refuse_deletion(state, stream, *request_id),
+        ClientMessage::Copy { request_id, from, .. } => send_copy(node, state, stream, *request_id, *from),
+        ClientMessage::ReadTable { request_id, .. } => {
+            state.table_reads += 1;
+            let outcome = QueryOutcome::Answered { offset: Offset::ZERO, answer: EMPTY_PAGE };
+            send(stream, &ServerMessage::QueryReply { request_id: *request_id, outcome });
+        }
+        _ => answer_about_members(node, state, stream, message),
+    }
+}
+
+fn answer_about_members(node: u16, state: &mut State, stream: &mut TcpStream, message: &ClientMessage<'_>) {
+    match message {
         ClientMessage::ListMembers { request_id } => {
             let answer = Box::new(list_members(node, state));
             send(stream, &ServerMessage::Members { request_id: *request_id, answer });
@@ -471,12 +483,6 @@ fn answer(node: u16, state: &mut State, stream: &mut TcpStream, message: &Client
         ClientMessage::TransferLeadership { request_id, to } => {
             let outcome = transfer(node, state, *to);
             send(stream, &ServerMessage::TransferReply { request_id: *request_id, outcome });
-        }
-        ClientMessage::Copy { request_id, from, .. } => send_copy(node, state, stream, *request_id, *from),
-        ClientMessage::ReadTable { request_id, .. } => {
-            state.table_reads += 1;
-            let outcome = QueryOutcome::Answered { offset: Offset::ZERO, answer: EMPTY_PAGE };
-            send(stream, &ServerMessage::QueryReply { request_id: *request_id, outcome });
         }
         _ => close(stream),
     }
