@@ -38,8 +38,8 @@ groups:
           playbook: docs/playbooks/no-leader.md
 
       - alert: TercetNodeRefusesClients
-        # Open connections still work. Nodes of older releases have only the second metric.
-        expr: tercet_refuses_clients == 1 or 0 < tercet_certificate_end_time_seconds < time()
+        # Open connections still work.
+        expr: tercet_refuses_clients == 1
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} refuses new clients; /readyz says why"

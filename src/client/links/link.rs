@@ -73,7 +73,7 @@ pub(super) struct Link {
     pub(super) kept: bool,
     /// The node that has answered here last, or that others have reported at this address.
     pub(super) node: Option<NodeId>,
-    /// The processes of that node and of its peers, as of the hello. Empty before release 0.5.
+    /// The processes of that node and of its peers, as of the hello.
     pub(super) starts: Starts,
     /// This address of the client's list is not the one that its node reports.
     pub(super) may_be_balancer: bool,

@@ -132,13 +132,12 @@ tests:
       - eval_time: 20m
         alertname: TercetDeadLetters
         exp_alerts: []
-  - name: two certificates expire, one of them on a node of an older release
+  - name: a certificate expires
     interval: 15s
     input_series:
       - { series: 'tercet_certificate_renewal_time_seconds{job="tercet", instance="a"}', values: 180x40 }
       - { series: 'tercet_certificate_end_time_seconds{job="tercet", instance="a"}', values: 240x40 }
       - { series: 'tercet_refuses_clients{job="tercet", instance="a"}', values: 0x16 1x24 }
-      - { series: 'tercet_certificate_end_time_seconds{job="tercet", instance="b"}', values: 300x40 }
       # Without certificates.
       - { series: 'tercet_certificate_renewal_time_seconds{job="tercet", instance="c"}', values: 0x40 }
       - { series: 'tercet_certificate_end_time_seconds{job="tercet", instance="c"}', values: 0x40 }
@@ -162,10 +161,6 @@ tests:
           - exp_labels: { job: tercet, instance: a, severity: critical }
             exp_annotations:
               summary: a refuses new clients; /readyz says why
-              playbook: docs/playbooks/certificates.md
-          - exp_labels: { job: tercet, instance: b, severity: critical }
-            exp_annotations:
-              summary: b refuses new clients; /readyz says why
               playbook: docs/playbooks/certificates.md
   - name: a broken line to a standby node is one alert, also while the leader changes
     interval: 15s
