@@ -259,8 +259,9 @@ mod peer {
     impl Protocol {
         /// Appends a report as one frame of this protocol.
         pub fn encode_report(self, report: &Report, group: GroupId, out: &mut Vec<u8>) {
-            let (Self::Previous, Report::Retention(settings)) = (self, report) else {
-                return report.encode(group, out);
+            let settings = match report {
+                Report::Retention(settings) if self == Self::Previous => settings,
+                _ => return report.encode(group, out),
             };
             let kind = settings.slack_age_ns.map_or(kind::RETENTION, |_| RETENTION_WITH_SLACK);
             let mut frame = FrameWriter::begin(out, kind, group);

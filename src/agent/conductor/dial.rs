@@ -10,7 +10,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use super::copies::{OpenStream, Process, Replacements, Rivals, SecondSource, Source};
-use super::handshake::{Handshake, Stage};
+use super::handshake::Handshake;
+use super::stage::Stage;
 use super::{Conductor, ConductorSettings, RecentWarnings};
 use crate::agent::connections::access::Access;
 use crate::agent::rings::commands::{ConductorRequest, DialError};

@@ -8,7 +8,8 @@
 //! that loses its permission is disconnected.
 
 use super::Conductor;
-use super::handshake::{Handshake, Outcome, Stage};
+use super::handshake::{Handshake, Outcome};
+use super::stage::Stage;
 use crate::agent::connections::connection::Connection;
 use crate::base::net::{Invitation, Net, NetStream};
 use crate::protocol::client::ServerMessage;

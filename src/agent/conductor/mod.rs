@@ -22,6 +22,7 @@ mod dial;
 mod handshake;
 mod invite;
 mod peers;
+mod stage;
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -139,31 +139,19 @@ fn forbidden_messages_change_nothing() {
 
     let change = MemberChange { kind: ChangeKind::Remove, node: NodeId(1), incarnation: Incarnation(0) };
     let request_id = 7;
+    let node = NodeId(2);
+    let add =
+        |is_standby| ClientMessage::AddMember { request_id, node, client: "a:1", peer: "a:2", is_standby };
+    let opening = Opening::Reset { position: Offset(1), passing: Passing::NONE };
     let requests = [
         ClientMessage::DeleteProducer { request_id, name: "other" },
         ClientMessage::ListProducers { request_id, after: "" },
         ClientMessage::TransferLeadership { request_id, to: NodeId(1) },
         ClientMessage::ChangeMember { request_id, change },
-        ClientMessage::AddMember {
-            request_id,
-            node: NodeId(2),
-            client: "a:1",
-            peer: "a:2",
-            is_standby: false,
-        },
-        ClientMessage::AddMember {
-            request_id,
-            node: NodeId(2),
-            client: "a:1",
-            peer: "a:2",
-            is_standby: true,
-        },
+        add(false),
+        add(true),
         ClientMessage::Copy { request_id, what: CopyKind::Log, from: 1 },
-        ClientMessage::OpenConsumer {
-            request_id,
-            name: "other",
-            opening: Opening::Reset { position: Offset(1), passing: Passing::NONE },
-        },
+        ClientMessage::OpenConsumer { request_id, name: "other", opening },
         ClientMessage::DeleteConsumer { request_id, name: "other" },
         ClientMessage::Query { request_id, name: "out", offset: Offset(0), request: b"" },
     ];
@@ -200,13 +188,9 @@ fn forbidden_messages_change_nothing() {
 
     let mut subscriber = RawClient::connect(server, dir.path().join("some.pem"), Purpose::Subscriber);
     for (subscription, filter) in (1..).zip(["", "*", "in*", "out", "in.*"]) {
-        let subscribe = Subscribe {
-            subscription,
-            from: SubscribeFrom::Latest,
-            credit_bytes: 1,
-            filter,
-            mode: SubscribeMode::Complete,
-        };
+        let mode = SubscribeMode::Complete;
+        let subscribe =
+            Subscribe { subscription, from: SubscribeFrom::Latest, credit_bytes: 1, filter, mode };
         subscriber.ask(&ClientMessage::Subscribe(subscribe), |answer| match answer {
             ServerMessage::Subscribed { .. } => assert_eq!(filter, "in.*"),
             ServerMessage::SubscriptionError(error) => {

@@ -29,6 +29,7 @@ pub mod plan;
 mod profile;
 pub mod profiles;
 pub mod program;
+mod protocol;
 pub mod report;
 mod restore;
 mod round_trips;

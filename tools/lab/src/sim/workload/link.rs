@@ -5,12 +5,11 @@ use std::net::SocketAddr;
 
 use crate::sim::net::{SimNet, SimStream};
 use crate::sim::node::GROUP;
+use crate::sim::protocol::protocol_of;
 use tercet::base::ids::ClusterId;
 use tercet::base::net::{Net, NetStream, Token};
-use tercet::protocol::client::{
-    ClientHello, ClientHelloAccept, ClientHelloReply, ClientMessage, Purpose, ServerMessage,
-};
-use tercet::protocol::frame::{Protocol, ProtocolOffer, RefuseCode, negotiate, split_frame};
+use tercet::protocol::client::{ClientHello, ClientHelloReply, ClientMessage, Purpose, ServerMessage};
+use tercet::protocol::frame::{Protocol, ProtocolOffer, RefuseCode, split_frame};
 
 pub(super) struct Link {
     stream: SimStream,
@@ -22,11 +21,6 @@ pub(super) struct Link {
     outbox: Vec<u8>,
     /// The choice of the node. A hello is the same in all protocols.
     protocol: Protocol,
-}
-
-pub fn protocol_of(accept: &ClientHelloAccept<'_>) -> Protocol {
-    let chosen = ProtocolOffer::chosen(accept.protocol, accept.flags);
-    negotiate(ProtocolOffer::OURS, chosen).expect("a node chooses from the offer")
 }
 
 impl Link {

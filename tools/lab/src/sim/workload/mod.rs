@@ -17,7 +17,6 @@ mod publisher;
 mod service;
 mod short_subscriber;
 
-pub use self::link::protocol_of;
 pub use backup::Backup;
 pub use commit_reader::CommitReader;
 pub use inputs::Inputs;
