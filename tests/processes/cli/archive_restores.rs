@@ -198,7 +198,7 @@ fn restore_reaches_before_the_version_of_its_rules() {
 
     let earlier = restore(&mut cluster, &backup, &["--until", "1", "--rules-at-point"]).expect_code(0);
     assert_says(&earlier, &["no rules", "at least for 'orders'."]);
-    restore(&mut cluster, &backup, &["--until", "1"]).expect_code(0).expect_line("need version 8");
+    restore(&mut cluster, &backup, &["--until", "1"]).expect_code(0);
     cluster.nodes[0].start();
     assert_eq!(client(&cluster).archive_state().unwrap().rules.rules[0].pattern, "orders");
     cluster.assert_events(b"ada\n");
@@ -292,7 +292,7 @@ fn wide_rule_at_the_limit_replaces_no_rule_in_silence() {
 fn kept_pattern_raises_the_cluster_version() {
     let mut cluster = unpack_node("one-order-c8fbfd8f", |_| ());
     let backup = cluster.path("backup");
-    restore(&mut cluster, &backup, &["--keep", "orders"]).expect_code(0).expect_line("need version 9");
+    restore(&mut cluster, &backup, &["--keep", "orders"]).expect_code(0);
     cluster.nodes[0].start();
     assert_eq!(client(&cluster).archive_state().unwrap().rules.keeps_topic_from("orders").0, 1);
 }

@@ -54,7 +54,7 @@ fn rule_without_a_history_serves_mixed_readers() {
         assert_eq!(read.expect_code(0).text(), "order of ada\n", "{reader}");
     }
     tercet(&cluster, "topic keep o* --forever").expect_code(0);
-    tercet(&cluster, "topic keep orders.* --stop").expect_code(0);
+    tercet(&cluster, "topic keep orders.* --stop --yes").expect_code(0);
     let read = tercet(&cluster, "subscribe --until-end --topic orders.*");
     assert_eq!(read.expect_code(0).text(), "order of ada\n", "the wider rule has taken the event over");
 }

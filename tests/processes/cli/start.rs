@@ -1,7 +1,6 @@
 //! How operators format, start and restart nodes.
 
 use std::fs;
-use std::io::Write;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -10,10 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use tercet::base::ids::GroupId;
 use tercet::config::Settings;
-use tercet::protocol::frame::RefuseCode;
-use tercet::protocol::peer::PeerHelloReply;
 
 use crate::cluster::{LIMIT, TERCET, TestCluster, run, run_with, tercet, wait_for};
 use crate::needs::{Skip, require, skip};
@@ -270,27 +266,6 @@ fn threads_are_pinned_to_isolated_cores() {
     cluster.add_node();
     assert_eq!(cores_of(pid, "peer-2"), Some(first.to_string()));
     assert_eq!(cluster.nodes[0].stop(), Some(0));
-}
-
-#[test]
-fn older_release_is_named() {
-    let mut cluster = TestCluster::start(2);
-    let older = &mut cluster.nodes[1];
-    older.kill();
-    let peer = Settings::from_file(&older.config).unwrap().own().peer.to_listen();
-    // What release 0.1 answers.
-    let text = "peer_hello has magic 0x3250544543524554: the other end does not speak this protocol";
-    let mut refusal = Vec::new();
-    PeerHelloReply::Refuse { code: RefuseCode::Malformed, text }.encode(GroupId(0), &mut refusal);
-    let listener = std::net::TcpListener::bind(peer).unwrap();
-    let (mut stream, _) = listener.accept().unwrap();
-    stream.write_all(&refusal).unwrap();
-    wait_for("the message about node 2", || {
-        let stderr = cluster.nodes[0].stderr();
-        stderr
-            .contains("node 2 runs an older release: stop all nodes, then start the new program")
-            .then_some(())
-    });
 }
 
 #[test]

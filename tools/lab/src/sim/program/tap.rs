@@ -139,6 +139,8 @@ impl Tap {
             |sent: &Sent| matches!(sent, Sent::Work { at_ns } if now_ns >= at_ns + WORKER_SILENCE_NS);
         self.assigned_ns.is_none_or(|assigned_ns| record.news_ns >= assigned_ns)
             || record.newest_term > self.node.1
+            // After a lost request, the leader refuses the next ones.
+            || self.broken_ns < u64::MAX
             || now_ns >= self.received_ns + SILENCE_NS
             || self.sent.values().any(is_overdue)
     }
