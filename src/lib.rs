@@ -55,6 +55,8 @@ mod modules {
     pub mod agent;
     #[cfg(feature = "node")]
     pub mod archive;
+    #[cfg(feature = "cli")]
+    pub mod backup;
     pub mod base;
     #[cfg(feature = "cli")]
     pub mod cli;

@@ -14,7 +14,7 @@
 use std::path::Path;
 
 use super::batcher::{BatcherStart, LogPosition, Own, RecentChains, WriteTimes, memberships_of};
-use crate::base::ids::{EntryId, LogIndex, StartId, Term};
+use crate::base::ids::{EntryId, LogIndex, StartId, TERMS_SKIPPED, Term};
 use crate::entry::{
     Configuration, Durability, Entry, EntryKind, EntryView, LogStart, SealContext, encode_configuration,
 };
@@ -55,9 +55,7 @@ pub enum BootError {
     Unusable(String),
 }
 
-/// After an accepted rollback, terms and starts jump this far ahead. The node may have used some of them and
-/// forgotten it.
-const TERMS_SKIPPED: u64 = 1_000_000;
+/// After an accepted rollback, starts jump this far ahead. The node may have used some of them and forgotten it.
 const STARTS_SKIPPED: u64 = 1 << 32;
 
 /// Rebuilds the batcher's state. Recovery passes every entry once, in order.
@@ -263,7 +261,7 @@ pub fn boot_with<D: Disk + Clone>(
     let unknown = is_loss_unknown.then(|| unknown_tail(recovered.hard_state.term));
     let discarded_tail = recovered.unconfirmed_tail.or(unknown).filter(|_| accept_loss);
     let mut stored = hard_state_for_start(&recovered, durability, boot_id.as_deref(), mount, accept_loss);
-    stored.start = next_start(&recovered.hard_state, nonce, accept_loss);
+    stored.start = next_start(&recovered.hard_state, nonce, accept_loss && is_loss_unknown);
     // No peer has accepted a new start id yet.
     stored.start_seen &= stored.start == recovered.hard_state.start;
     if stored != recovered.hard_state {
@@ -340,29 +338,29 @@ fn hard_state_for_start(
     let before = &recovered.hard_state;
     let boot_id_hash = boot_id_hash(boot_id, mount);
     let mut stored = StoredHardState { boot_id_hash, closed: false, ..before.clone() };
-    if accept_loss {
-        stored.unconfirmed_tail = None;
-        if std::mem::take(&mut stored.rolled_back) {
-            // The node may have voted in the terms just after its stored one and forgotten it.
-            stored.term = Term(before.term.0 + TERMS_SKIPPED);
-            stored.voted_for = None;
-        }
-    } else if durability == Durability::Memory && may_have_lost_cache(recovered, boot_id, mount) {
+    if durability == Durability::Memory && may_have_lost_cache(recovered, boot_id, mount, accept_loss) {
         let unconfirmed = recovered.unconfirmed_tail.map_or(Term::ZERO, |unconfirmed| unconfirmed.term);
         stored.unconfirmed_tail = Some(unknown_tail(before.term.max(unconfirmed)));
+    }
+    if accept_loss {
+        // The next leader jumps because of this term. A node without a tail needs it too: its directory can be an older copy.
+        let tail = stored.unconfirmed_tail.take().or(recovered.unconfirmed_tail);
+        stored.term = tail.map_or(before.term, |tail| tail.term.max(before.term)).plus(TERMS_SKIPPED);
+        stored.voted_for = None;
+        stored.rolled_back = false;
     }
     stored
 }
 
 /// Whether entries that were only in the page cache may be lost. The record of the log's end in `/dev/shm` decides (`has_cache`). Without
 /// that record, the boot id and the mount decide.
-fn may_have_lost_cache(recovered: &Recovered, boot_id: Option<&str>, mount: u64) -> bool {
+fn may_have_lost_cache(recovered: &Recovered, boot_id: Option<&str>, mount: u64, accept_loss: bool) -> bool {
     let before = &recovered.hard_state;
     if let Some(has_cache) = recovered.has_cache {
         return !before.closed && !has_cache;
     }
     let may_be_lost = before.may_have_lost_cache(boot_id, mount);
-    if may_be_lost {
+    if may_be_lost && !accept_loss {
         tracing::warn!(
             "the last process did not stop cleanly, and /dev/shm has no record of the end of its log. If the machine has run since \
              then, and the file system was unmounted without an error, no event is lost. The playbook 'Power failed in a memory \
@@ -375,10 +373,10 @@ fn may_have_lost_cache(recovered: &Recovered, boot_id: Option<&str>, mount: u64)
 /// The id of this start. The count grows only after a peer has accepted the last start. So a rolled-back directory
 /// keeps using a start that its peers do not know, however often it restarts.
 ///
-/// If the operator accepts the loss, the count jumps beyond every start that the peers may remember.
-fn next_start(before: &StoredHardState, nonce: u64, accept_loss: bool) -> StartId {
+/// If the operator accepts that the directory may be an older copy, the count jumps beyond every start that the peers may remember.
+fn next_start(before: &StoredHardState, nonce: u64, accepts_rollback: bool) -> StartId {
     let StoredHardState { start, start_seen, rolled_back, .. } = *before;
-    if rolled_back && accept_loss {
+    if accepts_rollback {
         StartId { count: start.count + STARTS_SKIPPED, nonce }
     } else if start.count == 0 || (start_seen && !rolled_back) {
         StartId { count: start.count + 1, nonce }

@@ -8,7 +8,10 @@
 //! *clean* up to an index if it has no event that the rules of this index remove. The rules drop old erasures; `forgotten_index` is the
 //! index of the newest dropped one. A file that is not clean up to there is *refused*: nobody may read it.
 //!
-//! A *gap* is a span of kept events that no usable file has. An *own* file is one that nobody has copied in by hand (`marks.rs`).
+//! A *gap* is a span of kept events that no usable file has.
+//!
+//! A node can have archived events that the cluster has given up while the node was away. The cluster has then *jumped* over their offsets.
+//! So a file counts only up to the first jump that it doesn't know, and not at all if its rules are from after that jump's index.
 
 use std::cmp::Reverse;
 
@@ -16,12 +19,12 @@ use super::ArchiveLimits;
 use super::file::{FileHeader, FileName};
 use super::keep_filter::{forgotten_index, list_removals};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchiveRules, NEVER, Span};
+use crate::entry::{ArchiveRules, LogHistory, NEVER, Span};
 
 /// A merged file spans at most the shortest age of the rules divided by this number, so that its events can be deleted together.
 pub(super) const MERGED_AGE_PARTS: u64 = 8;
 
-/// Whether a file's events belong to this cluster's log. After an accepted loss, other events get the same offsets. So a file names an
+/// Whether a file's events belong to this cluster's log. After an accepted loss in cluster version 9, other events get the same offsets. So a file names an
 /// entry and its chain value (`proof_index`, `proof_chain`), which the archive compares with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LogCheck {
@@ -48,14 +51,18 @@ pub(super) struct File {
     pub is_outdated: bool,
     /// Together with the next file, it has too many topics for a merge.
     pub is_full: bool,
-    /// The file has no mark, so it can be from another cluster.
-    pub has_unknown_origin: bool,
+    /// See [`FileName::last_jump_end`].
+    pub last_jump_end: Offset,
+    /// Later events of the file were given up.
+    valid_before: Offset,
+    /// The file was written or checked under rules that the cluster has given up, so it can lack kept events, or have erased ones.
+    is_given_up: bool,
 }
 
 impl File {
     /// Without a clean index in the name, nothing is known: release 0.4 has left the rows of timers in the files that it wrote.
-    pub const fn new(name: FileName, log_check: LogCheck) -> Self {
-        Self {
+    pub fn new(name: FileName, log_check: LogCheck, history: &LogHistory) -> Self {
+        let mut file = Self {
             header: name.header,
             log_check,
             holes: Vec::new(),
@@ -64,12 +71,33 @@ impl File {
             clock_lag_ns: name.clock_lag_ns,
             is_outdated: false,
             is_full: false,
-            has_unknown_origin: false,
-        }
+            last_jump_end: name.last_jump_end,
+            valid_before: NEVER,
+            is_given_up: false,
+        };
+        file.compare_with(history);
+        file
+    }
+
+    pub fn compare_with(&mut self, history: &LogHistory) {
+        let unknown = history.jumps_after(self.last_jump_end).first();
+        self.valid_before = unknown.map_or(NEVER, |jump| jump.first);
+        let has_other_rules = unknown.is_some_and(|jump| self.name().newest_rules() >= jump.index);
+        self.is_given_up = has_other_rules || !history.had_last_jump_end(self.last_jump_end);
+    }
+
+    /// Whether all events and rules of the file belong to the cluster's history.
+    pub fn fits_history(&self) -> bool {
+        !self.is_given_up && self.header.next_offset <= self.valid_before
     }
 
     pub const fn name(&self) -> FileName {
-        FileName { header: self.header, clean_index: self.named_index, clock_lag_ns: self.clock_lag_ns }
+        FileName {
+            header: self.header,
+            clean_index: self.named_index,
+            clock_lag_ns: self.clock_lag_ns,
+            last_jump_end: self.last_jump_end,
+        }
     }
 
     /// The file's clean index, or zero if it is higher than the index of the rules. Such an index is from a log that was given up.
@@ -77,21 +105,21 @@ impl File {
         if self.clean_index > rules.index { LogIndex::ZERO } else { self.clean_index }
     }
 
-    /// Whether the file can have erased events that the rules no longer name. Then its span counts as a gap.
+    /// Whether the file can have erased events that the rules no longer name, or is from rules that were given up. Then its span counts as a gap.
     ///
     /// A restart knows only the name. That can lag too far if the leader has dropped records while this node was no member.
     pub fn is_refused(&self, rules: &ArchiveRules) -> bool {
-        self.header.has_events() && self.clean_index.min(self.named_index) < forgotten_index(rules)
+        self.is_given_up
+            || self.header.has_events() && self.clean_index.min(self.named_index) < forgotten_index(rules)
     }
 
     /// The events that belong to this cluster's log.
     fn valid_span(&self) -> Span {
-        match self.log_check {
-            LogCheck::Passed => self.header.span(),
-            LogCheck::Pending(next) | LogCheck::Failed(next) => {
-                self.header.span().clip(Span::new(Offset(1), next))
-            }
-        }
+        let next = match self.log_check {
+            LogCheck::Passed => self.valid_before,
+            LogCheck::Pending(next) | LogCheck::Failed(next) => next.min(self.valid_before),
+        };
+        self.header.span().clip(Span::new(Offset(1), next))
     }
 }
 
@@ -208,24 +236,7 @@ impl Catalog {
             offers.extend(intact.into_iter().map(|span| Part { span, file: at }));
         }
         offers.sort_by_key(|offer| offer.span.first);
-        self.prefer_own(offers)
-    }
-
-    pub fn is_own(&self, part: &Part) -> bool {
-        !self.files[part.file].has_unknown_origin
-    }
-
-    /// Limits the offers of unknown origin to the gaps between the others.
-    fn prefer_own(&self, offers: Vec<Part>) -> Vec<Part> {
-        let (mut own, unknown): (Vec<_>, Vec<_>) = offers.into_iter().partition(|offer| self.is_own(offer));
-        let mut in_gaps = Vec::new();
-        for Part { span, file } in unknown {
-            let gaps = span.without(own.iter().map(|offer| offer.span));
-            in_gaps.extend(gaps.into_iter().map(|span| Part { span, file }));
-        }
-        own.extend(in_gaps);
-        own.sort_by_key(|offer| offer.span.first);
-        own
+        offers
     }
 
     /// The files whose events are all removed or in other files. A damaged or refused one stays until then, because it may be the
@@ -285,7 +296,6 @@ impl Catalog {
                 file_of(last).header.last_time_ns.saturating_sub(file_of(first).header.first_time_ns);
             count_bytes(parts) <= limits.merged_bytes
                 && parts.is_sorted_by(|one, next| one.span.next == next.span.first && !file_of(one).is_full)
-                && parts.iter().all(|part| self.is_own(part) == self.is_own(first))
                 && time_ns <= rules.shortest_age_ns(last.span.next) / MERGED_AGE_PARTS
         };
         parts.windows(limits.merge_count).filter(can_merge).min_by_key(|parts| count_bytes(parts))
@@ -294,9 +304,7 @@ impl Catalog {
     /// The end of the files whose events are all from before this log time. Zero: there are none.
     pub fn find_older(&self, log_time_ns: u64) -> Offset {
         let is_older = |part: &Part| self.files[part.file].header.last_time_ns < log_time_ns;
-        // Another cluster has other log times.
-        let own = Vec::from_iter(self.parts.iter().copied().filter(|part| self.is_own(part)));
-        let older = &own[..own.partition_point(is_older)];
+        let older = &self.parts[..self.parts.partition_point(is_older)];
         // The times are in order, except in files that were copied from merged ones.
         older.last().filter(|last| is_older(last)).map_or(Offset::ZERO, |last| last.span.next)
     }
@@ -308,7 +316,7 @@ mod tests {
         ArchiveLimits, ArchiveRules, Catalog, File, FileHeader, FileName, LogCheck, LogIndex, NEVER, Offset,
         Span,
     };
-    use crate::entry::{KeepRule, Keeping};
+    use crate::entry::{KeepRule, Keeping, LogHistory};
 
     const fn span(first: u64, next: u64) -> Span {
         Span::new(Offset(first), Offset(next))
@@ -332,7 +340,8 @@ mod tests {
             let oldest_rules = LogIndex(index);
             let header = FileHeader { first_offset, next_offset, oldest_rules, ..FileHeader::default() };
             let header = FileHeader { first_time_ns: first, last_time_ns: next, ..header };
-            File::new(FileName { header, clean_index: oldest_rules, clock_lag_ns: None }, LogCheck::Passed)
+            let name = FileName { header, clean_index: oldest_rules, ..FileName::default() };
+            File::new(name, LogCheck::Passed, &LogHistory::default())
         };
         let mut catalog = Catalog { files: files.iter().map(file).collect(), ..Catalog::default() };
         catalog.choose(rules);
@@ -368,16 +377,23 @@ mod tests {
     }
 
     #[test]
-    fn file_of_unknown_origin_only_fills_gaps() {
+    fn file_counts_only_up_to_a_jump_that_it_does_not_know() {
         let rules = rules(&[(1, 1)]);
-        let mut catalog = catalog(&[(1, 10, 1), (20, 30, 1), (1, 30, 1)], &rules);
-        catalog.files[2].has_unknown_origin = true;
-        catalog.files[2].header.last_time_ns = 0;
-        catalog.choose(&rules);
-        assert_eq!((catalog.find_obsolete(9), catalog.find_outdated()), (vec![], Some(span(10, 20))));
-        assert_eq!([5, 15, 35].map(|time_ns| catalog.find_older(time_ns).0), [0, 10, 30]);
-        let limits = ArchiveLimits { merge_count: 2, ..ArchiveLimits::default() };
-        assert!(catalog.find_merge(Offset(30), &rules, &limits).is_none());
+        let mut history = LogHistory::default();
+        history.jump_to_time(LogIndex(5), Offset(15), 100_000);
+        let mut catalog = catalog(&[(1, 10, 1), (10, 20, 1), (20, 30, 1)], &rules);
+        let find_gap = |catalog: &mut Catalog| {
+            catalog.files.iter_mut().for_each(|file| file.compare_with(&history));
+            catalog.choose(&rules);
+            catalog.gaps()[0].first.0
+        };
+        assert_eq!(find_gap(&mut catalog), 15);
+        catalog.files[1].last_jump_end = Offset(100);
+        assert_eq!(find_gap(&mut catalog), 20, "it was written after the jump");
+        catalog.files[1].last_jump_end = Offset(99);
+        assert_eq!(find_gap(&mut catalog), 10, "its jump was given up");
+        catalog.files[0].header.newest_rules = LogIndex(5);
+        assert_eq!(find_gap(&mut catalog), 1, "its rules were given up");
     }
 
     #[test]

@@ -80,7 +80,9 @@ impl<D: Disk> Archive<D> {
             return Ok(None);
         }
         let files = &self.catalog.files;
-        let to_new_name = |file: &File| FileName { clean_index: file.clean_index, ..file.name() };
+        let last_jump_end = self.history.last_jump_end();
+        let to_new_name =
+            |file: &File| FileName { clean_index: file.clean_index, last_jump_end, ..file.name() };
         let needs_name = |at: &usize| {
             let file = &files[*at];
             let clean = self.count_erasures(file.clean_index_under(self.rules()));
@@ -88,6 +90,7 @@ impl<D: Disk> Archive<D> {
             file.header.has_events()
                 && lag > self.limits.erasures.lag / 2
                 && file.holes.is_empty()
+                && file.fits_history()
                 // The new name must not replace another file with the same header.
                 && files.iter().all(|other| other.header != file.header || other.name() == file.name())
         };
@@ -107,6 +110,7 @@ impl<D: Disk> Archive<D> {
                 return Err(error.into());
             }
             self.catalog.files[at].named_index = name.clean_index;
+            self.catalog.files[at].last_jump_end = last_jump_end;
             // Until the directory is synced, a power loss can bring the old name back.
             self.work.is_synced = false;
         }

@@ -16,7 +16,7 @@ use super::runs::{Archived, RunWriter, visit_runs};
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::crc32;
 use crate::base::ids::{LogIndex, Offset};
-use crate::base::layout::layout;
+use crate::base::layout::{Layout, layout};
 use crate::base::limits::ENTRY_BYTES_MAX;
 use crate::entry::{ArchivedTopics, Span, TopicRow};
 use crate::log::{Disk, DiskError, DiskFile};
@@ -25,9 +25,9 @@ use crate::log::{Disk, DiskError, DiskFile};
 pub(super) const DRAFT_NAME: &str = "draft";
 
 layout! {
-    /// The blocks follow, and then the directory.
+    /// The blocks follow, and then the directory. Version 1 lacks the last field.
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub struct FileHeader [magic b"TERCARC\0", version 1] {
+    pub struct FileHeader [magic b"TERCARC\0", version 2] {
         /// The file has all kept events from this offset on.
         pub first_offset: Offset, from 1;
         /// The offset after them.
@@ -52,6 +52,8 @@ layout! {
         pub directory_bytes: u32;
         /// Its CRC32.
         pub directory_crc: u32;
+        /// The id of the log's history. 0: the file is from before cluster version 10, and has version 1.
+        pub history_id: u64;
     }
 }
 
@@ -80,7 +82,20 @@ impl FileHeader {
     }
 
     pub const fn has_events(&self) -> bool {
-        self.file_bytes > Self::BYTES as u64 + self.directory_bytes as u64
+        self.file_bytes > self.stored_bytes() as u64 + self.directory_bytes as u64
+    }
+
+    const fn stored_bytes(&self) -> usize {
+        if self.history_id == 0 { Self::BYTES - size_of::<u64>() } else { Self::BYTES }
+    }
+
+    /// The bytes at the start of the file.
+    fn to_stored(self) -> Vec<u8> {
+        let mut bytes = self.encode()[..self.stored_bytes()].to_vec();
+        if self.history_id == 0 {
+            Layout { version: Some(1), ..Self::LAYOUT }.seal(&mut bytes);
+        }
+        bytes
     }
 
     /// The header in the name of a file of the archive.
@@ -90,7 +105,7 @@ impl FileHeader {
 }
 
 /// The name of a file: these fields as hexadecimal numbers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FileName {
     pub header: FileHeader,
     /// The file has no event that the rules of this index remove. Only the name has it, so that a rename can raise it. Zero is left
@@ -99,6 +114,9 @@ pub struct FileName {
     /// The leaders' clocks have fallen behind the log time by at most this much since its first event. `None`: it was written
     /// before cluster version 9, so that is not known.
     pub clock_lag_ns: Option<u64>,
+    /// The offset after the newest jump that the node knew when it gave the file this name, or zero. With the id of the history, it
+    /// follows the other fields after dots, from cluster version 10 on.
+    pub last_jump_end: Offset,
 }
 
 impl fmt::Display for FileName {
@@ -121,13 +139,21 @@ impl fmt::Display for FileName {
         // Only its position identifies a field, so the lag is written only after a clean index.
         let optional = clean_index.into_iter().chain(clean_index.and(self.clock_lag_ns));
         write!(out, "{:016x}", header.first_offset.0)?;
-        rest.into_iter().chain(optional).try_for_each(|number| write!(out, "-{number:x}"))
+        rest.into_iter().chain(optional).try_for_each(|number| write!(out, "-{number:x}"))?;
+        // A rename can add a jump to the name of a file without an id.
+        if header.history_id == 0 && self.last_jump_end == Offset::ZERO {
+            return Ok(());
+        }
+        write!(out, ".{:x}.{:x}", header.history_id, self.last_jump_end.0)
     }
 }
 
 impl FileName {
     pub fn parse(text: &str) -> Option<Self> {
-        let mut numbers = text.split('-').map(|digits| u64::from_str_radix(digits, 16).ok());
+        let parse_number = |digits| u64::from_str_radix(digits, 16).ok();
+        let (fields, of_history) = text.split_once('.').unwrap_or((text, "0.0"));
+        let (history_id, last_jump_end) = of_history.split_once('.')?;
+        let mut numbers = fields.split('-').map(parse_number);
         let mut next = || numbers.next().flatten();
         let header = FileHeader {
             first_offset: Offset(next()?),
@@ -142,17 +168,19 @@ impl FileName {
             file_bytes: next()?,
             directory_bytes: next()?.try_into().ok()?,
             directory_crc: next()?.try_into().ok()?,
+            history_id: parse_number(history_id)?,
         };
         let clean_index = LogIndex(next().unwrap_or(0));
-        let name = Self { header, clean_index, clock_lag_ns: next() };
+        let name = Self {
+            header,
+            clean_index,
+            clock_lag_ns: next(),
+            last_jump_end: Offset(parse_number(last_jump_end)?),
+        };
         let is_possible = !header.span().is_empty()
             && header.next_offset <= crate::entry::NEVER
-            && header.file_bytes >= FileHeader::BYTES as u64 + u64::from(header.directory_bytes);
+            && header.file_bytes >= header.stored_bytes() as u64 + u64::from(header.directory_bytes);
         (is_possible && name.to_string() == text).then_some(name)
-    }
-
-    pub fn needs_version_9(&self) -> bool {
-        self.clean_index > LogIndex::ZERO
     }
 
     /// The latest rules under which the file was written or checked.
@@ -236,7 +264,7 @@ fn are_blocks_valid(blocks: &[Block], header: &FileHeader) -> bool {
 
 /// Readers need only the name of a file. So only this finds damage in the header.
 pub(super) fn check_header(disk: &impl Disk, path: &Path, header: &FileHeader) -> Result<(), FileError> {
-    let bytes = header.encode();
+    let bytes = header.to_stored();
     read_checked(&disk.open(path, false)?, 0, bytes.len() as u32, crc32(&bytes)).map(drop)
 }
 
@@ -319,8 +347,13 @@ pub(super) struct FileWriter<F> {
 }
 
 impl<F: DiskFile> FileWriter<F> {
-    pub fn create(disk: &impl Disk<File = F>, dir: &Path, block_bytes: usize) -> Result<Self, DiskError> {
-        let position = FileHeader::BYTES as u64;
+    pub fn create(
+        disk: &impl Disk<File = F>,
+        dir: &Path,
+        header: &FileHeader,
+        block_bytes: usize,
+    ) -> Result<Self, DiskError> {
+        let position = header.stored_bytes() as u64;
         let file = disk.recreate(&dir.join(DRAFT_NAME), position)?;
         Ok(Self {
             output: Output { file, position, uncached: 0, failure: None },
@@ -389,7 +422,7 @@ impl<F: DiskFile> FileWriter<F> {
             directory_crc: crc32(&directory),
             ..header
         };
-        self.output.file.write_at(&[IoSlice::new(&header.encode())], 0)?;
+        self.output.file.write_at(&[IoSlice::new(&header.to_stored())], 0)?;
         Ok((header, self.output.file))
     }
 }

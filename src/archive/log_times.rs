@@ -177,8 +177,7 @@ impl<D: Disk> Archive<D> {
 
     fn find_older(&mut self, oldest_ns: u64, age_ns: u64) -> Offset {
         let after_files = self.catalog.find_older(oldest_ns);
-        let next_own = self.catalog.parts_from(after_files).iter().find(|part| self.catalog.is_own(part));
-        let Some(part) = next_own.copied() else { return after_files };
+        let Some(part) = self.catalog.parts_from(after_files).first().copied() else { return after_files };
         let header = self.catalog.files[part.file].header;
         // Deleting a part of a file costs a rewrite, so a file that covers a short time stays until its last event is too old.
         let is_long = header.last_time_ns.saturating_sub(header.first_time_ns) > age_ns / MERGED_AGE_PARTS;

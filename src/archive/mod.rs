@@ -13,17 +13,17 @@
 //! The reader of a node uses [`Archive`], and so do backups and restores. It has no thread, clock or socket, and changes no segment.
 //!
 //! The *catalog* says in memory which file has which events. A *gap* is a span of kept events that no file has, and the *draft* is the file
-//! that is being written. [`Archive::step`] writes, renames and deletes files. In this file, only [`Archive::set_rules`] changes the disk:
-//! it deletes a draft that the new rules make useless.
+//! that is being written. [`Archive::step`] writes, renames and deletes files. In this file, only new rules or a new history change the disk:
+//! they can delete the draft.
 
 mod catalog;
+pub mod changes;
 mod clean;
 mod compress;
 mod file;
 pub mod incomplete;
 mod keep_filter;
 mod log_times;
-mod marks;
 mod origins;
 mod read;
 mod runs;
@@ -43,16 +43,15 @@ pub use self::clean::ErasureLimits;
 pub use self::file::{Block, FileHeader, FileName};
 pub use self::keep_filter::{Erased, KeepFilter, list_selectors};
 use self::log_times::Moment;
-pub use self::marks::Marks;
+pub use self::origins::{ForeignFiles, Origins, delete_marks};
 use self::read::Opened;
 pub use self::read::{ArchiveError, FoundTime};
 pub use self::runs::{Archived, RunWriter, visit_entry, visit_runs};
 pub use self::step::{LogSource, Step};
 use self::work::Work;
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{ArchiveRules, NEVER, Span};
+use crate::entry::{ArchiveRules, LogHistory, NEVER, Span};
 pub use crate::log::layout::ARCHIVE_NAME;
-use crate::log::layout::MARKS_NAME;
 use crate::log::{Disk, DiskError, DiskErrorKind, LogReader, ReadError, ReplacedLog};
 use crate::protocol::archive::{ArchiveReport, GAPS_MAX};
 
@@ -94,11 +93,10 @@ pub struct Archive<D: Disk> {
     dir: PathBuf,
     limits: ArchiveLimits,
     keep_filter: KeepFilter,
+    history: Arc<LogHistory>,
     catalog: Catalog,
     /// The catalog was filled from the names in the directory.
     is_loaded: bool,
-    /// The directory of marks exists, so files that were copied in by hand can be recognized (`marks.rs`).
-    has_marks: bool,
     /// A cache with the index of blocks and topics of the files that were read last. The latest file comes first.
     opened: VecDeque<Opened>,
     work: Work<D::File>,
@@ -120,9 +118,9 @@ impl<D: Disk> Archive<D> {
             dir: group_dir.join(ARCHIVE_NAME),
             limits,
             keep_filter: KeepFilter::default(),
+            history: Arc::default(),
             catalog: Catalog::default(),
             is_loaded: false,
-            has_marks: false,
             opened: VecDeque::new(),
             work: Work::default(),
             damage_count: 0,
@@ -154,6 +152,25 @@ impl<D: Disk> Archive<D> {
         }
     }
 
+    pub const fn history(&self) -> &Arc<LogHistory> {
+        &self.history
+    }
+
+    /// Sets the committed history. It must be at least as new as the rules.
+    pub fn set_history(&mut self, history: Arc<LogHistory>) {
+        self.history = history;
+        if !self.is_loaded {
+            return;
+        }
+        // The draft can have events that a new jump has given up.
+        if self.work.draft.is_some() {
+            self.drop_draft();
+        }
+        self.catalog.files.retain(|file| !file.name().is_foreign(&self.history));
+        self.catalog.files.iter_mut().for_each(|file| file.compare_with(&self.history));
+        self.note_files();
+    }
+
     /// Reads the names of the files, unless that was done. The files of the log begin at this entry and event.
     ///
     /// # Errors
@@ -167,18 +184,16 @@ impl<D: Disk> Archive<D> {
                 File::new(
                     name,
                     if is_before_log { LogCheck::Passed } else { LogCheck::Pending(first_offset) },
+                    &self.history,
                 )
             };
-            self.catalog.files = names.iter().filter_map(|name| FileName::parse(name)).map(open).collect();
+            let files = names.iter().filter_map(|name| FileName::parse(name));
+            self.catalog.files = files.filter(|file| !file.is_foreign(&self.history)).map(open).collect();
             let group_names = list_if_present(&self.disk, self.group_dir())?;
             self.hide_unconfirmed(&group_names);
-            self.has_marks = group_names.iter().any(|name| name == MARKS_NAME);
             // A killed process may have left names that are not durable. So the first step syncs the directory, unless it is empty.
             self.work.is_synced = names.is_empty();
             self.is_loaded = true;
-            if self.has_marks {
-                self.note_unknown_origins(first_offset);
-            }
             self.note_files();
         }
         Ok(())
@@ -213,7 +228,7 @@ impl<D: Disk> Archive<D> {
 
     /// Compares the files that reach into the log with its entries.
     ///
-    /// After `--accept-loss`, the cluster can use archived offsets for other events. So a file's header names an entry of its log and
+    /// After `--accept-loss`, the log can lack archived events. So a file's header names an entry of its log and
     /// that entry's chain value (`proof_index`, `proof_chain`). The file fails if this log has committed another entry there, or lacks
     /// the entry although `is_final` says that no further one will arrive. Readers then get only its events from before the log.
     ///

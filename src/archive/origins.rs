@@ -1,93 +1,104 @@
-//! What the archive does with files that have no [mark](super::marks).
+//! Finds the files that somebody has copied into an archive from another cluster.
 //!
-//! Such a file can be from another cluster. So it only fills gaps before the log, it is never merged with an own file, and its times
-//! make no event expire. Then an operator can take it out again, and no own event is lost.
+//! Such a *foreign* file has wrong events. From cluster version 10 on, each new file has the id of its history, which shows that. No
+//! archive reads or deletes a foreign file, and nodes and commands refuse its directory.
 //!
-//! A *mark* records that this node or backup has written a file itself; such a file is an *own* file. This module changes no file. It flags
-//! unmarked files in the catalog, checks the own files of the same offsets for damage, and counts files that appear later. Damage becomes a
-//! hole in the catalog, and the archive's next step reports it.
+//! Release 0.5 has recognized its own files by *marks*: empty files in a directory beside the archive. They count until a node has
+//! started once, and has deleted them.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
-use super::catalog::LogCheck;
-use super::keep_filter::forgotten_index;
-use super::{Archive, ArchiveError, FileName, Marks, list_if_present};
-use crate::base::clock::NS_PER_MS;
-use crate::base::ids::Offset;
-use crate::entry::Span;
-use crate::log::Disk;
+use super::file::FileName;
+use super::{ARCHIVE_NAME, list_if_present};
+use crate::base::document::Document;
+use crate::base::ids::Incarnation;
+use crate::entry::LogHistory;
+use crate::log::layout::MARKS_NAME;
+use crate::log::{Disk, DiskError};
 
-/// The pause between two listings of the directory grows by this much for each file, so that a large archive costs no more time than a
-/// small one.
-const PAUSE_PER_FILE_NS: u64 = NS_PER_MS;
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} was copied by hand, and can have the events of another cluster (such files: {count}). Move them out of the archive. To fill gaps, \
+     use `tercet log import-archive`; see {}",
+    .first.display(),
+    Document("playbooks/archive-has-gaps.md")
+)]
+pub struct ForeignFiles {
+    first: PathBuf,
+    count: usize,
+}
 
-impl<D: Disk> Archive<D> {
-    pub(super) fn marks(&self) -> Option<Marks<'_, D>> {
-        self.has_marks.then(|| Marks::new(&self.disk, self.group_dir()))
-    }
-
-    /// Flags the loaded files that have no mark. The log has the events from `first_stored` on; zero: the caller reads no log.
-    pub fn note_unknown_origins(&mut self, first_stored: Offset) {
-        // If the marks can't be read, the start of the node has warned of that.
-        let unmarked = Marks::new(&self.disk, self.group_dir()).find_unmarked().unwrap_or_default();
-        if unmarked.is_empty() {
-            return;
-        }
-        for file in self.catalog.files.iter_mut().filter(|file| unmarked.contains(&file.name())) {
-            file.has_unknown_origin = true;
-            // The index in its name can be from another log, with other erasures.
-            file.clean_index = file.clean_index.min(forgotten_index(self.keep_filter.rules()));
-            // `Failed` limits the file to the events before the log. The node archives later events from its own log.
-            if file.log_check == LogCheck::Passed && first_stored > Offset::ZERO {
-                file.log_check = LogCheck::Failed(first_stored);
-            }
-        }
-        self.note_files();
-        // An operator copies files to replace damaged ones. Unless that damage is found now, the copies would be deleted as duplicates.
-        for file in unmarked {
-            self.scrub_own(file.header.span());
+impl FileName {
+    pub(super) fn is_foreign(&self, history: &LogHistory) -> bool {
+        match (history.id, self.header.history_id) {
+            // The node doesn't know its history yet.
+            (0, _) => false,
+            (_, 0) => self.header.oldest_rules > history.rules_before,
+            (own, other) => own != other,
         }
     }
 
-    fn scrub_own(&mut self, mut rest: Span) {
-        loop {
-            let own = self.catalog.parts_from(rest.first).iter().find(|part| self.catalog.is_own(part));
-            let Some(span) = own.map(|part| part.span.clip(rest)).filter(|span| !span.is_empty()) else {
-                return;
-            };
-            match self.visit(span, |_| ()) {
-                Ok(next) => rest.first = next,
-                Err(ArchiveError::Damaged(what)) => self.unreported_damage = Some(what),
-                Err(ArchiveError::Missing(_) | ArchiveError::Refused(_)) => return,
-            }
-        }
+    /// The name of its mark in the data directory with this incarnation.
+    fn mark(&self, owner: Incarnation) -> String {
+        let name = Self { header: self.header, ..Self::default() };
+        format!("{name}.{:x}", owner.0)
+    }
+}
+
+/// The files of an archive, by their origin.
+pub struct Origins {
+    dir: PathBuf,
+    pub own: Vec<FileName>,
+    foreign: Vec<FileName>,
+}
+
+impl Origins {
+    /// Lists the archive beside the log in `group_dir`. `owner` is the incarnation of the data directory.
+    ///
+    /// # Errors
+    /// A directory can't be read.
+    pub fn read(
+        disk: &impl Disk,
+        group_dir: &Path,
+        owner: Incarnation,
+        history: &LogHistory,
+    ) -> Result<Self, DiskError> {
+        let marks_dir = group_dir.join(MARKS_NAME);
+        let marks =
+            disk.exists(&marks_dir)?.then(|| disk.list(&marks_dir).map(BTreeSet::from_iter)).transpose()?;
+        let lacks_mark =
+            |file: &FileName| marks.as_ref().is_some_and(|marks| !marks.contains(&file.mark(owner)));
+        let dir = group_dir.join(ARCHIVE_NAME);
+        let names = list_if_present(disk, &dir)?;
+        let files = names.iter().filter_map(|name| FileName::parse(name));
+        let (foreign, own) = files.partition(|file| file.is_foreign(history) || lacks_mark(file));
+        Ok(Self { dir, own, foreign })
     }
 
-    /// Counts the files that were copied in since the start. They are not read, but they can have erased events.
-    pub fn look_for_added_files(&mut self, now_ns: u64) {
-        let has_all_own_files = self.is_loaded && !self.work.has_unlisted_file();
-        if !self.has_marks || !has_all_own_files || now_ns < self.work.next_listing_ns {
-            return;
-        }
-        // After an error, the last count stays until the next call.
-        let Ok(names) = list_if_present(&self.disk, &self.dir) else { return };
-        let known = BTreeSet::from_iter(self.catalog.files.iter().map(|file| file.name().to_string()));
-        let is_added = |name: &&String| !known.contains(*name) && FileName::parse(name).is_some();
-        let added_files = names.iter().filter(is_added).count();
-        if added_files > self.work.added_files {
-            tracing::warn!(
-                "somebody has copied files into {}. They can have erased events, even if `tercet topic erase` has just reported \
-                 those as gone; delete the files, or restart this node",
-                self.dir.display()
-            );
-        }
-        self.work.added_files = added_files;
-        self.work.next_listing_ns = now_ns + names.len() as u64 * PAUSE_PER_FILE_NS;
+    /// # Errors
+    /// There is a foreign file.
+    pub fn check(&self) -> Result<(), ForeignFiles> {
+        let Some(first) = self.foreign.first() else { return Ok(()) };
+        Err(ForeignFiles { first: self.dir.join(first.to_string()), count: self.foreign.len() })
     }
+}
 
-    /// The number of files that somebody has copied in, or that have events of such a file.
-    pub fn count_unknown_files(&self) -> u64 {
-        let loaded = self.catalog.files.iter().filter(|file| file.has_unknown_origin).count();
-        (loaded + self.work.added_files) as u64
+/// Deletes the marks of release 0.5. Call this before the archive gets a new file, which has no mark.
+///
+/// # Errors
+/// The disk fails. The call can be repeated.
+pub fn delete_marks(disk: &impl Disk, group_dir: &Path) -> Result<(), DiskError> {
+    let marks_dir = group_dir.join(MARKS_NAME);
+    // Release 0.5 ignores this name.
+    let unused = marks_dir.with_extension("tmp");
+    if disk.exists(&marks_dir)? {
+        // The rename comes first, because a part of the marks would make own files foreign.
+        disk.rename(&marks_dir, &unused)?;
+        disk.sync_dir(group_dir)?;
     }
+    if disk.exists(&unused)? {
+        std::fs::remove_dir_all(&unused).map_err(|error| DiskError::new("delete", &unused, error))?;
+    }
+    Ok(())
 }

@@ -241,8 +241,7 @@ impl<D: Disk> Archive<D> {
         // The search skips whole files by their headers, then blocks by the directory, and only then reads events.
         let header = |archive: &Self, part: &Part| archive.catalog.files[part.file].header;
         let parts = self.catalog.parts_from(span.first).iter().take_while(|part| part.span.first < span.next);
-        let own = parts.filter(|part| self.catalog.is_own(part));
-        let earlier = own.take_while(|part| header(self, part).written_unix_ns < unix_ns);
+        let earlier = parts.take_while(|part| header(self, part).written_unix_ns < unix_ns);
         // A file that begins before the span can have all its events there.
         let within = earlier.filter(|part| part.span.first >= span.first && header(self, part).has_events());
         if let Some(last) = within.last() {
@@ -252,12 +251,6 @@ impl<D: Disk> Archive<D> {
 
         while first < span.next {
             let part = self.find_part(Span::new(first, span.next))?;
-            // Another cluster's times are like those of a wrong clock: the own events that follow decide.
-            let is_own = self.catalog.is_own(&part);
-            if !is_own && first_from_future.is_some() {
-                first = part.span.next;
-                continue;
-            }
             if header(self, &part).has_events() {
                 let blocks = &self.open(part.file)?.blocks;
                 let earlier = blocks.iter().take_while(|block| block.written_unix_ns < unix_ns).last();
@@ -277,7 +270,7 @@ impl<D: Disk> Archive<D> {
                 if archived.written_unix_ns < unix_ns {
                     has_earlier = true;
                     first_from_future = None;
-                } else if archived.written_unix_ns > latest_ns || !is_own {
+                } else if archived.written_unix_ns > latest_ns {
                     first_from_future.get_or_insert(archived.offset);
                 } else {
                     found = Some(first_from_future.unwrap_or(archived.offset));
@@ -323,11 +316,10 @@ impl<D: Disk> Archive<D> {
             first_unix_ns.get_or_insert(archived.written_unix_ns);
             runs.push(archived);
         })?;
-        let has_unknown_origin = self.catalog.files[part.file].has_unknown_origin;
         Ok(Piece {
             rules_index,
             span: Span::new(first, next),
-            boundary: if has_unknown_origin { Piece::UNKNOWN_ORIGIN } else { part.span.next },
+            boundary: part.span.next,
             first_time_ns: first_unix_ns
                 .map_or(first_time_ns, |unix_ns| self.read_timeline(part.file).latest_log_time_ns(unix_ns)),
             last_time_ns,

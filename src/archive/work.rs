@@ -8,8 +8,7 @@
 //! the events of the files that it replaces.
 //!
 //! A *gap* is a span of kept events that no file has; a peer sends them in *pieces*. A *clean index* says that a file has no event that the
-//! rules at this log index remove. A *mark* shows that a file was not copied in by hand (`marks.rs`). Steps create, rename and delete the
-//! archive's files and marks. They only read the log.
+//! rules at this log index remove. Steps create, rename and delete the archive's files. They only read the log.
 
 use std::sync::Arc;
 
@@ -37,12 +36,6 @@ pub(super) struct Work<F> {
     syncing: Option<PendingSync>,
     /// The names of failed drafts that could not be deleted yet.
     leftovers: Vec<String>,
-    /// The number of files that somebody has copied in since the start.
-    pub added_files: usize,
-    /// When `added_files` is counted again.
-    pub next_listing_ns: u64,
-    /// The last finished draft has events of a file without a mark.
-    pub has_unknown_origin: bool,
     /// The directory exists, and its own name is durable.
     pub has_directory: bool,
     /// The names of the files are durable, or the sync in `syncing` makes them durable.
@@ -71,9 +64,6 @@ impl<F> Default for Work<F> {
             scan: None,
             syncing: None,
             leftovers: Vec::new(),
-            added_files: 0,
-            next_listing_ns: 0,
-            has_unknown_origin: false,
             has_directory: false,
             is_synced: false,
             has_pending_log_checks: false,
@@ -96,13 +86,7 @@ impl<F> Work<F> {
         });
         let of_draft = self.draft.as_ref().and_then(Draft::clean_index);
         let of_leftovers = self.leftovers.first().map(|_| LogIndex::ZERO);
-        let of_added = (self.added_files > 0).then_some(LogIndex::ZERO);
-        [of_sync, of_draft, of_leftovers, of_added].into_iter().flatten().min()
-    }
-
-    /// Whether the archive has given a file its name, and the catalog lacks that file.
-    pub const fn has_unlisted_file(&self) -> bool {
-        matches!(self.syncing, Some(PendingSync { of: Syncing::Name(_), .. })) || !self.leftovers.is_empty()
+        [of_sync, of_draft, of_leftovers].into_iter().flatten().min()
     }
 }
 
@@ -380,12 +364,8 @@ impl<D: Disk> Archive<D> {
                 result.inspect_err(|_| self.abandon(name))?;
                 // A repaired file can have the name of the damaged one.
                 self.catalog.files.retain(|file| file.name() != name);
-                let has_unknown_origin = self.work.has_unknown_origin;
-                let file = File {
-                    clean_index: name.header.oldest_rules,
-                    has_unknown_origin,
-                    ..File::new(name, LogCheck::Passed)
-                };
+                let mut file = File::new(name, LogCheck::Passed, &self.history);
+                file.clean_index = name.header.oldest_rules;
                 self.catalog.files.push(file);
                 self.catalog.choose(self.keep_filter.rules());
                 self.work.may_need_maintenance = true;
@@ -414,16 +394,6 @@ impl<D: Disk> Archive<D> {
         }
     }
 
-    fn forget_file(&mut self, at: usize) {
-        let header = self.catalog.files.remove(at).header;
-        // A repaired file can have the header of the damaged one.
-        if let Some(marks) = self.marks()
-            && self.catalog.files.iter().all(|file| file.header != header)
-        {
-            marks.remove(header);
-        }
-    }
-
     fn delete_obsolete(&mut self) -> Result<Option<Step>, Stop> {
         let obsolete = self.catalog.find_obsolete(FILES_MAX);
         if obsolete.is_empty() {
@@ -440,7 +410,7 @@ impl<D: Disk> Archive<D> {
         for at in obsolete.into_iter().rev() {
             match self.disk.remove(&self.path_of(at)) {
                 Err(error) if error.kind() != DiskErrorKind::NotFound => failure = Some(error),
-                _ => self.forget_file(at),
+                _ => drop(self.catalog.files.remove(at)),
             }
         }
         // If any file was deleted, the catalog and the sync come first. A later step retries the other files.

@@ -4,10 +4,9 @@
 //! The source is the log, a peer, or the archive's own files. So new events, repairs, erasures and merges all survive a crash in the same
 //! way. This file fills the *draft*, in steps; `work.rs` chooses the span, and renames the finished file.
 //!
-//! A *piece* is a span of events from a peer. A finished draft also gets a *mark* (`marks.rs`), unless it has events of a file that was
-//! copied in by hand.
+//! A *piece* is a span of events from a peer.
 //!
-//! Besides writing the draft and its mark, this file creates the archive's directory, and deletes a useless or failed draft. If a source
+//! Besides writing the draft, this file creates the archive's directory, and deletes a useless or failed draft. If a source
 //! file in the archive is damaged, reading it records a hole in the catalog.
 
 use super::catalog::LogCheck;
@@ -19,7 +18,7 @@ use super::step::{LogSource, Step, Stop, Syncing};
 use super::{Archive, ArchiveError};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::Span;
-use crate::log::{Directory, Disk, DiskError, DiskFile};
+use crate::log::{Disk, DiskError, DiskFile};
 use crate::protocol::archive::Piece;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,8 +37,6 @@ pub(super) struct Draft<F> {
     times: DraftTimes,
     /// The draft is complete when it reaches this offset.
     until: Offset,
-    /// The draft has events of a file without a mark.
-    has_unknown_origin: bool,
     /// The file is created with the first piece.
     writer: Option<FileWriter<F>>,
 }
@@ -95,6 +92,7 @@ impl<D: Disk> Archive<D> {
             next_offset: span.first,
             oldest_rules: self.rules().index,
             newest_rules: self.rules().index,
+            history_id: self.history.id,
             ..FileHeader::default()
         };
         self.work.draft.insert(Draft {
@@ -102,7 +100,6 @@ impl<D: Disk> Archive<D> {
             header,
             times: DraftTimes::default(),
             until: span.next,
-            has_unknown_origin: false,
             writer: None,
         })
     }
@@ -125,8 +122,9 @@ impl<D: Disk> Archive<D> {
             self.disk.create_dir_all(&self.dir)?;
             self.sync_parent()?;
         }
+        let header = self.draft_mut().header;
         let writer = self.draft_mut().writer.take();
-        writer.map_or_else(|| FileWriter::create(&self.disk, &self.dir, self.limits.block_bytes), Ok)
+        writer.map_or_else(|| FileWriter::create(&self.disk, &self.dir, &header, self.limits.block_bytes), Ok)
     }
 
     const fn draft_mut(&mut self) -> &mut Draft<D::File> {
@@ -211,7 +209,6 @@ impl<D: Disk> Archive<D> {
         // The new file takes over the latest reference entry of its sources, but only from a source that has passed the check against the
         // log.
         let is_confirmed = self.catalog.files[at].log_check == LogCheck::Passed;
-        self.draft_mut().has_unknown_origin |= self.catalog.files[at].has_unknown_origin;
         let draft = self.draft_mut();
         if is_confirmed && source.proof_index > draft.header.proof_index {
             draft.set_reference_entry(source.proof_index, source.proof_chain);
@@ -266,7 +263,6 @@ impl<D: Disk> Archive<D> {
         // The draft ends where the sender's file ends, which limits its size.
         let draft = self.draft_mut();
         draft.until = draft.until.min(piece.boundary.max(piece.span.next));
-        draft.has_unknown_origin |= piece.boundary == Piece::UNKNOWN_ORIGIN;
         self.extend_draft(writer, &added)
     }
 
@@ -281,14 +277,12 @@ impl<D: Disk> Archive<D> {
         // Under rules without a history, the name omits these two numbers, as in the files of release 0.4.
         let clean_index = self.rules().history.map_or(LogIndex::ZERO, |_| header.oldest_rules);
         let clock_lag_ns = self.rules().history.map(|_| draft.times.clock_lag_ns);
-        let name = FileName { header, clean_index, clock_lag_ns };
-        let marks_dir =
-            self.marks().filter(|_| !draft.has_unknown_origin).and_then(|marks| marks.add(header));
-        self.work.has_unknown_origin = draft.has_unknown_origin;
+        let name =
+            FileName { header, clean_index, clock_lag_ns, last_jump_end: self.history.last_jump_end() };
         let sync = move || {
             file.sync_data()?;
             file.drop_from_cache(0, header.file_bytes);
-            marks_dir.iter().try_for_each(Directory::sync)
+            Ok(())
         };
         Ok(self.begin_sync(sync, Syncing::Draft(name)))
     }

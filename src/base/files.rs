@@ -1,5 +1,6 @@
-//! Reads the small files that a running program reloads: settings, certificates and keys.
+//! Reads the small files that a running program reloads, and writes small files that must survive a power cut.
 
+use std::io::Write;
 use std::path::Path;
 use std::{fs, io};
 
@@ -22,4 +23,34 @@ pub fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it has over 4 MiB; check the path"));
     }
     fs::read(path)
+}
+
+/// Makes it durable that this name exists, or that it doesn't.
+///
+/// # Errors
+/// The directory can't be opened, or the disk fails.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Like [`fs::write`], and flushes the file and its name.
+///
+/// # Errors
+/// The file can't be written.
+pub fn write_durably(path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> {
+    let mut file = fs::File::create(path)?;
+    file.write_all(contents.as_ref())?;
+    file.sync_all()?;
+    sync_parent(path)
+}
+
+/// Like [`fs::create_dir_all`], and flushes the new names.
+///
+/// # Errors
+/// A directory can't be created.
+pub fn create_dir_durably(dir: &Path) -> io::Result<()> {
+    let new = Vec::from_iter(dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()));
+    fs::create_dir_all(dir)?;
+    new.into_iter().try_for_each(sync_parent)
 }

@@ -1,6 +1,6 @@
 //! Identifiers as separate types, so that the compiler rejects an index where an offset is expected.
 //!
-//! An *index* counts Raft entries. An *offset* counts committed events, without gaps. A *position* is a byte in a
+//! An *index* counts Raft entries. An *offset* numbers committed events; it jumps only after a restore or a loss. A *position* is a byte in a
 //! file and stays a plain `u64`. All counters start at 1; zero means 'none' or 'before the first'.
 //!
 //! Decoders reject counters above [`COUNTER_MAX`], so `+ 1` on a decoded value can't overflow.
@@ -77,7 +77,7 @@ counter!(
     LogIndex
 );
 counter!(
-    /// The number of a committed event; the first is 1 and there are no gaps.
+    /// The number of a committed event; the first is 1. Only a jump leaves a gap.
     Offset
 );
 counter!(
@@ -88,6 +88,10 @@ counter!(
     /// A producer: the index of the first `open_producer` entry with its name.
     ProducerId
 );
+
+/// An accepted loss raises the node's term by this much. The node may have used some of these terms and forgotten it. And each leader that
+/// the loss has made possible gets a term far above its last entry, so it knows that the offsets must jump.
+pub const TERMS_SKIPPED: u64 = 1_000_000;
 
 /// A node of the cluster, 1 to 65,535. Only encodings use zero, for 'no node'.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -96,7 +96,7 @@ pub use self::table::{
 pub(crate) use self::table::{REPLACED, RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};
 #[cfg(feature = "cli")]
-pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport, PieceRequest};
+pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport};
 
 #[cfg(test)]
 mod tests;

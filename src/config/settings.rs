@@ -146,6 +146,8 @@ impl Settings {
             producers_names_max: 0,
             ids_max: 0,
             archive: Default::default(),
+            history: Default::default(),
+            restore_rule: None,
             voters: self.nodes.iter().map(member).collect(),
             learners: Vec::new(),
             standbys: Default::default(),

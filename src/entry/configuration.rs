@@ -21,6 +21,7 @@ use super::header::{
     ENTRY_VERSION_HISTORY, ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES, ENTRY_VERSION_OF_CLUSTER,
     ENTRY_VERSION_STANDBYS,
 };
+use super::log_history::{JUMPS_SINCE, LogHistory};
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
 use crate::base::bytes::{ByteReader, ByteWriter};
@@ -109,6 +110,19 @@ pub struct Configuration {
     pub addresses: BTreeMap<NodeId, MemberAddresses>,
     /// Which events the nodes keep after the log has deleted them (decision 0033).
     pub archive: Arc<ArchiveRules>,
+    /// Empty before cluster version 10.
+    pub history: Arc<LogHistory>,
+    /// Set while the rule for `*` is the one that a restore has added. `None` before cluster version 10.
+    pub restore_rule: Option<RestoreRule>,
+}
+
+layout! {
+    /// A restore keeps all topics for ever, because its backup can lack newer rules.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    pub struct RestoreRule {
+        /// The age of the rule for `*` before the restore. 0: there was no such rule.
+        pub age_before_ns: u64;
+    }
 }
 
 impl Configuration {
@@ -117,6 +131,14 @@ impl Configuration {
     /// of the old one.
     pub(crate) fn id_for_clients(&self, formatted: ClusterId) -> Option<ClusterId> {
         Some(self.cluster_id).filter(|id| self.has_started() && id.has_same_origin(formatted))
+    }
+
+    /// Raises the cluster version to at least this one.
+    pub fn raise_version(&mut self, version: u32) {
+        if self.cluster_version < JUMPS_SINCE && version >= JUMPS_SINCE {
+            self.history = Arc::new(LogHistory::begin(self.cluster_id, self.archive.index));
+        }
+        self.cluster_version = self.cluster_version.max(version);
     }
 
     /// Checks the rules that every stored configuration follows.
@@ -170,6 +192,12 @@ impl Configuration {
         if self.archive.history.is_some() && self.cluster_version < HISTORY_SINCE {
             return Err(EntryError::Malformed("the rules of this cluster version have no history"));
         }
+        let is_empty = *self.history == LogHistory::default() && self.restore_rule.is_none();
+        let fits_version = if self.cluster_version < JUMPS_SINCE { is_empty } else { self.history.id != 0 };
+        if !fits_version {
+            return Err(EntryError::Malformed("the history does not fit the cluster version"));
+        }
+        self.history.check()?;
         self.archive.check()
     }
 
@@ -273,6 +301,11 @@ impl Configuration {
         if self.entry_version() >= ENTRY_VERSION_ARCHIVE {
             self.archive.encode(out);
         }
+        if self.entry_version() >= ENTRY_VERSION_OF_CLUSTER {
+            self.history.encode(out);
+            out.put_u8(self.restore_rule.is_some().into());
+            out.extend(self.restore_rule.iter().flat_map(RestoreRule::encode));
+        }
         if self.entry_version() >= ENTRY_VERSION_ADDRESSES {
             for member in self.members() {
                 let addresses = self.addresses.get(&member.node_id);
@@ -297,6 +330,13 @@ impl Configuration {
         }
         let archive =
             (version >= ENTRY_VERSION_ARCHIVE).then(|| ArchiveRules::parse(&mut reader)).transpose()?;
+        let has_history = version >= ENTRY_VERSION_OF_CLUSTER;
+        let history = has_history.then(|| LogHistory::parse(&mut reader)).transpose()?;
+        let restore_rule = match has_history.then(|| reader.u8()).transpose()? {
+            None | Some(0) => None,
+            Some(1) => Some(RestoreRule::parse(&mut reader)?),
+            Some(_) => return Err(EntryError::OutOfRange("has_restore_rule")),
+        };
 
         let mut addresses = BTreeMap::new();
         if version >= ENTRY_VERSION_ADDRESSES {
@@ -332,6 +372,8 @@ impl Configuration {
             standbys,
             addresses,
             archive: Arc::new(archive.unwrap_or_default()),
+            history: Arc::new(history.unwrap_or_default()),
+            restore_rule,
         };
         if configuration.entry_version() != version {
             return Err(EntryError::Malformed("the entry's version does not fit its configuration"));

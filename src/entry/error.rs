@@ -34,9 +34,6 @@ pub enum EntryError {
     /// An undamaged entry with flags that this build doesn't support.
     #[error("entry flags {0:#06x} are not supported by this build")]
     UnknownFlags(u16),
-    /// An undamaged entry of a Raft group that this build doesn't support.
-    #[error("entry has group {0}, which is not supported by this build")]
-    UnknownGroup(u16),
     /// The caller requested the contents of another kind of entry.
     #[error("the entry has another kind")]
     WrongKind,
@@ -65,11 +62,7 @@ impl EntryError {
     pub const fn is_unsupported(&self) -> bool {
         matches!(
             self,
-            Self::UnknownVersion(_)
-                | Self::UnknownKind(_)
-                | Self::ReservedKind(_)
-                | Self::UnknownFlags(_)
-                | Self::UnknownGroup(_)
+            Self::UnknownVersion(_) | Self::UnknownKind(_) | Self::ReservedKind(_) | Self::UnknownFlags(_)
         )
     }
 

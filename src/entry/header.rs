@@ -9,7 +9,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::error::EntryError;
 use crate::base::checksum::{crc32, fold64};
-use crate::base::ids::{COUNTER_MAX, EntryId, GroupId, LogIndex, Offset, Term};
+use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, Offset, Term};
 use crate::base::limits::{BATCH_EVENTS_MAX, CLUSTER_VERSION_MAX, ENTRY_BYTES_MAX};
 
 /// The first four bytes of an entry, in all format versions.
@@ -118,9 +118,8 @@ struct RawHeader {
     base_offset: U64,
     log_time_ns: U64,
     timestamp_unix_ns: U64,
-    event_count: U32,
-    group: U16,
-    reserved: U16,
+    /// One for each event, or those that a jump skips.
+    offset_count: U64,
     body_crc: U32,
     header_crc: U32,
 }
@@ -141,7 +140,7 @@ pub struct EntryHeader {
     pub index: LogIndex,
     /// Chain value of the previous entry; zero for the first.
     pub prev_chain: u64,
-    /// Offset of the entry's first event, from 1. In an entry without events: the offset of the next event.
+    /// Offset of the entry's first event, from 1. In an entry without events: the offset after the entry before it.
     pub base_offset: Offset,
     /// The log's own time: nanoseconds since the log began (rule 12). It never decreases. At most `COUNTER_MAX`.
     pub log_time_ns: u64,
@@ -149,8 +148,8 @@ pub struct EntryHeader {
     pub timestamp_unix_ns: u64,
     /// 1 to 64 for [`EntryKind::Events`], otherwise zero.
     pub event_count: u32,
-    /// The Raft group; zero in version 1.
-    pub group: GroupId,
+    /// The offsets that a configuration skips with a [`Jump`](super::Jump), otherwise zero.
+    pub skipped_offsets: u64,
     /// CRC32 of body and padding.
     pub body_crc: u32,
     /// CRC32 of the first 76 bytes of the header.
@@ -186,12 +185,6 @@ impl EntryHeader {
         if raw.flags.get() != 0 {
             return Err(EntryError::UnknownFlags(raw.flags.get()));
         }
-        if raw.group.get() != 0 {
-            return Err(EntryError::UnknownGroup(raw.group.get()));
-        }
-        if raw.reserved.get() != 0 {
-            return Err(EntryError::Malformed("a reserved field of the header is not zero"));
-        }
         let header = raw.fields(kind);
         header.check()?;
         Ok(header)
@@ -212,9 +205,7 @@ impl EntryHeader {
             base_offset: U64::new(self.base_offset.0),
             log_time_ns: U64::new(self.log_time_ns),
             timestamp_unix_ns: U64::new(self.timestamp_unix_ns),
-            event_count: U32::new(self.event_count),
-            group: U16::new(self.group.0),
-            reserved: U16::ZERO,
+            offset_count: U64::new(self.offset_count()),
             body_crc: U32::new(self.body_crc),
             header_crc: U32::ZERO,
         };
@@ -243,19 +234,12 @@ impl EntryHeader {
             }
         }
 
-        let count_ok = match self.kind {
-            EntryKind::Events => (1..=BATCH_EVENTS_MAX).contains(&(self.event_count as usize)),
-            EntryKind::Noop
-            | EntryKind::Configuration
-            | EntryKind::OpenProducer
-            | EntryKind::Trim
-            | EntryKind::ServiceState
-            | EntryKind::Advance
-            | EntryKind::BeginTables
-            | EntryKind::DeleteProducer => self.event_count == 0,
-        };
-        if !count_ok {
+        if self.kind == EntryKind::Events && !(1..=BATCH_EVENTS_MAX).contains(&(self.event_count as usize)) {
             return Err(EntryError::OutOfRange("event_count"));
+        }
+        let may_jump = self.version >= ENTRY_VERSION_OF_CLUSTER;
+        if self.skipped_offsets > if may_jump { COUNTER_MAX - self.base_offset.0 } else { 0 } {
+            return Err(EntryError::OutOfRange("offset_count"));
         }
         if self.kind == EntryKind::Noop && self.body_bytes != 0 {
             return Err(EntryError::Malformed("a no-op has a body"));
@@ -274,7 +258,11 @@ impl EntryHeader {
 
     /// Offset of the first event after this entry.
     pub const fn next_offset(&self) -> Offset {
-        self.base_offset.plus(self.event_count as u64)
+        self.base_offset.plus(self.offset_count())
+    }
+
+    const fn offset_count(&self) -> u64 {
+        self.event_count as u64 + self.skipped_offsets
     }
 
     /// Position of the trailer in the entry.
@@ -285,6 +273,8 @@ impl EntryHeader {
 
 impl RawHeader {
     fn fields(&self, kind: EntryKind) -> EntryHeader {
+        let offset_count = self.offset_count.get();
+        let has_events = kind == EntryKind::Events;
         EntryHeader {
             kind,
             version: self.version,
@@ -297,8 +287,8 @@ impl RawHeader {
             base_offset: Offset(self.base_offset.get()),
             log_time_ns: self.log_time_ns.get(),
             timestamp_unix_ns: self.timestamp_unix_ns.get(),
-            event_count: self.event_count.get(),
-            group: GroupId(self.group.get()),
+            event_count: if has_events { offset_count.try_into().unwrap_or(u32::MAX) } else { 0 },
+            skipped_offsets: if has_events { 0 } else { offset_count },
             body_crc: self.body_crc.get(),
             header_crc: self.header_crc.get(),
         }

@@ -28,6 +28,7 @@ mod error;
 mod event;
 mod events;
 mod header;
+mod log_history;
 mod names;
 mod open_producer;
 mod owned;
@@ -50,7 +51,7 @@ pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE, WRITES_ATTRIBUTE,
 pub use batch::BatchAccumulator;
 pub use configuration::{
     ARCHIVE_SINCE, Configuration, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
-    TABLES_SINCE,
+    RestoreRule, TABLES_SINCE,
 };
 pub use dead_letter::{
     DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE,
@@ -64,6 +65,9 @@ pub use events::{EventIdentity, Events, EventsView, ProducerRef, ProducersView};
 pub use header::{
     ENTRY_BYTES_MIN, ENTRY_MAGIC, ENTRY_VERSION, ENTRY_VERSION_MAX, EntryHeader, EntryKind, TRAILER_BYTES,
     TRAILER_MAGIC, chain64,
+};
+pub use log_history::{
+    CHOSEN_OFFSET_MAX, JUMPS_MAX, JUMPS_SINCE, Jump, LogHistory, explain_loss, offset_at_time,
 };
 pub use names::{explain_foreign_wildcard, validate_name, validate_topic};
 pub use open_producer::{OpenProducer, put_filter, read_filter};
@@ -102,6 +106,9 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     Keeping::LAYOUT,
     Erasure::LAYOUT,
     History::LAYOUT,
+    log_history::LogHistoryHeader::LAYOUT,
+    Jump::LAYOUT,
+    RestoreRule::LAYOUT,
     Passing::LAYOUT,
     Span::LAYOUT,
 ];

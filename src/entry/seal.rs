@@ -13,7 +13,7 @@ use super::service_state::StatePart;
 use super::trim::LogStart;
 use crate::base::bytes::ByteWriter;
 use crate::base::checksum::crc32;
-use crate::base::ids::{GroupId, LogIndex, Offset, ProducerId, Term};
+use crate::base::ids::{LogIndex, Offset, ProducerId, Term};
 use crate::base::limits::ENTRY_BYTES_MAX;
 
 /// The fields of an entry that depend on its place in the log.
@@ -58,7 +58,7 @@ pub(super) fn start(body_bytes: usize) -> Vec<u8> {
 /// If the context or the size is out of range. Both come from the leader itself, so this is a bug, and the entry must
 /// not reach the log.
 pub(super) fn finish(buffer: Vec<u8>, kind: EntryKind, event_count: u32, context: &SealContext) -> Entry {
-    finish_version(ENTRY_VERSION, buffer, kind, event_count, context)
+    finish_version(ENTRY_VERSION, buffer, kind, event_count, 0, context)
 }
 
 fn finish_version(
@@ -66,6 +66,7 @@ fn finish_version(
     mut buffer: Vec<u8>,
     kind: EntryKind,
     event_count: u32,
+    skipped_offsets: u64,
     context: &SealContext,
 ) -> Entry {
     assert!(buffer.len() >= EntryHeader::BYTES, "the buffer must start with space for the header");
@@ -86,7 +87,7 @@ fn finish_version(
         log_time_ns: context.log_time_ns,
         timestamp_unix_ns: context.timestamp_unix_ns,
         event_count,
-        group: GroupId(0),
+        skipped_offsets,
         body_crc: crc32(&buffer[EntryHeader::BYTES..]),
         header_crc: 0,
     };
@@ -124,7 +125,10 @@ pub fn encode_configuration(
     configuration.check()?;
     let mut buffer = start(configuration.body_bytes());
     configuration.encode_body(&mut buffer);
-    Ok(finish_version(configuration.entry_version(), buffer, EntryKind::Configuration, 0, context))
+    let jump = configuration.history.jump_at(context.index);
+    assert!(jump.is_none_or(|jump| jump.first == context.base_offset), "a jump begins at the end of the log");
+    let skipped = jump.map_or(0, |jump| jump.span().count());
+    Ok(finish_version(configuration.entry_version(), buffer, EntryKind::Configuration, 0, skipped, context))
 }
 
 /// An entry that opens a producer's name.

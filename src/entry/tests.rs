@@ -66,6 +66,8 @@ pub(super) fn configuration() -> Configuration {
         producers_names_max: 0,
         ids_max: 0,
         archive: Default::default(),
+        history: Default::default(),
+        restore_rule: None,
         voters: vec![member(1), member(2), member(3)],
         learners: vec![member(9)],
         standbys: Default::default(),
@@ -180,7 +182,6 @@ fn newer_entries_are_unsupported_not_damaged() {
     assert_eq!(patched(&entry, 5, &[0]), Err(EntryError::UnknownKind(0)));
     assert_eq!(patched(&entry, 5, &[11]), Err(EntryError::UnknownKind(11)));
     assert_eq!(patched(&entry, 6, &[0, 1]), Err(EntryError::UnknownFlags(0x100)));
-    assert_eq!(patched(&entry, 68, &[1]), Err(EntryError::UnknownGroup(1)));
     let configuration = encode_configuration(&context(), &configuration()).unwrap();
     let next = ENTRY_VERSION_MAX + 1;
     assert_eq!(patched(&configuration, 4, &[next]), Err(EntryError::UnknownVersion(next)));
@@ -207,7 +208,7 @@ fn pitfall_52_header_counters_are_limited() {
         assert_eq!(error, Err(EntryError::OutOfRange("event_count")));
     }
     let noop = encode_noop(&context());
-    assert_eq!(patched(&noop, 64, &[1]), Err(EntryError::OutOfRange("event_count")));
+    assert_eq!(patched(&noop, 64, &[1]), Err(EntryError::OutOfRange("offset_count")));
 }
 
 #[test]
@@ -222,7 +223,7 @@ fn pitfall_50_declared_entry_sizes_are_limited() {
     }
     assert!(matches!(patched(&entry, 12, &u32::MAX.to_le_bytes()), Err(EntryError::Malformed(_))));
     assert!(matches!(patched(&entry, 12, &0u32.to_le_bytes()), Err(EntryError::Malformed(_))));
-    assert!(matches!(patched(&entry, 70, &[1]), Err(EntryError::Malformed(_))));
+    assert!(matches!(patched(&entry, 70, &[1]), Err(EntryError::OutOfRange("event_count"))));
     // The header of a no-op whose sizes include a body.
     let mut bytes = encode_open_producer(&context(), "usgs").unwrap().bytes().to_vec();
     bytes[5] = EntryKind::Noop.code();

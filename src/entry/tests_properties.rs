@@ -177,9 +177,9 @@ proptest! {
             members.iter().zip(addresses).map(|(member, (client, peer))| known(((member, client), peer))).collect()
         };
         let (voters, learners) = members.split_at(voter_count.min(members.len()));
-        let configuration = Configuration {
+        let mut configuration = Configuration {
             cluster_id: ClusterId(cluster_id),
-            cluster_version,
+            cluster_version: 0,
             cluster_name,
             durability: if memory { Durability::Memory } else { Durability::Disk },
             producers_window_ns,
@@ -187,11 +187,14 @@ proptest! {
             producers_names_max,
             ids_max: 0,
             archive: Default::default(),
+            history: Default::default(),
+            restore_rule: None,
             voters: voters.to_vec(),
             learners: learners.to_vec(),
             standbys: Default::default(),
             addresses,
         };
+        configuration.raise_version(cluster_version);
         let entry = encode_configuration(&context, &configuration).unwrap();
         let entry = Entry::decode(entry.bytes()).unwrap();
         assert_header(entry.header(), &context);

@@ -3,6 +3,7 @@
 //! `parse` verifies the checksums without a copy. The body is decoded only on request, by the method for its kind.
 
 use super::advance::PositionsView;
+use super::archive::Span;
 use super::configuration::Configuration;
 use super::error::EntryError;
 use super::events::{EventsView, Summary};
@@ -94,8 +95,14 @@ impl<'a> EntryView<'a> {
     /// Decodes the configuration in an entry of kind [`EntryKind::Configuration`].
     pub fn configuration(&self) -> Result<Configuration, EntryError> {
         self.expect(EntryKind::Configuration)?;
-        Configuration::decode_body(self.header.version, self.body())
-            .map_err(|error| error.as_malformed("a configuration ends early"))
+        let configuration = Configuration::decode_body(self.header.version, self.body())
+            .map_err(|error| error.as_malformed("a configuration ends early"))?;
+        let in_header = Span::new(self.header.base_offset, self.header.next_offset());
+        let jump = configuration.history.jump_at(self.header.index);
+        let agrees = jump.map_or(in_header.is_empty(), |jump| jump.span() == in_header);
+        agrees
+            .then_some(configuration)
+            .ok_or(EntryError::Malformed("a configuration has another jump than its header"))
     }
 
     /// Decodes the contents of an entry of kind [`EntryKind::OpenProducer`].

@@ -214,8 +214,7 @@ pub const ADDRESSES_NAME: &str = "addresses";
 pub const ARCHIVE_NAME: &str = "archive";
 /// A backup copies its archive after its log, perhaps under later rules. This file of the archive has those rules, and their CRC32.
 pub const RULES_NAME: &str = "rules";
-/// The directory with an empty file (a *mark*) for each archive file that was not copied in by hand. `cp -r archive*` must not match this
-/// name.
+/// Release 0.5 has this directory, with an empty file (a *mark*) for each archive file that was not copied in by hand.
 pub const MARKS_NAME: &str = "marks";
 /// Shows at which event a service has ended the process.
 pub const SERVICE_NAME: &str = "service";

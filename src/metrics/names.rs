@@ -119,7 +119,14 @@ pub const ARCHIVE_RULES: &str = "archive_rules";
 pub const ARCHIVE_FIRST_OFFSET: &str = "archive_first_offset";
 pub const ARCHIVE_BYTES: &str = "archive_bytes";
 pub const ARCHIVE_MISSING: &str = "archive_missing";
-pub const ARCHIVE_UNKNOWN_FILES: &str = "archive_unknown_files";
+/// 1 while the rule for `*` is the one that a restore has added, and the age that it had before.
+pub const HAS_RESTORE_RULE: &str = "has_restore_rule";
+pub const RESTORE_RULE_AGE_BEFORE_NS: &str = "restore_rule_age_before_ns";
+/// The offsets that all jumps have skipped.
+pub const OFFSETS_SKIPPED: &str = "offsets_skipped";
+/// The first offset that the newest jump has skipped, and the offset after that jump.
+pub const JUMP_FIRST_OFFSET: &str = "jump_first_offset";
+pub const JUMP_NEXT_OFFSET: &str = "jump_next_offset";
 pub const ARCHIVE_IS_FAILING: &str = "archive_is_failing";
 pub const ARCHIVE_FAILURE: &str = "archive_failure";
 pub const EVENTS_WAIT_FOR_SPACE: &str = "events_wait_for_space";

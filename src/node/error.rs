@@ -2,8 +2,9 @@
 
 use crate::agent::boot::BootError;
 use crate::agent::rings::control::Fatal;
+use crate::archive::{ArchiveError, ForeignFiles};
 use crate::base::ids::NodeId;
-use crate::log::{DiskErrorKind, FormatError, IdentityError, LogError};
+use crate::log::{DiskError, DiskErrorKind, FormatError, IdentityError, LogError};
 use crate::net::BindError;
 use crate::runtime::StartError;
 
@@ -31,6 +32,9 @@ pub enum NodeFailure {
     /// The directory belongs to another node or cluster.
     #[error("{0}")]
     Mismatch(String),
+    /// The archive has files of another cluster.
+    #[error(transparent)]
+    Foreign(#[from] ForeignFiles),
     /// The stored state is inconsistent.
     #[error("{0}")]
     Damaged(String),
@@ -48,6 +52,21 @@ impl From<BootError> for NodeFailure {
             BootError::Log(error) => Self::Log(error),
             BootError::Damaged(what) => Self::Damaged(what),
             BootError::Unusable(what) => Self::Unusable(what),
+        }
+    }
+}
+
+impl From<DiskError> for NodeFailure {
+    fn from(error: DiskError) -> Self {
+        Self::Log(error.into())
+    }
+}
+
+impl From<ArchiveError> for NodeFailure {
+    fn from(error: ArchiveError) -> Self {
+        match error {
+            ArchiveError::Refused(error) => error.into(),
+            error => Self::Damaged(error.to_string()),
         }
     }
 }

@@ -88,7 +88,9 @@ pub(super) fn check_owner(
     )))
 }
 
-pub(super) fn log_options(settings: &Settings) -> Result<LogOptions, NodeFailure> {
+/// # Errors
+/// The size of the segments is not allowed.
+pub fn log_options(settings: &Settings) -> Result<LogOptions, NodeFailure> {
     let options = LogOptions::new(GROUP, settings.log.segment_bytes);
     let options = options.map_err(|error| NodeFailure::Unusable(error.to_string()))?;
     Ok(options.with_recycling(settings.log.recycles_segments))
@@ -137,7 +139,9 @@ fn format_directory(
     })
 }
 
-pub(super) fn random_incarnation() -> Result<Incarnation, NodeFailure> {
+/// # Errors
+/// The system has no random numbers.
+pub fn random_incarnation() -> Result<Incarnation, NodeFailure> {
     let mut random = [0u8; 16];
     let filled = rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty());
     if filled.is_err() || u128::from_le_bytes(random) == 0 {

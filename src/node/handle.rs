@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 use super::monitor::Monitor;
 use super::{NodeFailure, RunningNode, StartReport, UnconfirmedTail, format};
 use crate::agent::service::ServicePlan;
-use crate::base::document::Document;
 use crate::config::{ConfigError, Settings, SettingsBuilder};
 use crate::log::{Disk, LOST_AND_FOUND, RealDisk};
 
@@ -340,13 +339,6 @@ fn log_start_report(settings: &Settings, report: &StartReport) {
                 "started with --accept-loss: node {id} gave up entry {entry}, which it may have acknowledged"
             );
         }
-    }
-    if report.discarded_tail.is_some() {
-        tracing::warn!(
-            "new events can get the offsets of lost ones. Programs must discard the offsets, positions, row versions, ETags and \
-             fencing tokens of lost events; see {}",
-            Document("playbooks/power-failed-in-a-memory-cluster.md")
-        );
     }
 
     match report.unconfirmed_tail {

@@ -10,51 +10,28 @@
 //! node. So [`RunningNode`] stops and starts only the agents' threads. It keeps what outlives them: the HTTP port, the certificates, the
 //! known addresses and the services. Other files of this module format, copy and restore directories that no node uses.
 //!
-//! A start can change the data directory: it recovers the log, rebuilds damaged segment headers, and creates the archive's marks. It also
+//! A start can change the data directory: it recovers the log, rebuilds damaged segment headers, and deletes the archive's old marks. It also
 //! raises the process's limit of open files. [`RunningNode::restart_if_needed`] rereads the certificates, and writes the file `addresses`.
 
-mod archive_copy;
-mod archive_import;
-mod copy;
 mod error;
 mod format;
 mod handle;
-mod lineage;
 mod monitor;
 mod open;
 mod open_files;
-mod removals;
 mod repair;
-mod restore_clocks;
-mod restore_point;
-mod restore_rules;
 mod security;
-mod service_needs;
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-pub use self::archive_copy::{
-    ArchiveNeeds, fill_archive, find_damage, gaps_before, open_archive, visit_archive,
-    visit_archive_and_gaps, write_backup_rules,
-};
-pub use archive_import::import_archive;
-pub use copy::{
-    LogCopy, NewNode, REPLACED_NAME, Restored, add_deleted_topics, find_backup, remove_copy, restore,
-    restore_to,
-};
 pub use error::NodeFailure;
-pub use format::{Formatted, NO_NODE, find_formatted, format, format_to_join};
+pub use format::{
+    Formatted, NO_NODE, find_formatted, format, format_to_join, log_options, random_incarnation,
+};
 pub use handle::{Node, NodeBuilder, NodeError};
-pub use lineage::Lineage;
 pub use monitor::{FAMILIES, Family, RaftStatus};
 pub(crate) use open_files::raise_file_limit;
-pub use removals::{
-    EventSummary, KeptEvent, find_shortened, first_kept_offset, list_names, log_options, read_first_stored,
-    visit_stored,
-};
-pub use restore_point::{NoPoint, Point, PointSearch, Until};
-pub use restore_rules::ArchivePolicy;
 pub use security::check_security;
 
 use self::monitor::{HostGauges, Monitor, Phase, start_http};
@@ -65,14 +42,13 @@ use crate::agent::conductor::ConductorSettings;
 use crate::agent::connections::access::Access;
 use crate::agent::rings::control::{Control, Fatal};
 use crate::agent::service::ServicePlan;
-use crate::archive::{FileName, Marks};
 use crate::base::document::Document;
 use crate::base::ids::{EntryId, GroupId, LogIndex, StartId};
 use crate::base::limits::NODES_MAX;
 use crate::config::Settings;
-use crate::entry::{Configuration, HISTORY_SINCE};
+use crate::entry::Configuration;
 use crate::http::HttpServer;
-use crate::log::layout::{LOCK_NAME, SERVICE_NAME, TABLES_NAME, group_dir};
+use crate::log::layout::{LOCK_NAME, SERVICE_NAME, TABLES_NAME};
 use crate::log::{Disk, DiskErrorKind, Identity, KnownAddresses, LogError, RealDisk};
 use crate::metrics::{Counters, names};
 use crate::net::{bind_listener, raise_listener};
@@ -220,7 +196,6 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             Err(error) => return self.launch_repair(error, listeners),
         };
         let last = opened.start.restored.log.last_id().index;
-        self.warn_of_copied_files(last, opened.start.configurations.newest().cluster_version);
         if let Some(ahead) = opened.start.ahead {
             tracing::info!(
                 "the log ends at index {last}, before its checkpoint at index {}; fetching the missing entries",
@@ -248,26 +223,6 @@ impl<D: Disk + Clone + 'static> RunningNode<D> {
             self.last_damage = None;
         }
         Ok(report)
-    }
-
-    /// Warns of archive files that were copied in by hand. The node's own files have *marks* (`archive/marks.rs`). If there are no marks
-    /// yet, this creates them for the files that the node can have written (*adoption*).
-    fn warn_of_copied_files(&self, last: LogIndex, cluster_version: u32) {
-        let marks = Marks::new(&self.disk, &group_dir(&self.settings.data_dir, GROUP));
-        // Release 0.4 marks no files. But a node that was just formatted has written none.
-        let has_run = last > LogIndex(1);
-        let fits_version = |file: &FileName| cluster_version >= HISTORY_SINCE || !file.needs_version_9();
-        if let Some(warning) = marks.check_adoption() {
-            tracing::warn!("{warning}");
-        }
-        if let Err(error) = marks.begin(|file| has_run && fits_version(file)) {
-            tracing::warn!(
-                "{error}; until the next start, files that are copied into the archive stay unnoticed"
-            );
-        }
-        for warning in marks.check() {
-            tracing::warn!("{warning}");
-        }
     }
 
     /// Adds what survives a restart of the node's threads.

@@ -3,14 +3,16 @@
 //! `agent::boot` does the recovery, which can change the files. This module refuses the directory of another node or cluster, and warns
 //! of settings that the configuration in the log overrides. It also describes what the started node waits for.
 
-use super::NodeFailure;
 use super::format::{check_owner, log_options};
+use super::{GROUP, NodeFailure};
 use crate::agent::batcher::BatcherStart;
 use crate::agent::boot::{BootError, Booted, boot_with};
+use crate::archive::{Origins, delete_marks};
 use crate::base::ids::{Incarnation, LogIndex, NodeId};
 use crate::base::limits::{CLUSTER_VERSION_MIN, PREVIOUS_RELEASE};
 use crate::config::Settings;
 use crate::entry::{Configuration, Member};
+use crate::log::layout::group_dir;
 use crate::log::{Disk, DiskErrorKind, Identity, LogError, LogOptions, read_configuration};
 
 /// Checks, locks and recovers the data directory. With `reads_all`, it checks all log entries.
@@ -44,6 +46,9 @@ pub(super) fn open<D: Disk + Clone>(
     if configuration.cluster_id.has_same_origin(identity.cluster_id) {
         check_configuration(settings, configuration)?;
     }
+    let group_dir = group_dir(&settings.data_dir, GROUP);
+    Origins::read(disk, &group_dir, identity.incarnation, &configuration.history)?.check()?;
+    delete_marks(disk, &group_dir)?;
     Ok(booted)
 }
 

@@ -85,7 +85,7 @@ pub struct Piece {
     pub rules_index: LogIndex,
     /// The span begins at the requested offset. If it is empty, the sender lacks that event.
     pub span: Span,
-    /// If the span is empty: the next event that the sender has. Otherwise the end of the sender's file, or [`Self::UNKNOWN_ORIGIN`].
+    /// If the span is empty: the next event that the sender has. Otherwise the end of the sender's file.
     pub boundary: Offset,
     /// The latest log time that the first of these events can have.
     pub first_time_ns: u64,
@@ -96,11 +96,6 @@ pub struct Piece {
 }
 
 wire_struct!(Piece { rules_index, span, boundary, first_time_ns, last_time_ns, runs: bytes(BYTES_MAX) });
-
-impl Piece {
-    /// The boundary of events from a file that was copied by hand.
-    pub const UNKNOWN_ORIGIN: Offset = Offset::ZERO;
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ArchiveQuestion<'a> {
@@ -221,6 +216,10 @@ pub enum ArchiveAnswer {
     Permissions {
         permissions: TopicPermissions,
     },
+    /// In place of `Stored`, if the offset follows lost events.
+    Lost {
+        skipped: Span,
+    },
 }
 
 wire_choice!(ArchiveAnswer {
@@ -234,6 +233,7 @@ wire_choice!(ArchiveAnswer {
     9 => Aged { before },
     10 => ClockStep { offset, from_unix_ns, to_unix_ns },
     11 => Permissions { permissions },
+    12 => Lost { skipped },
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,12 +3,13 @@
 //! A rolling upgrade mixes two releases, so nodes and clients speak both protocols. If they handled both forms of a message, each release
 //! would add cases to all of them. So they know only today's messages, and this file converts at the socket, in both directions.
 //!
-//! Release 0.5 has several messages for one job. All other messages, and all replies, have the same bytes in both protocols. The next
+//! Release 0.5 has several messages for one job. It also knows no jumps of the offsets. All other messages have the same bytes in both protocols. The next
 //! release empties this file (see `CONTRIBUTING.md`).
 
+use super::archive::ArchiveAnswer;
 use super::client::{
-    ADDRESS_BYTES_MAX, ClientMessage, FILTER_BYTES_MAX, Opening, ReadKind, Subscribe, SubscribeFrom,
-    SubscribeMode, TableRead,
+    ADDRESS_BYTES_MAX, ClientMessage, FILTER_BYTES_MAX, Opening, ReadKind, RequestErrorCode, ServerMessage,
+    Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, TableRead,
 };
 use super::frame::{
     Fields, Frame, FrameWriter, Protocol, ProtocolError, Variants, wire_enum, wire_messages, wire_struct,
@@ -16,6 +17,7 @@ use super::frame::{
 use crate::base::ids::{GroupId, NodeId, Offset};
 use crate::base::limits::{KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::entry::Passing;
+use crate::entry::Span;
 
 mod kind {
     pub use crate::protocol::frame::kind::{ADD_MEMBER, OPEN_CONSUMER, OPEN_PRODUCER, READ_TABLE, SUBSCRIBE};
@@ -229,6 +231,28 @@ impl Protocol {
         let mut frame = FrameWriter::begin(out, request.wire_code(), group);
         request.put_fields(&mut frame);
         frame.finish();
+    }
+
+    /// The reply to a question about the stored events, if its offset follows lost ones.
+    pub fn answer_lost_start(self, request_id: u64, skipped: Span, text: &str) -> ServerMessage<'_> {
+        match self {
+            Self::Previous => {
+                ServerMessage::RequestError { request_id, code: RequestErrorCode::NotAllowed, text }
+            }
+            _ => {
+                ServerMessage::ArchiveReply { request_id, answer: Box::new(ArchiveAnswer::Lost { skipped }) }
+            }
+        }
+    }
+
+    /// Appends the error of a subscription as one frame of this protocol.
+    pub fn encode_subscription_error(self, error: SubscriptionError<'_>, group: GroupId, out: &mut Vec<u8>) {
+        let code = match error.code {
+            // At this code, a client of release 0.5 ends, and shows the text.
+            SubscriptionErrorCode::Lost { .. } if self == Self::Previous => SubscriptionErrorCode::NotAllowed,
+            code => code,
+        };
+        ServerMessage::SubscriptionError(SubscriptionError { code, ..error }).encode(group, out);
     }
 
     /// Decodes a client's message from a frame of this protocol.

@@ -68,6 +68,8 @@ impl TestLog {
         let configuration = Configuration {
             ids_max: 0,
             archive: Default::default(),
+            history: Default::default(),
+            restore_rule: None,
             cluster_id: ClusterId(7),
             cluster_version: 1,
             cluster_name: "test".to_owned(),

@@ -43,8 +43,18 @@ const RULES: &[(&str, &[&str])] = &[
             "archive", "runtime", "config",
         ],
     ),
+    (
+        "backup",
+        &["base", "entry", "raft", "stream", "log", "protocol", "archive", "config", "client", "node"],
+    ),
     ("service", &["base", "entry", "tables", "agent", "client", "node"]),
-    ("cli", &["base", "entry", "metrics", "http", "kafka", "log", "archive", "client", "config", "node"]),
+    (
+        "cli",
+        &[
+            "base", "entry", "metrics", "http", "kafka", "log", "archive", "client", "config", "node",
+            "backup",
+        ],
+    ),
 ];
 
 fn is_within(path: &str, module: &str) -> bool {
@@ -290,7 +300,7 @@ fn only_decoders_name_old_cluster_versions() {
     assert!(names_old_version("if version >= IDS_SINCE {", &old_versions));
     assert!(names_old_version("if newest.cluster_version < 2 {", &old_versions));
     let is_decoder = |source: &&Source| {
-        ["entry", "stream", "node"].iter().any(|module| is_within(&module_of(&source.path), module))
+        ["entry", "stream", "node", "backup"].iter().any(|module| is_within(&module_of(&source.path), module))
     };
     for source in sources.iter().filter(|source| !is_decoder(source)) {
         let found = source.text.lines().find(|line| names_old_version(line, &old_versions));

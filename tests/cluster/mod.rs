@@ -91,6 +91,13 @@ impl CommandOutput {
         self
     }
 
+    /// Asserts that one of the lines of stderr contains `part`.
+    #[track_caller]
+    pub fn expect_note(self, part: &str) -> Self {
+        assert!(self.stderr.contains(part), "'{part}' is not in: {}", self.stderr);
+        self
+    }
+
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
@@ -579,6 +586,13 @@ impl TestCluster {
     /// Replaces all data directories by restored ones. Returns the output for the last node.
     pub fn restore(&mut self, copy: &str) -> Value {
         self.replace(&["restore", "--input", copy, "--json"]).json()
+    }
+
+    /// Like `restore`, from the directory of a killed node. It keeps the entries whose commit that node has not recorded.
+    pub fn take_over(&mut self, dir: &str) -> Value {
+        let last_index =
+            run(&["log", "verify", "--data-dir", dir, "--json"]).json()["last_index"].to_string();
+        self.replace(&["restore", "--input", dir, "--until-index", &last_index, "--json"]).json()
     }
 
     /// Starts a new cluster with the same settings at the same addresses.

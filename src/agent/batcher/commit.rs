@@ -66,11 +66,10 @@ impl<C: Clock> Batcher<C> {
             self.warn_of_unread(deleted);
         }
 
-        let next_offset = self.cx.log.applied().next_offset;
         self.cx.log.set_applied(entry);
         self.write_times.note_entry(entry.header());
         self.cx.counters.entries_applied.increment();
-        self.cx.counters.events_committed.add(self.cx.log.applied().next_offset.0 - next_offset.0);
+        self.cx.counters.events_committed.add(entry.header().event_count.into());
         self.cx.counters.bytes_committed.add(entry.len_bytes() as u64);
         // No checkpoint is written while the state is ahead of the log. So one is requested when the log has caught up.
         if self.publishing.compare_with_checkpoint(&self.cx) {

@@ -48,7 +48,6 @@ pub use log_tail::LogPosition;
 pub(super) use members::recovery_advice;
 pub use members::{Configurations, Own, Pins, memberships_of};
 pub use recent_chains::RecentChains;
-pub use retention::archive::changes::{Place, cover_log, keep_forever};
 pub use retention::checkpoint_schedule::SEGMENTS_BESIDE_TRIM_MAX;
 pub use settings::{BatcherLimits, BatcherSettings};
 pub use start::BatcherStart;

@@ -97,7 +97,7 @@ impl<C: Clock> Batcher<C> {
                         self.cx.refuse(ReplyTo { connection, request_id }, RequestErrorCode::NotReady, text);
                     }
                     ClientMessage::AskArchive { request_id, question } => {
-                        self.ask_archive(ReplyTo { connection, request_id }, question, limited);
+                        self.ask_archive(ReplyTo { connection, request_id }, protocol, question, limited);
                     }
                     ClientMessage::Copy { request_id, what, from } => {
                         self.copy(ReplyTo { connection, request_id }, protocol, what, from)

@@ -88,8 +88,9 @@ impl<C: Clock> Batcher<C> {
         let peers = Peers::new(std::mem::take(&mut rings.peers), counters);
         show_settings(&settings.retention, counters);
         let raft = Raft::new(core, start.restored);
-        let rules = configurations.committed().archive;
-        rings.archive_rules.set(&rules);
+        let committed = configurations.committed();
+        rings.archive_rules.set_history(&committed.history);
+        rings.archive_rules.set(&committed.archive);
         rings.terms.follow(raft.log(), start.applied.index);
         rings.commit_tail.set_committed(start.applied.index.0, start.applied.last_offset().0);
         rings.commit_tail.set_log_start(start.log_start.offset.0);
@@ -113,7 +114,7 @@ impl<C: Clock> Batcher<C> {
             write_times: start.write_times,
             waiting_times: super::status::waiting::WaitingTimes::default(),
             retention: Retention::recover(start.log_start, start.marks, start.needs_checkpoint),
-            archiving: super::retention::archive::ArchiveTracker::new(rules, counters),
+            archiving: super::retention::archive::ArchiveTracker::new(&committed, counters),
             list_copies: Default::default(),
             upkeep: super::upkeep::Upkeep::new(counters),
             disk_watch: DiskWatch::new(start.disk_progress, settings.election.disk_stall_limit_ns),

@@ -16,6 +16,8 @@ mod start;
 mod subscription;
 mod window;
 
+use std::sync::Arc;
+
 use super::Agent;
 use super::connections::clients::{Client, Clients};
 use super::connections::greeter::{ClientGreeter, Credits, Received, ServerInfo};
@@ -25,13 +27,14 @@ use super::rings::{DeliveryNotice, DeliveryRings};
 use crate::base::ids::{LogIndex, Offset, Term};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::net::{Net, Readiness};
+use crate::entry::LogHistory;
 use crate::metrics::{Counters, names};
 use crate::protocol::client::{ClientMessage, CommitAnswer, Purpose, RequestErrorCode, ServerMessage};
 use crate::stream::TopicFilter;
 
 use self::reads::{Asker, OpenRead, Reads};
-use self::start::{BAD_FILTER, below_log_start, first_complete_offset};
-use self::subscription::{Subscription, Target, queue_frames};
+use self::start::{BAD_FILTER, ClientFormat, below_log_start, encode_loss, first_complete_offset};
+use self::subscription::{Committed, Subscription, Target, queue_frames};
 use self::window::Window;
 
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +88,8 @@ type Subscriber<S> = Client<S, Reading>;
 struct Reading {
     subscriptions: Vec<Subscription>,
     terms: Option<TermsRequest>,
+    /// The subscriptions were compared with the history after this many changes.
+    history_changes: u64,
 }
 
 /// A client's request for the terms of the log. Each new term gets another answer.
@@ -104,6 +109,9 @@ pub struct Delivery<N: Net> {
     turn_bytes: usize,
     window: Window,
     reads: Reads,
+    /// The committed history of the log, and the number of its changes that it includes.
+    history: Arc<LogHistory>,
+    history_changes: u64,
     /// The commit index when subscribers were last served. A full ring drops notices, so only this index shows each commit.
     seen_commit: u64,
     /// The earliest time at which a `progress` message is due, or a read must be retried.
@@ -172,6 +180,8 @@ impl<N: Net> Delivery<N> {
             first: None,
             turn_bytes: 0,
             reads: Reads::default(),
+            history: Arc::default(),
+            history_changes: 0,
             seen_commit: 0,
             deadline_ns: None,
             needs_turn: false,
@@ -264,6 +274,7 @@ impl<N: Net> Delivery<N> {
     }
 
     fn handle_frames(&mut self, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> Result<(), String> {
+        let format = ClientFormat { protocol: subscriber.protocol, group: self.clients.greeter().group() };
         // One turn's read limits the loop. A subscriber that does not read its answers gets no more.
         while subscriber.connection.outbox.len_bytes() < self.limits.outbox_bytes_limit {
             let connection = &mut subscriber.connection;
@@ -293,13 +304,12 @@ impl<N: Net> Delivery<N> {
                 }
                 ClientMessage::Subscribe(request) => {
                     let may_read_all = user.limited().is_none_or(|client| client.may_read_all());
-                    self.subscribe(
-                        &mut subscriber.state.subscriptions,
-                        request,
-                        may_read_all,
-                        &mut answers,
-                        now_ns,
-                    )
+                    let subscriptions = &mut subscriber.state.subscriptions;
+                    if self.refuse_lost_start(request, format, &mut answers) {
+                        None
+                    } else {
+                        self.subscribe(subscriptions, request, may_read_all, &mut answers, now_ns)
+                    }
                 }
                 ClientMessage::Unsubscribe { subscription } => {
                     subscriber.state.subscriptions.retain(|it| it.id != subscription);
@@ -357,6 +367,29 @@ impl<N: Net> Delivery<N> {
         }
     }
 
+    /// Call this after the commit index was read, so that the history has each jump up to there.
+    fn follow_history(&mut self) -> &LogHistory {
+        if let Some(history) = self.rings.archive_rules.take_history(&mut self.history_changes) {
+            self.history = history;
+        }
+        &self.history
+    }
+
+    /// Ends the subscriptions that a new jump has overtaken: they have waited for a lost event, or have got lost events from this node.
+    /// Moves the others over the jumps at their positions.
+    fn apply_jumps(&self, subscriber: &mut Subscriber<N::Stream>) {
+        let format = ClientFormat { protocol: subscriber.protocol, group: self.clients.greeter().group() };
+        let Reading { subscriptions, history_changes, .. } = &mut subscriber.state;
+        if std::mem::replace(history_changes, self.history_changes) != self.history_changes {
+            let outbox = &mut subscriber.connection.outbox;
+            subscriptions.retain(|subscription| {
+                let loss = encode_loss(&self.history, subscription.id, subscription.next_offset(), format);
+                loss.inspect(|frame| outbox.push_bytes(frame)).is_none()
+            });
+        }
+        subscriptions.iter_mut().for_each(|subscription| subscription.pass_jumps(&self.history));
+    }
+
     fn log_start(&self) -> Offset {
         Offset(self.rings.commit_tail.log_start_offset()).max(Offset(1))
     }
@@ -394,6 +427,9 @@ impl<N: Net> Delivery<N> {
     fn queue_entries(&mut self, subscriber: &mut Subscriber<N::Stream>, now_ns: u64) -> usize {
         let mut work = 0;
         let target = self.target(now_ns);
+        if !self.follow_history().jumps.is_empty() {
+            self.apply_jumps(subscriber);
+        }
         self.queue_terms(subscriber);
         let outbox = &mut subscriber.connection.outbox;
 
@@ -422,7 +458,7 @@ impl<N: Net> Delivery<N> {
             }
             let queued = queue_frames(
                 subscription,
-                &self.window,
+                Committed { window: &self.window, history: &self.history },
                 outbox,
                 outbox_bytes_limit,
                 frame_bytes_limit,

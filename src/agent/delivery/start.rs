@@ -9,18 +9,31 @@
 use super::Delivery;
 use super::subscription::Subscription;
 use crate::agent::rings::archive_rules::CommittedRules;
-use crate::base::ids::{LogIndex, Offset};
+use crate::base::ids::{GroupId, LogIndex, Offset};
 use crate::base::net::Net;
-use crate::entry::{Passing, Stored};
+use crate::entry::{LogHistory, Passing, Stored, explain_loss};
 use crate::protocol::client::{
     ServerMessage, Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode,
 };
+use crate::protocol::frame::Protocol;
 use crate::stream::{Cursor, TopicFilter};
 
 pub(super) const BAD_FILTER: &str = "invalid filter: use a topic, or a prefix that ends with '*'";
 const BELOW_LOG_START: &str = "retention has removed the next events of this subscription";
 
 impl<N: Net> Delivery<N> {
+    /// Whether the subscription starts after a lost event. The error then goes to `out`.
+    pub(super) fn refuse_lost_start(
+        &mut self,
+        request: Subscribe<'_>,
+        client: ClientFormat,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let history = self.follow_history();
+        let SubscribeFrom::Offset(start) = request.from else { return false };
+        encode_loss(history, request.subscription, start, client).map(|frame| out.extend(frame)).is_some()
+    }
+
     /// Returns the answer, unless the reader must search deleted events first. A message before that answer goes to `out`.
     pub(super) fn subscribe(
         &self,
@@ -60,7 +73,8 @@ impl<N: Net> Delivery<N> {
             SubscribeFrom::Latest => target.last_offset.next(),
             SubscribeFrom::Offset(offset) => offset.max(Offset(1)),
         };
-        let mut first_offset = first_complete_offset(rules, &filter, start, target.log_start);
+        let mut first_offset =
+            first_complete_offset(rules, &filter, self.history.pass_jumps(start), target.log_start);
         if from == SubscribeFrom::Earliest && matches!(mode, SubscribeMode::Stored { .. }) {
             let stored = describe_stored(rules, &filter, target.log_start);
             if is_filtered {
@@ -71,8 +85,9 @@ impl<N: Net> Delivery<N> {
             ServerMessage::Stored { subscription: id, stored: Box::new(stored) }.encode(target.group, out);
         }
 
-        let may_pass = || !rules.get().passable_span(&filter.to_string(), start, passing).is_empty();
-        let is_deleted = start < first_offset && !may_pass();
+        let first_needed = self.history.pass_jumps(start);
+        let may_pass = || !rules.get().passable_span(&filter.to_string(), first_needed, passing).is_empty();
+        let is_deleted = first_needed < first_offset && !may_pass();
         // A subscriber of all topics needs each deleted event. For other subscribers, the reader must check the topic lists first.
         if is_deleted && !is_filtered && !passes_timers {
             return Some(below_log_start(id, first_offset));
@@ -81,6 +96,7 @@ impl<N: Net> Delivery<N> {
         let key_prefix = if let SubscribeMode::Keys { prefix } = mode { Some(prefix) } else { None };
         let cursor = Cursor::new(start, filter).with_key_prefix(key_prefix.unwrap_or_default());
         let mut subscription = Subscription::new(id, cursor, credit_bytes.into(), now_ns);
+        subscription.pass_jumps(&self.history);
         // Whole entries also contain the events of other topics and keys.
         subscription.gets_entries = may_read_all && key_prefix.is_none();
         subscription.passing = passing;
@@ -90,6 +106,30 @@ impl<N: Net> Delivery<N> {
         subscriptions.push(subscription);
         answer
     }
+}
+
+/// The frame with the error for a client that has seen events which are lost. `None`: it has seen none.
+///
+/// The error must precede the terms. From those, the client would learn of the loss, but not where to continue.
+pub(super) fn encode_loss(
+    history: &LogHistory,
+    subscription: u32,
+    start: Offset,
+    client: ClientFormat,
+) -> Option<Vec<u8>> {
+    let skipped = history.find_loss(start)?;
+    let code = SubscriptionErrorCode::Lost { skipped };
+    let error = SubscriptionError { subscription, code, text: &explain_loss(start, skipped) };
+    let mut frame = Vec::new();
+    client.protocol.encode_subscription_error(error, client.group, &mut frame);
+    Some(frame)
+}
+
+/// How the frames for a client are encoded.
+#[derive(Clone, Copy)]
+pub(super) struct ClientFormat {
+    pub protocol: Protocol,
+    pub group: GroupId,
 }
 
 /// The first offset from this one on at which the archive or the log has all events of a filter.

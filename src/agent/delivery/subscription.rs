@@ -12,7 +12,7 @@ use super::window::Window;
 use crate::agent::rings::commands::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
-use crate::entry::{Entry, EntryError, EntryView, Passing};
+use crate::entry::{Entry, EntryError, EntryView, LogHistory, Passing};
 use crate::net::OutQueue;
 use crate::protocol::client::{Entries, EventRun, Events, ServerMessage};
 use crate::stream::{Cursor, TopicFilter};
@@ -94,6 +94,13 @@ pub(super) struct Target {
     pub now_ns: u64,
 }
 
+/// What delivery has in memory of the committed log.
+#[derive(Clone, Copy)]
+pub(super) struct Committed<'a> {
+    pub window: &'a Window,
+    pub history: &'a LogHistory,
+}
+
 pub(super) struct Queued {
     pub delivered: u64,
     /// The next entries must be read from the log.
@@ -130,6 +137,11 @@ impl Subscription {
 
     pub(super) const fn filter(&self) -> &TopicFilter {
         self.cursor.filter()
+    }
+
+    /// Retention may have deleted the entry of a jump, but a subscription at its first offset has missed nothing.
+    pub(super) fn pass_jumps(&mut self, history: &LogHistory) {
+        self.cursor.advance_to(history.pass_jumps(self.next_offset()));
     }
 
     /// Takes the reader's answer.
@@ -200,11 +212,20 @@ struct Gathered {
     bytes: usize,
     /// The subscription's cursor has moved, even if no event has matched.
     has_advanced: bool,
+    /// The first entry has the first events after a jump. A client of all topics would take the skipped offsets for a loss, so
+    /// `progress` must precede the frame.
+    follows_jump: bool,
 }
 
 impl Gathered {
     /// Filters one entry. False if the frame is full; the entry is then not consumed.
-    fn take(&mut self, subscription: &mut Subscription, entry: &Entry, frame_limit: usize) -> bool {
+    fn take(
+        &mut self,
+        subscription: &mut Subscription,
+        entry: &Entry,
+        history: &LogHistory,
+        frame_limit: usize,
+    ) -> bool {
         // Decoding cannot fail: the entry was checked before it was appended.
         if !subscription.gets_entries {
             if !self.events.is_empty() && self.events.len() + entry.len_bytes() > frame_limit {
@@ -212,9 +233,11 @@ impl Gathered {
             }
             let _ = put_matching_events(&subscription.cursor, &entry.view(), &mut self.events);
         } else if subscription.cursor.wants(&entry.view()).unwrap_or(false) {
-            if !self.entries.is_empty() && self.bytes + entry.len_bytes() > frame_limit {
+            let follows_jump = history.is_jump_end(entry.header().base_offset);
+            if !self.entries.is_empty() && (follows_jump || self.bytes + entry.len_bytes() > frame_limit) {
                 return false;
             }
+            self.follows_jump |= follows_jump;
             self.bytes += entry.len_bytes();
             self.entries.push(entry.clone());
         }
@@ -259,7 +282,7 @@ fn put_matching_events(cursor: &Cursor, entry: &EntryView<'_>, out: &mut Vec<u8>
 /// `turn_bytes` of entries. Reduces `turn_bytes`.
 pub(super) fn queue_frames(
     subscription: &mut Subscription,
-    window: &Window,
+    Committed { window, history }: Committed<'_>,
     outbox: &mut OutQueue<Entry>,
     outbox_limit: usize,
     frame_limit: usize,
@@ -274,14 +297,14 @@ pub(super) fn queue_frames(
         && outbox.len_bytes() < outbox_limit
         && subscription.next_offset() <= target.last_offset
     {
-        let mut gathered = gather_fetched(subscription, frame_limit, turn_bytes);
+        let mut gathered = gather_fetched(subscription, history, frame_limit, turn_bytes);
         if !gathered.has_advanced {
             // In a quiet log, the window would keep deleted events readable for ever.
             let offset = subscription.next_offset();
             match window.starting_at(offset).filter(|_| offset >= target.log_start) {
                 Some(entries) => {
                     for entry in entries {
-                        if *turn_bytes == 0 || !gathered.take(subscription, entry, frame_limit) {
+                        if *turn_bytes == 0 || !gathered.take(subscription, entry, history, frame_limit) {
                             break;
                         }
                         *turn_bytes = turn_bytes.saturating_sub(entry.len_bytes());
@@ -312,7 +335,12 @@ pub(super) fn queue_frames(
 
 /// Begins a frame with the rest of the reader's last answer. Reduces `turn_bytes`.
 #[inline]
-fn gather_fetched(subscription: &mut Subscription, frame_limit: usize, turn_bytes: &mut usize) -> Gathered {
+fn gather_fetched(
+    subscription: &mut Subscription,
+    history: &LogHistory,
+    frame_limit: usize,
+    turn_bytes: &mut usize,
+) -> Gathered {
     // The window may have served the subscription since the reader has begun.
     if !subscription.archived.runs.is_empty()
         && subscription.archived.first_offset != subscription.next_offset()
@@ -324,7 +352,7 @@ fn gather_fetched(subscription: &mut Subscription, frame_limit: usize, turn_byte
     while *turn_bytes > 0
         && let Some(entry) = subscription.fetched.pop_front()
     {
-        if !gathered.take(subscription, &entry, frame_limit) {
+        if !gathered.take(subscription, &entry, history, frame_limit) {
             subscription.fetched.push_front(entry);
             break;
         }
@@ -356,8 +384,12 @@ fn queue_frame(
         subscription.note_report(subscription.next_offset().prev(), target.now_ns, PROGRESS_AFTER_FRAME_NS);
         return;
     }
-    if gathered.entries.is_empty() {
-        return;
+    let Some(first) = gathered.entries.first().map(Entry::header) else { return };
+    if gathered.follows_jump {
+        let commit_index = first.index.prev();
+        let last_offset = first.base_offset.prev();
+        let progress = ServerMessage::Progress { subscription: subscription.id, commit_index, last_offset };
+        outbox.push_with(|out| progress.encode(target.group, out));
     }
     let header = Entries {
         subscription: subscription.id,

@@ -69,6 +69,8 @@ pub(super) struct ArchiveWork<D: Disk> {
     log_start: LogIndex,
     /// The disk is full. So the archive doesn't grow until it has removed the events that the rules of this index remove.
     shrinking_to: Option<LogIndex>,
+    /// The number of changes of the history that the archive knows.
+    history_changes: u64,
 }
 
 impl<D: Disk> ArchiveWork<D> {
@@ -91,6 +93,7 @@ impl<D: Disk> ArchiveWork<D> {
             purged: Purged::default(),
             log_start: LogIndex::ZERO,
             shrinking_to: None,
+            history_changes: 0,
         }
     }
 
@@ -180,12 +183,16 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             self.archiving.restart(log_start);
             self.old_times = OldTimes::new(NEVER);
         }
-        let ArchiveWork { archive, is_ready, is_caught_up, .. } = &mut self.archiving;
+        let ArchiveWork { archive, is_ready, is_caught_up, history_changes, .. } = &mut self.archiving;
         // Index zero means that the cluster has never had rules.
-        if index == LogIndex::ZERO || (*is_ready && index == archive.rules().index) {
-            return;
+        let needs_rules = index > LogIndex::ZERO && !(*is_ready && index == archive.rules().index);
+        // The rules are read first, so that the history is at least as new.
+        let rules = needs_rules.then(|| self.rings.archive_rules.get());
+        if let Some(history) = self.rings.archive_rules.take_history(history_changes) {
+            archive.set_history(history);
         }
-        archive.set_rules(self.rings.archive_rules.get());
+        let Some(rules) = rules else { return };
+        archive.set_rules(rules);
         // Loading waits until the reader has the segments of the current log.
         let Some(first) = self.log.first_index().filter(|first| *first >= log_start) else { return };
         match archive.load(first, self.log.first_offset()) {
@@ -250,7 +257,6 @@ impl<D: Disk, C: Clock> Reader<D, C> {
             self.archiving.is_caught_up = is_caught_up;
             self.archiving.archive.set_time(log_time_ns, self.clock.unix_ns());
             self.archiving.archive.retry_gaps();
-            self.archiving.archive.look_for_added_files(now_ns);
             self.archiving.hurry();
         }
         self.follow_rules();
@@ -373,7 +379,6 @@ impl<D: Disk, C: Clock> Reader<D, C> {
         let aged = archive.find_aged(*log_time_ns);
         let failure = *failure;
         self.counters.archive_damage.set(archive.damage_count());
-        self.counters.archive_unknown_files.set(archive.count_unknown_files());
         let has_just_failed = std::mem::take(&mut self.archiving.has_just_failed);
         self.send_archive_event(ArchiveEvent::Report { report, aged, failure, has_just_failed });
     }

@@ -55,7 +55,6 @@ counter_set!(ReaderCounters {
     deleted_lists_skipped = "reader_deleted_lists_skipped",
     archive_reads = names::ARCHIVE_READS,
     archive_damage = "reader_archive_damage",
-    archive_unknown_files = names::ARCHIVE_UNKNOWN_FILES,
 });
 
 /// The agent.

@@ -379,11 +379,11 @@ impl ServiceRunner {
 
     /// Returns whether it has reached the end of the entry.
     fn apply_entry(&mut self, running: &mut Running, entry: &Entry) -> Result<bool, End> {
-        let Ok(events) = entry.events() else { return Ok(true) };
-        if !running.machine.prepare(&events) {
+        // An entry without events can jump, and queries wait for the offset after it.
+        let Some(events) = entry.events().ok().filter(|events| running.machine.prepare(events)) else {
             running.next_offset = running.next_offset.max(entry.header().next_offset());
             return Ok(true);
-        }
+        };
 
         // Events next to each other often have the same producer.
         let mut last = None;

@@ -23,7 +23,6 @@ mod setup;
 mod target;
 mod timeline;
 
-use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -32,6 +31,7 @@ use self::report::Report;
 use self::run::Run;
 use self::setup::{NODES_DEFAULT, Setup};
 use self::target::Target;
+use crate::base::files::{create_dir_durably, write_durably};
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
 use crate::cli::args::node::check_new_dir;
 use crate::cli::local::machine::Environment;
@@ -47,7 +47,7 @@ pub fn run(options: &BenchOptions) -> Outcome {
     check_options(options)?;
     if let Some(dir) = &options.output {
         check_new_dir(dir)?;
-        fs::create_dir_all(dir)
+        create_dir_durably(dir)
             .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
     }
 
@@ -167,8 +167,8 @@ fn measure(
 }
 
 fn write_files(dir: &Path, report: &Report) -> std::io::Result<()> {
-    fs::write(dir.join("result.json"), format!("{:#}\n", report.to_json()))?;
-    fs::write(dir.join("latency.hgrm"), logs::percentiles(report.headline().latency.total.histogram()))?;
-    fs::write(dir.join("latency.hlog"), logs::intervals(&report.runs)?)?;
-    fs::write(dir.join("report.html"), html::page(report))
+    write_durably(&dir.join("result.json"), format!("{:#}\n", report.to_json()))?;
+    write_durably(&dir.join("latency.hgrm"), logs::percentiles(report.headline().latency.total.histogram()))?;
+    write_durably(&dir.join("latency.hlog"), logs::intervals(&report.runs)?)?;
+    write_durably(&dir.join("report.html"), html::page(report))
 }

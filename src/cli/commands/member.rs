@@ -14,7 +14,7 @@ use crate::base::limits::NODE_ID_MAX;
 use crate::base::units::counted;
 use crate::cli::args::connect::{self, ClusterOptions, TlsOptions};
 use crate::cli::args::parse_timeout;
-use crate::cli::health::archive::{count_missing, find_consumer_without_lists, find_unknown_files};
+use crate::cli::health::archive::{count_missing, find_consumer_without_lists};
 use crate::cli::health::standbys::{describe_standby, describe_time, progress_to_json};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::interrupt::Interrupt;
@@ -148,7 +148,6 @@ fn remove(MemberRemoveOptions { member: options, accept_loss }: &MemberRemoveOpt
     let members = remove(&cluster, options.node).map_err(explain_no_leader)?;
     warn_if_even(&members);
     warn_of_missing_lists(&cluster, &members);
-    warn_of_unknown_files(&cluster, &members, options.node);
     if options.json {
         output::print_json(&to_json(&members))?;
     } else {
@@ -171,19 +170,6 @@ fn warn_of_missing_lists(cluster: &Cluster, members: &Members) {
             "warning: cannot check whether all consumers can continue ({error}); run `tercet consumer list`"
         )),
     }
-}
-
-/// Warns if a remaining member has archive files that may have been copied from another cluster or history.
-fn warn_of_unknown_files(cluster: &Cluster, members: &Members, removed: u16) {
-    let reason = match find_unknown_files(cluster, members) {
-        Ok(None) => return,
-        Ok(Some(node)) => format!("node {node} has archive files of unknown origin"),
-        Err(error) => format!("cannot check the members for archive files of unknown origin ({error})"),
-    };
-    output::print_stderr(format_args!(
-        "warning: {reason}, so node {removed} may have had the last right copy; keep its data directory until `tercet status` \
-         shows no such files"
-    ));
 }
 
 fn warn_if_even(members: &Members) {

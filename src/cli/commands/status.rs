@@ -16,7 +16,7 @@ use crate::cli::health::report::status_json;
 use crate::cli::health::service::{describe_services, require_service};
 use crate::cli::health::standbys::{describe_standbys, role_of};
 use crate::cli::health::tables::require_tables;
-use crate::cli::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, no_answer, slowest};
+use crate::cli::health::{ANSWER_TIMEOUT, Row, checksum_text, counter, last_jump, no_answer, slowest};
 use crate::cli::terminal::exit::{Failure, Outcome, UNAVAILABLE};
 use crate::cli::terminal::output;
 use crate::metrics::names;
@@ -61,6 +61,7 @@ pub fn run(options: &StatusOptions) -> Outcome {
         }
         let lines = [
             Vec::from_iter(describe_versions(&rows)),
+            Vec::from_iter(describe_jump(&rows)),
             Vec::from_iter(describe_shared_memory(&rows)),
             describe_standbys(&rows),
             describe_services(&rows),
@@ -92,6 +93,12 @@ pub fn run(options: &StatusOptions) -> Outcome {
         require_tables(&rows)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn describe_jump(rows: &[Row]) -> Option<String> {
+    let jumps = rows.iter().filter_map(|(_, row)| row.as_ref().ok()).map(last_jump);
+    let jump = jumps.filter(|jump| !jump.is_empty()).max_by_key(|jump| jump.next)?;
+    Some(format!("after a restore or a loss, the offsets have jumped from {} to {}", jump.first, jump.next))
 }
 
 /// Checks that the cluster can commit: a majority of the voters confirms a leader, and a majority can write to disk.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::Ack;
+use crate::base::files::sync_parent;
 use crate::cli::terminal::exit::{FAILED, Failure};
 
 /// The longest time that a line waits in the buffer. The rest of the 5 ms is for the poll before it.
@@ -84,7 +85,20 @@ impl AckLog {
         }
     }
 
-    pub fn flush(&mut self) -> Result<(), Failure> {
+    /// Writes the buffer, and makes a regular file durable.
+    pub fn finish(&mut self) -> Result<(), Failure> {
+        self.write();
+        if let Some(OpenFile { file, path }) = &self.file
+            && self.failure.is_none()
+            && identify_file(path).is_some()
+        {
+            // The path can be a link, such as `/dev/stdout`.
+            self.failure = file.sync_all().and_then(|()| sync_parent(&path.canonicalize()?)).err();
+        }
+        self.flush()
+    }
+
+    fn flush(&mut self) -> Result<(), Failure> {
         self.unwritten_since = None;
         self.write();
         match (self.failure.take(), &self.file) {

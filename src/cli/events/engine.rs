@@ -145,7 +145,7 @@ impl<'a> Engine<'a> {
     pub fn run(mut self) -> (Tally, Result<(), Failure>) {
         let outcome = self.publish().map_err(|stop| self.explain(stop));
         // The acknowledgement log must be complete, also after an error.
-        let flushed = self.ack_log.flush();
+        let flushed = self.ack_log.finish();
         if let (Err(_), Err(failure)) = (&outcome, &flushed) {
             self.warn(Some(&failure.line));
         }

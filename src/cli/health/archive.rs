@@ -1,10 +1,9 @@
 //! The rules of the archive with their sizes, and the problems of a node's archive.
 //!
 //! A *rule* says which topics the archive keeps, and for how long. Rules don't contain their sizes, so [`ArchiveList::read`] asks the
-//! cluster to count the events. The `find_` functions ask the nodes too. Nothing here changes the cluster.
+//! cluster to count the events. The `find_` function asks the nodes too. Nothing here changes the cluster.
 //!
-//! A *gap* is a range of offsets that a node's archive lacks. A file has an *unknown origin* if it was copied in by hand, or comes from
-//! such a file. The node can't check its events.
+//! A *gap* is a range of offsets that a node's archive lacks.
 
 use std::time::Duration;
 
@@ -12,11 +11,11 @@ use serde_json::{Value, json};
 
 use super::{Finding, counter, finding};
 use crate::base::ids::{LogIndex, Offset};
-use crate::base::units::counted;
+use crate::base::units::{counted, days_text};
 use crate::client::ArchiveState;
 use crate::entry::{ArchivedTopic, FOREVER_NS, KeepRule, Span};
 use crate::metrics::names;
-use crate::{Cluster, Error, Members, NodeStatus};
+use crate::{Cluster, Error, Members, NodeRole, NodeStatus};
 
 const ONLY_READABLE: &str = "the rules and their counts cover only the topics that this client may read; an administrator sees all topics";
 
@@ -143,31 +142,28 @@ pub fn find_consumer_without_lists(cluster: &Cluster, members: &Members) -> Resu
     Ok(all.list_deleted("", Span::new(position, position.next())).is_none().then_some(name))
 }
 
-/// The id of a connected member that reports archive files of unknown origin.
-pub fn find_unknown_files(cluster: &Cluster, members: &Members) -> Result<Option<u16>, Error> {
-    let all = connect_to_members(cluster, members)?;
-    let mut statuses = all.status_by_name()?.into_iter().filter_map(|(_, status)| status.ok());
-    let found = statuses.find(|status| counter(status, names::ARCHIVE_UNKNOWN_FILES) > 0);
-    Ok(found.map(|status| status.node_id))
-}
-
-pub(super) fn check_archive(status: &NodeStatus) -> impl Iterator<Item = Finding> + use<> {
+pub(super) fn check_archive(status: &NodeStatus) -> Option<Finding> {
     let missing = counter(status, names::ARCHIVE_MISSING);
-    let gaps = (missing > 0).then(|| {
+    (missing > 0).then(|| {
         let advice = "It copies them from the other nodes; `tercet topic keep` shows who has them";
         finding(
             format!("the archive lacks {}", counted(missing, "offset", "offsets")),
             advice,
             "archive-has-gaps.md",
         )
-    });
-    let unknown = counter(status, names::ARCHIVE_UNKNOWN_FILES);
-    let copies = (unknown > 0).then(|| {
-        finding(
-            format!("the archive has {} of unknown origin", counted(unknown, "file", "files")),
-            "Such files can have wrong events, and can stay for longer than their rule says. At its next start, the node logs their offsets",
-            "archive-has-gaps.md",
-        )
-    });
-    gaps.into_iter().chain(copies)
+    })
+}
+
+/// Names the rule of a restore, on the leader. The archive grows until the operator ends that rule.
+pub(super) fn check_restore_rule(status: &NodeStatus) -> Option<Finding> {
+    (status.role == NodeRole::Leader && counter(status, names::HAS_RESTORE_RULE) > 0).then(|| {
+        let option = match counter(status, names::RESTORE_RULE_AGE_BEFORE_NS) {
+            0 => "--stop".to_owned(),
+            age_ns => format!("--for {}", days_text(age_ns)),
+        };
+        let advice = format!(
+            "Repeat the rules that were set after the backup. Then `tercet topic keep '*' {option}` shows what the old rules would delete"
+        );
+        finding("since the restore, the rule '*' keeps all topics for ever", advice, "back-up-and-restore.md")
+    })
 }

@@ -20,6 +20,9 @@ pub mod tables;
 use std::time::Duration;
 
 use super::terminal::exit::{Failure, UNAVAILABLE};
+use crate::base::ids::Offset;
+use crate::entry::Span;
+use crate::metrics::names;
 use crate::{Error, NodeStatus};
 
 /// A server and its answer.
@@ -42,6 +45,20 @@ pub fn finding(note: impl Into<String>, advice: impl Into<String>, playbook: &'s
 pub fn counter(status: &NodeStatus, wanted: &str) -> u64 {
     let found = status.counters.iter().find(|(name, _)| name == wanted);
     found.map_or(0, |(_, value)| *value)
+}
+
+/// The node's events after this offset. Only the offsets of the newest jump are left out, because the status has no other jump.
+pub fn count_events_after(status: &NodeStatus, offset: u64) -> u64 {
+    let later = Span::new(Offset(offset + 1), Offset(status.last_offset.unwrap_or(0) + 1));
+    later.count() - last_jump(status).clip(later).count()
+}
+
+/// The offsets that the newest jump has skipped. Empty: there was none.
+pub fn last_jump(status: &NodeStatus) -> Span {
+    Span::new(
+        Offset(counter(status, names::JUMP_FIRST_OFFSET)),
+        Offset(counter(status, names::JUMP_NEXT_OFFSET)),
+    )
 }
 
 /// The values of a counter that exists for each peer, by node id. The counter of a peer is called `NAME.ID`.

@@ -49,9 +49,13 @@ impl Sample {
         self.latency.as_ref().map(|latency| latency.slowest.as_slice())
     }
 
-    /// The number of events ever published, which is the highest offset of any node. `None` if no node answered.
+    /// The number of events ever published. `None` if no node answered.
     fn events(&self) -> Option<u64> {
-        self.answers().map(|status| status.last_offset.unwrap_or(0)).max()
+        self.answers()
+            .map(|status| {
+                status.last_offset.unwrap_or(0).saturating_sub(counter(status, names::OFFSETS_SKIPPED))
+            })
+            .max()
     }
 }
 

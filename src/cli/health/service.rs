@@ -104,7 +104,7 @@ fn check_space(status: &NodeStatus) -> Option<Finding> {
 fn check_work(status: &NodeStatus, all: &[&NodeStatus]) -> Option<Finding> {
     let reason = || reason_of(status);
     let in_log = || reason().unwrap_or_else(|| "The log of the node has the reason".to_owned());
-    let behind = status.last_offset.unwrap_or(0).saturating_sub(counter(status, names::SERVICE_OFFSET));
+    let behind = super::count_events_after(status, counter(status, names::SERVICE_OFFSET));
     let has_service = |other: &&NodeStatus| condition_of(other) != ServiceCondition::None;
     let (note, advice) = match condition_of(status) {
         ServiceCondition::Stopped if counter(status, names::SERVICE_HAS_LATER_STATE) > 0 => (
@@ -171,6 +171,7 @@ pub(super) fn service_to_json(status: &NodeStatus) -> Value {
         "name": text_of(status, names::SERVICE_NAME),
         "condition": condition_of(status).name(),
         "offset": counter(status, names::SERVICE_OFFSET),
+        "events_behind": super::count_events_after(status, counter(status, names::SERVICE_OFFSET)),
         "saved_offset": counter(status, names::SERVICE_SAVED_OFFSET),
         "saved_bytes": counter(status, names::SERVICE_SAVED_BYTES),
         "has_later_state": counter(status, names::SERVICE_HAS_LATER_STATE) > 0,

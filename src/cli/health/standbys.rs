@@ -39,8 +39,7 @@ pub fn is_connected(leader: &NodeStatus, standby: u16) -> bool {
 pub(super) fn check_standbys(leader: &NodeStatus, has_silent_row: impl Fn(u16) -> bool) -> Vec<Finding> {
     let check = |(node, progress): (u16, Option<StandbyProgress>)| match progress {
         _ if !is_connected(leader, node) => {
-            let offsets = leader.first_offset.zip(leader.last_offset);
-            let kept = offsets.map_or(0, |(first, last)| (last + 1).saturating_sub(first));
+            let kept = leader.first_offset.map_or(0, |first| super::count_events_after(leader, first - 1));
             // If the node lacks more events than the leader's log has, retention has deleted some of them.
             let lacks_deleted_events = progress.is_some_and(|progress| progress.events_behind > kept);
             let advice = format!(

@@ -160,7 +160,7 @@ fn check_space(status: &NodeStatus) -> Option<Finding> {
 }
 
 fn check_work(status: &NodeStatus) -> Option<Finding> {
-    let behind = status.last_offset.unwrap_or(0).saturating_sub(counter(status, names::TABLES_OFFSET));
+    let behind = super::count_events_after(status, counter(status, names::TABLES_OFFSET));
     let reason = problem_of(status).map(|text| format!("Reason: {text}"));
     let (note, advice) = match condition_of(status) {
         ServiceCondition::Behind => (

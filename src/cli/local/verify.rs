@@ -5,11 +5,12 @@
 
 use std::path::Path;
 
+use crate::backup::read_options;
 use crate::base::ids::LogIndex;
 use crate::cli::terminal::exit::{CORRUPT, Failure};
 use crate::entry::EntryView;
 use crate::log::{DiskErrorKind, IdentityError, LogError, RealDisk, VerifyReport};
-use crate::node::{GROUP, NodeFailure};
+use crate::node::NodeFailure;
 
 /// Damage that a check found.
 #[derive(Debug)]
@@ -59,10 +60,4 @@ pub fn check(
         Some(error) => Err(error),
         None => Ok(report),
     }
-}
-
-/// The segment size is not used for reading, because the files contain it.
-pub fn read_options() -> crate::log::LogOptions {
-    let smallest = crate::base::limits::SEGMENT_BYTES_MIN;
-    crate::log::LogOptions::new(GROUP, smallest).expect("the minimum segment size is valid")
 }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use super::output::{is_broken_pipe, print_stderr};
 use crate::ErrorKind;
+use crate::backup::BackupError;
 
 pub const FAILED: u8 = 1;
 /// Bad arguments, configuration or environment.
@@ -90,6 +91,18 @@ pub fn reserve_code_1(failure: Failure) -> Failure {
 impl From<crate::node::NodeFailure> for Failure {
     fn from(error: crate::node::NodeFailure) -> Self {
         crate::NodeError::from(error).into()
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Cluster(error) => error.into(),
+            BackupError::Files(error) => error.into(),
+            BackupError::BadDirectory(_) => Self::usage(error),
+            BackupError::Failed(_) => Self::new(FAILED, error),
+            BackupError::Interrupted => Self::new(INTERRUPTED, error),
+        }
     }
 }
 

@@ -157,7 +157,7 @@ impl From<io::Error> for WebError {
 impl From<Error> for WebError {
     fn from(error: Error) -> Self {
         let status = match error {
-            Error::Trimmed { .. } | Error::TimeTrimmed { .. } => GONE,
+            Error::Trimmed { .. } | Error::TimeTrimmed { .. } | Error::EventsLost { .. } => GONE,
             Error::EventTooLarge { .. } => TOO_LARGE,
             Error::Conflict { .. } => "412 Precondition Failed",
             Error::TablesFull { .. } => "507 Insufficient Storage",

@@ -160,6 +160,14 @@ pub fn search(
                     oldest.deleted_before = oldest.deleted_before.max(Some(first_offset));
                     continue;
                 }
+                // The step has begun among skipped offsets. It is repeated for the events after them, and the next one ends before them.
+                Err(Error::EventsLost { skipped: Some(skipped), .. }) if skipped.start >= oldest.offset => {
+                    match searched_from.checked_sub(skipped.end) {
+                        Some(events @ 1..) => step = events,
+                        _ => searched_from = skipped.start,
+                    }
+                    continue;
+                }
                 Ok(Some(searched)) => searched,
                 // The time is over. The matches of the unfinished step are dropped, because newer matches of its range may be missing.
                 Ok(None) => break,

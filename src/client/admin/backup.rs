@@ -2,17 +2,35 @@
 //!
 //! These calls change nothing that the cluster stores, and write no file. They need `&mut` for the connections.
 
-use crate::base::ids::{ClusterId, LogIndex};
+use std::time::Duration;
+
+use crate::base::ids::{ClusterId, LogIndex, NodeId, Offset};
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::entry::{ArchiveRules, Entry};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveQuestion, Piece, PieceRequest};
-use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage};
+use crate::protocol::client::{ClientMessage, CopyKind, ServerMessage, StatusReply};
 
 /// The first attempt to copy a large checkpoint may only make the follower encode it.
 const FOLLOWER_ATTEMPTS: usize = 2;
 const CHECKPOINT_ATTEMPTS_MAX: usize = 32;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The committed log of a node.
+struct Extent {
+    node: NodeId,
+    first_offset: Offset,
+    commit_index: LogIndex,
+    /// The peers that the node is connected to, if it leads.
+    connected: Vec<NodeId>,
+}
+
+fn find_longest(followers: &[Extent], leader: &Extent, end: LogIndex) -> NodeId {
+    // A node that is behind may not have applied the last trim.
+    let current = followers.iter().filter(|extent| extent.commit_index >= end);
+    current.chain([leader]).min_by_key(|extent| extent.first_offset).unwrap_or(leader).node
+}
 
 /// A connection that reads a cluster's log. It prefers a follower, to leave the leader alone.
 pub struct LogSource {
@@ -35,6 +53,38 @@ impl LogSource {
     /// The last committed index. The leader confirms with a majority that it still leads.
     pub fn commit_index(&mut self) -> Result<LogIndex, Error> {
         self.admin.committed().map(|committed| committed.index)
+    }
+
+    /// Reads the log from the node whose log begins earliest, among those that have committed `end`. A node that has joined lately lacks
+    /// older entries. Of equal logs, that of a follower is chosen.
+    pub fn choose_longest_log(&mut self, end: LogIndex) -> Result<(), Error> {
+        let leader = self.read_extent(None)?;
+        let timeout = self.admin.timeout;
+        self.admin.timeout = timeout.min(STATUS_TIMEOUT);
+        // A member that doesn't answer can't be copied either.
+        let followers =
+            Vec::from_iter(leader.connected.iter().filter_map(|node| self.read_extent(Some(*node)).ok()));
+        self.admin.timeout = timeout;
+        self.admin.chosen_node = Some(find_longest(&followers, &leader, end));
+        Ok(())
+    }
+
+    /// Asks this node, or else the leader.
+    fn read_extent(&mut self, node: Option<NodeId>) -> Result<Extent, Error> {
+        self.admin.chosen_node = node;
+        self.admin.ask(
+            |request_id, _| ClientMessage::StatusQuery { request_id },
+            |answer| {
+                let ServerMessage::Status(status) = answer else { return None };
+                let connected =
+                    status.peers.iter().filter(|peer| peer.connected).map(|peer| peer.node_id).collect();
+                let StatusReply { node_id: node, first_offset, last_offset, commit_index, .. } = **status;
+                // Zero means that the log has no event.
+                let first_offset =
+                    if first_offset == Offset::ZERO { last_offset.next() } else { first_offset };
+                Some(Verdict::Done(Extent { node, first_offset, commit_index, connected }))
+            },
+        )
     }
 
     /// Committed entries from this index on, or from the start of the log if that is later. At least one.
@@ -111,5 +161,27 @@ impl LogSource {
                 return Ok(Some(image));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Extent, LogIndex, NodeId, Offset, find_longest};
+
+    fn extent(node: u16, first_offset: u64, commit_index: u64) -> Extent {
+        Extent {
+            node: NodeId(node),
+            first_offset: Offset(first_offset),
+            commit_index: LogIndex(commit_index),
+            connected: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn longest_committed_log_is_copied() {
+        let find = |followers: &[Extent]| find_longest(followers, &extent(1, 100, 50), LogIndex(50)).0;
+        assert_eq!(find(&[extent(2, 300, 50), extent(3, 90, 50)]), 3);
+        assert_eq!(find(&[extent(2, 300, 50), extent(3, 90, 49)]), 1);
+        assert_eq!(find(&[extent(2, 100, 50)]), 2, "a follower spares the leader");
     }
 }

@@ -63,6 +63,8 @@ pub(super) struct Admin {
     pub(super) timeout: Duration,
     /// Each request goes to the node that its retry would go to. For the copy of a backup, that is the leader.
     starts_as_retry: bool,
+    /// The node whose status is wanted, and which a backup copies first.
+    chosen_node: Option<NodeId>,
 }
 
 impl Admin {
@@ -74,7 +76,13 @@ impl Admin {
     pub(super) fn with_purpose(cluster: &Cluster, purpose: Purpose) -> Result<Self, Error> {
         // `true`: connect to all members, because the leader may not be in the user's list.
         let links = Links::new(&cluster.for_control(), purpose, INBOX_BYTES, true)?;
-        Ok(Self { links, cluster: cluster.clone(), timeout: cluster.timeout, starts_as_retry: false })
+        Ok(Self {
+            links,
+            cluster: cluster.clone(),
+            timeout: cluster.timeout,
+            starts_as_retry: false,
+            chosen_node: None,
+        })
     }
 
     pub(super) const fn links(&mut self) -> &mut Links {
@@ -118,6 +126,7 @@ impl Admin {
         let started = self.cluster.start_stopwatch();
         let mut round = Round::new(&self.cluster, timeout, request, judge);
         round.is_repeated = self.starts_as_retry;
+        round.chosen_node = self.chosen_node;
         if let Some(result) = round.ask(links, || timeout.saturating_sub(started.elapsed()))? {
             return result;
         }
@@ -177,6 +186,8 @@ struct Round<'c, R, J, T> {
     sent: Option<SentRequest>,
     /// An answer has caused a retry, so `choose_link` may choose another node.
     is_repeated: bool,
+    /// See [`Admin::chosen_node`].
+    chosen_node: Option<NodeId>,
     /// The end of the pause before the retry.
     not_before_ns: u64,
     /// The latest reason for a retry. The call returns this error at its timeout.
@@ -197,6 +208,7 @@ where
             judge,
             sent: None,
             is_repeated: false,
+            chosen_node: None,
             not_before_ns: 0,
             last_error: None,
             result: None,
@@ -223,6 +235,7 @@ where
     fn choose_link(&self, links: &Links, message: &ClientMessage<'_>) -> Option<LinkRef> {
         let leader = links.leader();
         let to_leader = leader.and_then(|leader| links.of_node(leader));
+        let to_chosen = self.chosen_node.and_then(|node| links.of_node(node));
         match message {
             // Any node can answer. After the only listed node, or the leader, each one gets its turn.
             ClientMessage::ReadTable { is_current: false, request_id, .. } => {
@@ -232,9 +245,10 @@ where
             }
             _ if leader.is_none() => None,
             // A backup first asks a follower, to spare the leader. A follower can be behind or removed, so a retry asks the leader.
-            ClientMessage::Copy { .. } if !self.is_repeated => {
-                links.ready().find(|ready| links.node_of(*ready) != leader).or(to_leader)
-            }
+            ClientMessage::Copy { .. } if !self.is_repeated => to_chosen
+                .or_else(|| links.ready().find(|ready| links.node_of(*ready) != leader))
+                .or(to_leader),
+            ClientMessage::StatusQuery { .. } if self.chosen_node.is_some() => to_chosen,
             ClientMessage::AskArchive { question: ArchiveQuestion::Events { .. }, .. }
                 if !self.is_repeated =>
             {

@@ -8,10 +8,12 @@ use std::time::{Duration, SystemTime};
 
 use crate::base::document::Document;
 use crate::base::ids::Incarnation;
+use crate::base::ids::Offset;
 use crate::base::shell::reset_command;
 use crate::base::units::{counted, utc_text};
 use crate::client::subscriber::position::Position;
 use crate::entry::EntryError;
+use crate::entry::{Span, explain_loss};
 
 /// Why a client's call failed.
 ///
@@ -155,17 +157,15 @@ pub enum Error {
         /// The offset of the last event, as the leader confirms it. Zero: none.
         last_offset: u64,
     },
-    /// An operator has accepted a loss of events, and this subscriber or consumer had passed some of them. It has ended, because it
-    /// would skip the new events with their offsets.
-    #[error(
-        "the cluster has lost events that this reader had passed (it was at offset {offset}), and new events can have their \
-         offsets; open it again, as in {}",
-        Document("playbooks/power-failed-in-a-memory-cluster.md")
-    )]
+    /// The cluster was restored, or an operator has accepted a loss, and this subscriber or consumer had passed some of the lost events.
+    /// It has ended.
+    #[error("{}", describe_loss(*offset, skipped.as_ref()))]
     #[non_exhaustive]
     EventsLost {
-        /// The reader had reached this event. The loss can begin earlier.
+        /// The reader had reached this offset. The loss can begin earlier.
         offset: u64,
+        /// The offsets that the cluster has skipped, if the node has said so. The loss begins at their start, and new events at their end.
+        skipped: Option<std::ops::Range<u64>>,
     },
     /// A consumer can't start or continue beyond the next event.
     #[error(
@@ -712,11 +712,23 @@ impl Error {
     }
 }
 
+fn describe_loss(offset: u64, skipped: Option<&std::ops::Range<u64>>) -> String {
+    match skipped {
+        Some(skipped) => explain_loss(Offset(offset), Span::new(Offset(skipped.start), Offset(skipped.end))),
+        None => format!(
+            "the cluster has lost events that this reader had passed (it was at offset {offset}); open it again, as in {}",
+            Document("playbooks/power-failed-in-a-memory-cluster.md")
+        ),
+    }
+}
+
 /// The middle of the message. Without topic lists, another node may know more.
 fn describe_deleted(events: u64, filter: &str, matching: Option<u64>) -> String {
     let all = counted(events, "event was", "events were");
     match matching {
-        _ if matches!(filter, "" | "*") => format!("{all} deleted unread;"),
+        _ if matches!(filter, "" | "*") => {
+            format!("{} deleted unread;", counted(matching.unwrap_or(events), "event was", "events were"))
+        }
         Some(1) => format!("1 event of '{filter}' was deleted unread;"),
         Some(events) => format!("up to {events} events of '{filter}' were deleted unread;"),
         None => {

@@ -58,7 +58,7 @@ const BALANCER_ATTEMPTS: usize = 6;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct StoredEvent<'a> {
-    /// Its position among all events, from 1. The same on every node.
+    /// Its number among all events, from 1. The same on every node. Offsets jump forward after a restore.
     pub offset: u64,
     /// Index of the log entry that contains it.
     pub index: u64,
@@ -568,6 +568,11 @@ impl Feed {
                 }
                 // Another node may have the topic lists which show that no deleted event matches.
                 self.note_unable(links, link, error);
+            }
+            SubscriptionErrorCode::Lost { skipped } => {
+                let error = Error::EventsLost { offset, skipped: Some(skipped.first.0..skipped.next.0) };
+                self.loss = Some(error.clone());
+                return Err(error);
             }
             SubscriptionErrorCode::BadFilter => return Err(Filter::error(self.filter.text())),
             SubscriptionErrorCode::ReadFailed => {

@@ -1,8 +1,8 @@
 //! The newest entry that a reader has passed. After an accepted loss, the log can have other entries in its place, whose events the
 //! reader would skip (decision 0008).
 //!
-//! Offsets can't show this, because the new events get the same offsets. So the reader compares the entry's term with the terms of a
-//! node's log.
+//! In cluster version 9, offsets can't show this, because the new events get the same offsets. And a consumer must know it before it
+//! stores a position. So the reader compares the entry's term with the terms of a node's log.
 //!
 //! Here, *passed* means read or skipped. A loss is *accepted* if an operator lets the cluster continue without acknowledged entries. This
 //! file only remembers and compares; its callers fetch the terms, and end the reader.
@@ -48,7 +48,7 @@ impl Passed {
             Some(last) if later.is_empty() => last.term > self.entry.term,
             Some(last) => last.term != self.entry.term,
         };
-        if is_replaced { Err(Error::EventsLost { offset: self.offset.0 }) } else { Ok(()) }
+        if is_replaced { Err(Error::EventsLost { offset: self.offset.0, skipped: None }) } else { Ok(()) }
     }
 }
 

@@ -23,8 +23,7 @@ use crate::base::ids::ClusterId;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Position {
-    /// The cluster. Each new cluster has its own id, also one that was restored from a backup: the same offset can be another
-    /// event there.
+    /// The cluster. Each new cluster has its own id, also one that was restored from a backup.
     pub cluster_id: ClusterId,
     /// The offset, from 1.
     pub offset: u64,

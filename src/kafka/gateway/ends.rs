@@ -131,6 +131,10 @@ impl Ends {
         };
         match search() {
             Err(Error::Trimmed { .. }) => Ok(false),
+            // Kafka readers continue after a jump.
+            Err(Error::EventsLost { skipped: Some(skipped), .. }) => {
+                self.is_gap(topic, skipped.end..offsets.end)
+            }
             // A group can have an offset in a topic that the login may no longer read, which must not fail the list of all offsets. For a
             // readable topic, a refusal stays an error, because `false` would suggest lost events.
             Err(Error::Refused { .. }) if !self.readable.contains(topic) => Ok(false),

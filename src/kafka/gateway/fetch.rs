@@ -51,6 +51,14 @@ struct Cursor {
     rules_index: LogIndex,
 }
 
+impl Cursor {
+    /// The client has read records that the cluster has lost. Kafka has no error for that, and a reset would skip or repeat records. So
+    /// the client continues with the new records.
+    fn pass_loss(&mut self, next_offset: u64) {
+        self.position = self.position.max(next_offset);
+    }
+}
+
 type Answer<'r> = Partition<&'r str, Result<Fetched, Code>>;
 
 /// A subscriber that is out of the pool, and its place within the pool's limit.
@@ -257,6 +265,7 @@ impl<'a> Fetching<'a> {
                 Ok(opened) => {
                     reading.subscriber = Some(ActiveSubscriber { subscriber: opened.subscriber, permit })
                 }
+                Err(Error::EventsLost { skipped: Some(skipped), .. }) => cursor.pass_loss(skipped.end),
                 Err(error) => {
                     reading.cursor = Err(read_error(&error));
                     // Open no more subscribers in this round, because each could wait for the same timeout.
@@ -384,6 +393,14 @@ impl Reading<'_, '_> {
     fn read(&mut self, response: &mut Response, now: Duration) -> bool {
         match self.read_events(response, now) {
             Ok(is_full) => is_full || self.cursor.is_err(),
+            Err(Error::EventsLost { skipped, .. }) => {
+                self.subscriber = None;
+                // Without the skipped offsets, the next subscriber asks for them.
+                if let (Ok(cursor), Some(skipped)) = (&mut self.cursor, skipped) {
+                    cursor.pass_loss(skipped.end);
+                }
+                true
+            }
             Err(error) => {
                 self.subscriber = None;
                 // If records were read, the client gets them now, and its next request subscribes again.

@@ -8,7 +8,7 @@
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
 use crate::base::limits::{KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX};
-use crate::entry::{EntryError, EntryView, Passing, check_event, validate_name};
+use crate::entry::{EntryError, EntryView, Passing, Span, check_event, validate_name};
 
 use super::super::frame::{
     Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text, put_text_clipped, wire_choice,
@@ -119,6 +119,8 @@ pub enum SubscriptionErrorCode {
     Draining,
     /// The client's certificate doesn't allow these topics.
     NotAllowed,
+    /// The start is among offsets that a jump has skipped, so the client has seen events that are lost.
+    Lost { skipped: Span },
 }
 
 /// A subscription ended or couldn't start.
@@ -280,6 +282,9 @@ pub enum EntriesError {
     },
 }
 
+/// Only this code has a second number.
+const LOST_CODE: u8 = 9;
+
 impl SubscriptionErrorCode {
     const fn wire_code(self) -> u8 {
         match self {
@@ -291,6 +296,7 @@ impl SubscriptionErrorCode {
             Self::ReadFailed => 6,
             Self::Draining => 7,
             Self::NotAllowed => 8,
+            Self::Lost { .. } => LOST_CODE,
         }
     }
 
@@ -298,6 +304,7 @@ impl SubscriptionErrorCode {
     const fn detail(self) -> u64 {
         match self {
             Self::BelowLogStart { first_offset } => first_offset.0,
+            Self::Lost { skipped } => skipped.first.0,
             _ => 0,
         }
     }
@@ -324,6 +331,9 @@ impl<'a> Field<'a> for SubscriptionError<'a> {
         out.put_u32(self.subscription);
         out.put_u8(self.code.wire_code());
         out.put_u64(self.code.detail());
+        if let SubscriptionErrorCode::Lost { skipped } = self.code {
+            out.put_u64(skipped.next.0);
+        }
         put_text_clipped(out, self.text, TEXT_BYTES_MAX);
     }
 
@@ -331,8 +341,13 @@ impl<'a> Field<'a> for SubscriptionError<'a> {
         let subscription = f.u32("subscription")?;
         let code = f.u8("code")?;
         let detail = f.counter("detail")?;
-        let code = SubscriptionErrorCode::from_parts(code, detail)
-            .ok_or_else(|| f.bad_field("code", u64::from(code)))?;
+        let code = match code {
+            LOST_CODE => {
+                SubscriptionErrorCode::Lost { skipped: Span::new(Offset(detail), f.offset("next_offset")?) }
+            }
+            _ => SubscriptionErrorCode::from_parts(code, detail)
+                .ok_or_else(|| f.bad_field("code", code.into()))?,
+        };
         Ok(Self { subscription, code, text: f.text("text", TEXT_BYTES_MAX)? })
     }
 }

@@ -219,7 +219,7 @@ fn retry_passes_a_loss_between_its_letters() {
             fs::remove_file(file.path()).unwrap();
         }
     }
-    restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0).expect_line("from offset 2 to 2");
+    restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0).expect_note("from offset 2 to 2");
     cluster.nodes[0].start();
     let retried = tercet(&cluster, "consumer retry scores --json").expect_code(0).json();
     assert_eq!(retried["published"], 2);
@@ -243,7 +243,7 @@ fn update_keeps_the_backup_of_a_stopped_rule() {
     for _ in 0..2 {
         let updated = update(&cluster, "");
         assert_eq!(updated.json()["previous_backups"], json!(previous[..1]));
-        assert_says(&updated, &["A rule for 'orders' was", "2 events of 'orders', written", "erased events"]);
+        assert_says(&updated, &["a rule was stopped or shortened", "erased events"]);
     }
     tercet(&cluster, "topic keep fills --stop --yes").expect_code(0);
     tercet(&cluster, "topic keep fills --for 30d").expect_code(0);
@@ -259,7 +259,7 @@ fn update_keeps_the_backup_of_a_stopped_rule() {
     let saved = cluster.path("saved");
     copy_dir(&previous[0], &saved);
     let pruned = update(&cluster, " --prune");
-    assert_says(&pruned, &["deleted the previous backup", "4 events of 'fills', 'orders', written"]);
+    assert_says(&pruned, &["deleted the previous backup"]);
     assert!(previous.iter().all(|dir| !dir.exists()));
     assert_eq!(update(&cluster, "").stderr, "");
     cluster.restore(&saved.display().to_string());
@@ -282,13 +282,12 @@ fn ageing_and_wider_rules_keep_no_backup() {
     wait_for("ageing", || {
         (client.archive_state().ok()?.rules.keeps_topic_from("quotes").0 > quote).then_some(())
     });
-    update(&cluster, "").expect_line("erasing from the backup 1 event of 'orders.new', written");
     assert_eq!(update(&cluster, "").stderr, "");
     assert_eq!(export(&backup), ["ada"]);
 }
 
 #[test]
-fn update_shows_erased_events_when_its_log_loses_them() {
+fn update_notes_erased_events_until_its_log_loses_them() {
     let mut cluster = TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(HOUR_NS));
     publish(&client(&cluster), "mail", &["ada", "bob"]);
     let backup = back_up(&cluster);
@@ -302,8 +301,8 @@ fn update_shows_erased_events_when_its_log_loses_them() {
     fs::write(cluster.nodes[0].config(), Vec::from_iter(settings.lines().map(shorten)).join("\n")).unwrap();
     cluster.nodes[0].start();
     wait_archived(&client(&cluster));
-    update(&cluster, "").expect_line("erasing from the backup 1 event of 'mail', written");
     assert_eq!(update(&cluster, "").stderr, "");
+    assert_eq!(export(&backup), [""; 0]);
 }
 
 #[test]
@@ -313,7 +312,7 @@ fn update_keeps_the_backup_from_before_a_stopped_rule() {
     let backup = back_up(&cluster);
     tercet(&cluster, "topic keep late --forever").expect_code(0);
     tercet(&cluster, "topic keep late --stop --yes").expect_code(0);
-    let updated = update(&cluster, "").expect_line("1 event of 'late', written");
+    let updated = update(&cluster, "").expect_line("the previous backup stays");
     assert_eq!(updated.json()["previous_backups"], json!([backup.join("previous-1")]));
     let nested = format!("backup --update {}/previous-1/", backup.display());
     tercet(&cluster, &nested).expect_code(2).expect_line("belongs to the backup");
@@ -337,23 +336,8 @@ fn update_keeps_the_backup_of_events_that_were_given_up() {
     tercet(&cluster, "topic keep late --forever").expect_code(0);
     wait_archived(&client(&cluster));
     super::archive::give_up(&mut cluster, &["lost-order"]);
-    update(&cluster, "").expect_line("1 event of 'late', written");
+    update(&cluster, "").expect_line("the previous backup stays");
     assert_eq!(export(&backup.join("previous-1")), ["lost-order"]);
-}
-
-#[test]
-fn previous_backup_is_shown_with_its_erased_events() {
-    let cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep orders --forever").expect_code(0);
-    tercet(&cluster, "topic keep prices --for 30d").expect_code(0);
-    publish(&client(&cluster), "orders", &["ada", "bob"]);
-    wait_archived(&client(&cluster));
-    back_up(&cluster);
-    tercet(&cluster, "topic erase orders --all --yes").expect_code(0);
-    tercet(&cluster, "topic keep prices --for 20d --yes").expect_code(0);
-    for flags in ["", " --prune"] {
-        assert_says(&update(&cluster, flags), &["the last copy of erased events: 2 events of 'orders'"]);
-    }
 }
 
 #[test]
@@ -372,7 +356,7 @@ fn update_keeps_the_backup_from_before_a_shortened_rule() {
     });
     let updated = update(&cluster, "");
     assert_eq!(updated.json()["previous_backups"], json!([backup.join("previous-1")]));
-    assert_says(&updated, &["1 event of 'late', written"]);
+    assert_eq!(export(&backup.join("previous-1")), ["ada"]);
 }
 
 #[test]
@@ -385,17 +369,17 @@ fn shortening_is_noticed_when_the_rule_has_its_age_again() {
     let backup = back_up(&cluster);
     tercet(&cluster, "topic keep orders --forever").expect_code(0);
     tercet(&cluster, "topic keep orders --for 30d --yes").expect_code(0);
-    update(&cluster, "").expect_line("A rule was stopped or shortened since that backup");
+    update(&cluster, "").expect_line("a rule was stopped or shortened");
     assert!(backup.join("previous-1").exists());
 
     let point = publish(&client, "other", &["bob"]).to_string();
     tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
     tercet(&cluster, "topic keep orders --for 30d").expect_code(0);
-    cluster.nodes[0].kill();
+    cluster.nodes[0].stop();
     let old = cluster.path("old");
     copy_dir(&cluster.nodes[0].data_dir, &old);
     let restored = restore(&mut cluster, &old, &["--until", &point]).expect_code(0);
-    assert_says(&restored, &["may have already deleted archived events of 'orders'"]);
+    assert_says(&restored, &["after that point, a rule was stopped or shortened"]);
 
     fs::remove_dir_all(backup.join("group-0/archive")).unwrap();
     let exported = run(&["log", "export", "--data-dir", &backup.display().to_string()]).expect_code(4);
@@ -517,17 +501,6 @@ fn import_takes_only_the_same_history() {
     assert_eq!(import(&same).expect_code(0).stderr, "");
     cluster.nodes[0].start();
     assert_eq!(tercet(&cluster, "subscribe --topic orders --count 1").expect_code(0).text(), "bob\n");
-
-    let warning = "of unknown origin";
-    assert!(!cluster.nodes[0].wait_log("").contains(warning));
-    copy_dir(&lost.join("group-0/archive"), &data_dir.join("group-0/archive"));
-    cluster.nodes[0].kill();
-    let dir = data_dir.to_str().unwrap();
-    for command in ["verify", "export"] {
-        assert!(run(&["log", command, "--data-dir", dir]).stderr.contains(warning), "{command}");
-    }
-    cluster.nodes[0].start();
-    cluster.nodes[0].wait_log(warning);
 }
 
 #[test]
@@ -608,7 +581,7 @@ fn update_refuses_a_cluster_without_the_last_kept_event() {
             }
         });
         pass_the_backup(&cluster);
-        assert_update_is_refused(&cluster, "lacks its event at offset 1.");
+        assert_update_is_refused(&cluster, "has another entry");
         assert_eq!(export(&backup), ["ada"]);
     }
 }
@@ -625,7 +598,7 @@ fn update_refuses_kept_events_that_the_backup_would_hide() {
     });
     publish(&client(&cluster), "orders", &["bob"]);
     pass_the_backup(&cluster);
-    assert_update_is_refused(&cluster, "has another event at offset 2.");
+    assert_update_is_refused(&cluster, "has another entry");
 }
 
 #[test]

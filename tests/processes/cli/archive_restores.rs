@@ -40,18 +40,6 @@ fn restored_erasure_is_incomplete_while_snapshots_can_have_its_row() {
 }
 
 #[test]
-fn restore_warns_if_it_ends_after_the_entry_of_its_offset() {
-    let mut cluster = TestCluster::start_with(1, keep_briefly);
-    tercet(&cluster, "topic keep orders --forever").expect_code(0);
-    let point = publish(&client(&cluster), "orders", &["ada"]).to_string();
-    wait_archived(&client(&cluster));
-    tercet(&cluster, "topic keep orders --stop --yes").expect_code(0);
-    let backup = back_up(&cluster);
-    let restored = restore(&mut cluster, &backup, &["--until", &point, "--rules-at-point"]).expect_code(0);
-    assert_says(&restored, &["does not reach back to the entry of offset 1"]);
-}
-
-#[test]
 fn restore_shows_and_undoes_later_rules() {
     let mut cluster =
         TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(u64::MAX / 4));
@@ -69,15 +57,14 @@ fn restore_shows_and_undoes_later_rules() {
     let newest = restore(&mut cluster, &backup, &["--until", "4"]).expect_code(0);
     assert_says(
         &newest,
-        &["deletes 2 events of 'orders', written", "erases 1 event of 'fills'", "--rules-at-point"],
+        &["the rules for 'orders' have changed, and events were erased", "--rules-at-point"],
     );
-    let kept = restore(&mut cluster, &backup, &["--until", "4", "--keep", "orders"]).expect_code(0);
-    assert!(!kept.stderr.contains("'orders'"), "{kept:?}");
     let earlier = restore(&mut cluster, &backup, &["--until", "4", "--rules-at-point"]).expect_code(0);
     assert_ne!(earlier.text(), newest.text(), "nodes with different rules are of different clusters");
-    assert_says(&earlier, &["keeps 1 event of 'fills'", "at least for 'orders'."]);
+    assert_says(&earlier, &["the rules for 'orders' have changed", "lacks these changes"]);
     cluster.nodes[0].start();
     wait_archived(&client(&cluster));
+    tercet(&cluster, "topic keep * --stop --yes").expect_code(0);
     assert_eq!([read(&cluster, "orders"), read(&cluster, "fills")], ["ada\nbob\n", "cyd\ndan\n"]);
 }
 
@@ -105,18 +92,10 @@ fn restore_names_the_changes_that_it_undoes() {
         assert_says(
             &restored,
             &[
-                "at least for 'audit', 'fills'.",
-                "only later rules keep 2 events of 'fills', written",
-                "so it keeps 1 event of 'mails', written",
+                "the rules for 'audit', 'fills' have changed, and events were erased",
                 "rows and timers are those of the point",
-                "read the timer's topic",
             ],
         );
-        let flags = ["--until", &point, "--rules-at-point", "--keep", "fills"];
-        let kept = restore(&mut cluster, &backup, &flags).expect_code(0);
-        assert!(!kept.stderr.contains("only later rules"), "{kept:?}");
-        let newest = restore(&mut cluster, &backup, &["--until", &point, "--keep", "mails"]).expect_code(0);
-        assert_says(&newest, &["erases 1 event of 'mails'"]);
     }
 }
 
@@ -129,7 +108,7 @@ fn restore_warns_of_rules_that_came_and_went() {
     tercet(&cluster, "topic keep audit --stop --yes").expect_code(0);
     let backup = back_up(&cluster);
     let restored = restore(&mut cluster, &backup, &["--until", &point, "--rules-at-point"]).expect_code(0);
-    restored.expect_line("undoes each change of a rule after that point");
+    restored.expect_note("a rule was stopped or shortened. The new cluster lacks these changes");
 }
 
 #[test]
@@ -148,8 +127,7 @@ fn restore_names_archived_events_that_it_leaves_out() {
     let old = copy_cleaned_directory(&mut cluster);
 
     let restored = restore(&mut cluster, &old, &["--until", &point, "--rules-at-point"]).expect_code(0);
-    assert_says(&restored, &["lacks 1 event of 'orders.new'", "restore without --rules-at-point"]);
-    assert!(!restored.stderr.contains("only later rules"), "{restored:?}");
+    assert_says(&restored, &["has already deleted archived events of 'orders.*'"]);
 }
 
 /// Waits until the archive's files follow the newest rules. Then stops the node, and copies its data directory.
@@ -197,10 +175,10 @@ fn restore_reaches_before_the_version_of_its_rules() {
     let backup = back_up(&cluster);
 
     let earlier = restore(&mut cluster, &backup, &["--until", "1", "--rules-at-point"]).expect_code(0);
-    assert_says(&earlier, &["no rules", "at least for 'orders'."]);
+    assert_says(&earlier, &["the rules for 'orders' have changed"]);
     restore(&mut cluster, &backup, &["--until", "1"]).expect_code(0);
     cluster.nodes[0].start();
-    assert_eq!(client(&cluster).archive_state().unwrap().rules.rules[0].pattern, "orders");
+    assert_eq!(client(&cluster).archive_state().unwrap().rules.rules[1].pattern, "orders");
     cluster.assert_events(b"ada\n");
 }
 
@@ -226,8 +204,9 @@ fn kept_pattern_outlasts_the_rules_of_the_backup() {
         restart_with(&mut cluster, keep_briefly);
 
         let restored = restore(&mut cluster, &backup, &["--keep", kept_pattern]).expect_code(0);
-        assert_eq!(restored.stderr, "");
+        assert!(!restored.stderr.contains("warning"), "{restored:?}");
         cluster.nodes[0].start();
+        tercet(&cluster, "topic keep * --stop --yes").expect_code(0);
         // If the patterns differ, only the added rule remains.
         if let Some(pattern) = old_pattern.filter(|pattern| *pattern != kept_pattern) {
             tercet(&cluster, &format!("topic keep {pattern} --stop --yes")).expect_code(0);
@@ -252,11 +231,11 @@ fn kept_pattern_is_in_force_from_the_start() {
     let plain = restore_with(&[]).expect_code(0);
     let reversed = restore_with(&["--keep", "typo", "--keep", "orders"]).expect_code(0);
     let kept = restore_with(&["--keep", "orders", "--keep", "typo"]).expect_code(0);
-    let kept = kept.expect_line("--keep matches no restored event for 'typo'.");
     assert_eq!(kept.text(), reversed.text());
     assert_ne!(kept.text(), plain.text(), "nodes with different rules are of different clusters");
 
     cluster.nodes[0].start();
+    tercet(&cluster, "topic keep * --stop --yes").expect_code(0);
     wait_for("the expiry of the other rule", || {
         let rules = client(&cluster).archive_state().ok()?.rules;
         (rules.keeps_topic_from("fills").0 > 2).then_some(())
@@ -270,7 +249,9 @@ fn kept_pattern_hides_no_deletion_of_version_8() {
     let old = cluster.path("old");
     copy_dir(&cluster.nodes[0].data_dir, &old);
     let restored = restore(&mut cluster, &old, &["--until", "2", "--keep", "orders"]).expect_code(0);
-    assert_says(&restored, &["may have already deleted archived events of 'orders'"]);
+    assert_says(&restored, &["the rules for 'orders' have changed"]);
+    cluster.nodes[0].start();
+    tercet(&cluster, "subscribe --topic orders --from 1 --until-end").expect_code(1);
 }
 
 #[test]
@@ -285,7 +266,12 @@ fn wide_rule_at_the_limit_replaces_no_rule_in_silence() {
     }
     let backup = back_up(&cluster);
     tercet(&cluster, "topic keep * --forever").expect_code(0).expect_line("has replaced 1024 narrower rules");
-    restore(&mut cluster, &backup, &["--keep", "*"]).expect_code(2).expect_line("1024 rules already");
+    restore(&mut cluster, &backup, &["--keep", "other"]).expect_code(2).expect_line("1024 rules already");
+    restore(&mut cluster, &backup, &[]).expect_code(0);
+    cluster.nodes[0].start();
+    tercet(&cluster, "topic keep * --stop --yes").expect_code(0);
+    let rules = super::archive_backups::client(&cluster).archive_state().unwrap().rules;
+    assert_eq!(rules.rules.iter().filter(|rule| rule.pattern.starts_with('t')).count(), KEEP_RULES_MAX);
 }
 
 #[test]
@@ -309,7 +295,7 @@ fn restore_shows_the_events_that_it_gives_up() {
             fs::remove_file(file.path()).unwrap();
         }
     }
-    let shown = ["events from offset 1 to 1 (written until 20", "up to 1 event of 'orders'"];
+    let shown = ["events from offset 1 to 1"];
     assert_says(&restore(&mut cluster, &backup, &[]).expect_code(4), &shown);
     assert_says(&restore(&mut cluster, &backup, &["--accept-loss"]).expect_code(0), &shown);
 }

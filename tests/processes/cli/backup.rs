@@ -59,8 +59,8 @@ fn restored_cluster_continues_the_log() {
     // The new cluster still recognizes what the old one had stored, also deleted events.
     let again = publish(&cluster, &[&lines[..], b"after the restore\n"].concat());
     assert_eq!(
-        (&again["duplicates"], &again["last_offset"]),
-        (&LINES.into(), &(published + 1).into()),
+        (&again["duplicates"], &again["acknowledged"]),
+        (&LINES.into(), &(LINES + 1).into()),
         "{again}"
     );
     cluster.stop_and_verify();

@@ -107,7 +107,7 @@ fn id_in_the_list_refuses_other_clusters() {
     for _ in 0..2 {
         nodes.restore(&backup);
         let new = list(&nodes);
-        assert_eq!(open(&new).put("k", "5"), Ok(version));
+        assert!(open(&new).put("k", "5").unwrap() > version);
         assert_refused(&old, version);
         assert_eq!(open(&new).get("k").unwrap().unwrap().value, b"5");
         wait_for("a status", || Cluster::new(&new).unwrap().status().unwrap().remove(0).1.ok());

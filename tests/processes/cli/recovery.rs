@@ -4,11 +4,12 @@ use std::os::unix::fs::FileExt;
 
 use rustix::process::Signal;
 use serde_json::json;
+use tercet::backup::LogCopy;
 use tercet::base::limits::SEGMENT_BYTES_MIN;
 use tercet::entry::Entry;
 use tercet::log::layout::HARD_STATE_NAME;
 use tercet::log::{Identity, LogOptions, RealDisk, read_checkpoints, read_entries};
-use tercet::node::{GROUP, LogCopy};
+use tercet::node::GROUP;
 use tercet::{Due, Durability, Event, StartAt, Transaction};
 
 use super::archive::{client, keep_briefly, publish_orders, tercet};
@@ -249,8 +250,8 @@ fn export_and_restore_warn_of_a_torn_tail() {
     let new = cluster.path("new").display().to_string();
     let restore =
         ["restore", "--input", &data_dir, "--config", cluster.nodes[0].config(), "--data-dir", &new];
-    let restored = run(&restore).expect_code(0);
-    assert!(restored.stderr.contains("has a torn tail"), "{restored:?}");
+    let restored = run(&[&restore[..], &["--until-index", &report["last_index"].to_string()]].concat());
+    restored.expect_code(0).expect_note("has a torn tail");
 }
 
 /// A node has such a log just after a leader's checkpoint has replaced it.
@@ -341,7 +342,7 @@ fn erasure_covers_the_retried_row_of_a_timer() {
 }
 
 #[test]
-fn accepted_loss_warns_that_offsets_repeat() {
+fn accepted_loss_is_logged() {
     let mut cluster = TestCluster::start_with(3, |settings| settings.log.durability = Durability::Memory);
     cluster.wait_in_sync();
     let early = cluster.path("early");
@@ -356,11 +357,11 @@ fn accepted_loss_warns_that_offsets_repeat() {
     // As after a power cut, the files lack the last event.
     copy_dir(&early, &node.data_dir);
     node.launch_with(&["--accept-loss"]);
-    node.wait_log("new events can get the offsets of lost ones");
+    node.wait_log("gave up the entries that it may have lost");
 
     // After a clean stop, the option still lets a leader replace committed events.
     node.wait_ready();
     assert_eq!(node.stop(), Some(0));
     node.launch_with(&["--accept-loss"]);
-    node.wait_log("new events can get the offsets of lost ones");
+    node.wait_log("gave up the entries that it may have lost");
 }

@@ -42,7 +42,7 @@ fn read_files(dir: &Path) -> Vec<(std::path::PathBuf, u32)> {
 }
 
 #[test]
-fn late_timestamps_and_used_directories_get_a_warning() {
+fn used_directory_gets_a_warning() {
     let mut cluster = TestCluster::start(1);
     let mut publisher = super::tables::client(&cluster).anonymous_publisher().unwrap();
     publisher.publish(tercet::Event::new("t", "mistake").with_timestamp_unix_ns(1 << 62)).unwrap();
@@ -50,10 +50,9 @@ fn late_timestamps_and_used_directories_get_a_warning() {
     cluster.publish("later\n");
     let backup = cluster.path("backup").display().to_string();
     command(&cluster, &format!("backup --output {backup}")).expect_code(0);
-    let restored = restore(&mut cluster, &backup, ["--until", &wanted])
-        .expect_line("timestamp of offset 1 gives another end");
+    let restored = restore(&mut cluster, &backup, ["--until", &wanted]).expect_note("It leaves out 1 event");
     let caution = restored.json()["caution"].as_str().unwrap().to_owned();
-    assert!(caution.contains("will be used again") && caution.contains("'After a restore'"), "{caution}");
+    assert!(caution.contains("repeat later erasures") && caution.contains("'After a restore'"), "{caution}");
     cluster.nodes[0].start();
     cluster.publish("junk\n");
     cluster.nodes[0].stop();
@@ -107,14 +106,14 @@ fn backup_is_restored_to_an_index_offset_or_time() {
             .into_iter()
             .zip(&points)
     {
-        assert_eq!(restore(&mut cluster, &backup, until).expect_code(0).stderr, "");
+        assert!(!restore(&mut cluster, &backup, until).expect_code(0).stderr.contains("warning"));
         cluster.nodes[0].start();
         assert_eq!(describe(&cluster), *expected, "{until:?}");
     }
     let within = restore(&mut cluster, &backup, ["--until", "7"]).expect_code(0);
-    assert_eq!(within.expect_line("the entry with offset 7 also has later events").json()["last_offset"], 6);
+    assert_eq!(within.expect_note("It leaves out 2 events").json()["last_offset"], 6);
     let late = restore(&mut cluster, &backup, ["--until", "2200-01-01T00:00:00Z"]).expect_code(0);
-    assert_eq!(late.expect_line("ends before that time").json()["last_offset"], 8);
+    assert_eq!(late.expect_note("as the input does").json()["last_offset"], 8);
     for (until, line) in [
         (["--until", "9"], "ends before that point; the newest possible one is index "),
         (["--until-index", "999"], "ends before that point"),
@@ -179,10 +178,9 @@ fn trimmed_log_reaches_back_to_its_older_checkpoint() {
         .expect_line(&line);
     let restored = restore(&mut cluster, &old, ["--until-index", &first.to_string()]).expect_code(0).json();
     cluster.nodes[0].start();
-    assert_eq!(
-        (&restored["last_offset"], &cluster.wait_in_sync()[0]["last_offset"]),
-        (&oldest["offset"], &oldest["offset"])
-    );
+    assert_eq!(restored["last_offset"], oldest["offset"]);
+    let first_lost = oldest["offset"].as_u64().unwrap() + 1;
+    cluster.nodes[0].wait_log(&format!("events from offset {first_lost} on may be lost"));
     restore(&mut cluster, &old, ["--until-index", &index]).expect_code(0);
     cluster.nodes[0].start();
     let after = describe(&cluster);
@@ -261,7 +259,7 @@ fn wrong_clock_never_cuts_the_log_in_silence() {
         "--until",
         &during,
     ])
-    .expect_line("clock was wrong there");
+    .expect_note("It leaves out 1 event");
     cluster.nodes[0].start();
     cluster.publish("after\n".repeat(1000));
     let after = now();
@@ -277,5 +275,7 @@ fn wrong_clock_never_cuts_the_log_in_silence() {
     let restored = restore(&mut cluster, &backup, ["--until-index", index]).expect_code(0).json();
     assert_eq!(restored["last_offset"], 1011);
     assert_eq!(restored["last_written_unix_ns"].as_u64().unwrap(), last["written_unix_ns"]);
-    restore(&mut cluster, &backup, ["--until", &during]).expect_code(0).expect_line("clock was wrong there");
+    restore(&mut cluster, &backup, ["--until", &during])
+        .expect_code(0)
+        .expect_note("It leaves out 1002 events");
 }

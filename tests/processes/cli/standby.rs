@@ -194,7 +194,7 @@ fn restore_warns_if_a_standby_node_gets_a_vote() {
     run(&["backup", "--output", &backup, "--servers", &cluster.server(0)]).expect_code(0);
     run(&["restore", "--input", &backup, "--config", cluster.nodes[far].config(), "--data-dir", &dir])
         .expect_code(0)
-        .expect_line("node 2 was a standby node");
+        .expect_note("node 2 was a standby node");
 }
 
 /// A killed standby node may not have recorded its last commits.
@@ -217,8 +217,11 @@ fn standby_node_takes_over_at_its_committed_index() {
         run(&["restore", "--input", &input, "--until-index", committed, "--config", &old_config, "--json"])
             .expect_code(0);
     let count = restored.json()["last_offset"].as_u64().expect("an offset") as usize;
-    assert!(!restored.stderr.contains("was committed"), "{restored:?}");
-    assert_eq!(restored.stderr.contains("--until-index leaves out"), count < 2, "{restored:?}");
+    assert!(!restored.stderr.contains("are kept, although"), "{restored:?}");
+    assert!(
+        count == 2 || restored.stderr.contains(&format!("It leaves out {} event", 2 - count)),
+        "{restored:?}"
+    );
     cluster.nodes[0].start();
     assert_eq!(cluster.read(0, "t"), b"a\nb\n"[..2 * count]);
 }

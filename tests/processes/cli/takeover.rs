@@ -35,12 +35,11 @@ fn old_files_stay_in_a_subdirectory() {
     let mut settings = Settings::from_file(&node.config).unwrap();
     settings.nodes.truncate(1);
     fs::write(&alone, settings.render()).unwrap();
-    assert!(
-        restore(&old, alone.to_str().unwrap(), &[])
-            .expect_code(0)
-            .text()
-            .contains("Its last event is from 2")
-    );
+    let last_index =
+        run(&["log", "verify", "--data-dir", old.to_str().unwrap(), "--json"]).json()["last_index"]
+            .to_string();
+    let restored = restore(&old, alone.to_str().unwrap(), &["--until-index", &last_index]).expect_code(0);
+    assert!(restored.text().contains("Its last event is from 2"));
     // The operator forgets the new settings.
     node.start();
     node.wait_log("the settings list nodes that are no members of this cluster: 2, 3");
@@ -49,7 +48,7 @@ fn old_files_stay_in_a_subdirectory() {
 }
 
 #[test]
-fn restore_warns_of_an_uncommitted_point() {
+fn uncommitted_entries_need_a_choice() {
     let mut cluster = TestCluster::start_with(2, |settings| settings.election.missed_heartbeats = 100);
     cluster.publish("first\n");
     cluster.publish("second\n");
@@ -60,26 +59,29 @@ fn restore_warns_of_an_uncommitted_point() {
     assert!(publisher.publish(tercet::Event::new("t", "uncommitted")).is_err());
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     let node = &cluster.nodes[leader];
-    for (offset, has_warning) in [("1", false), ("3", true)] {
-        let new = cluster.path(offset);
-        let options = ["--data-dir", new.to_str().unwrap(), "--until", offset];
-        let stderr = restore(&node.data_dir, node.config(), &options).expect_code(0).stderr;
-        assert_eq!(stderr.contains("was committed"), has_warning, "{stderr}");
-    }
-    let new = cluster.path("end");
-    let restored =
-        restore(&node.data_dir, node.config(), &["--data-dir", new.to_str().unwrap()]).expect_code(0);
-    assert!(restored.text().ends_with("up to offset 3\n"), "{restored:?}");
-    let (_, advice) = restored.stderr.split_once("the entries after index ").expect("advice");
-    let (index, _) = advice.split_once(';').expect("a sentence");
+    let restore_to = |name: &str, point: &[&str]| {
+        let new = cluster.path(name);
+        restore(
+            &node.data_dir,
+            node.config(),
+            &[&["--json", "--data-dir", new.to_str().unwrap()], point].concat(),
+        )
+    };
+    restore_to("early", &["--until", "1"]).expect_code(0);
+    restore_to("refused", &["--until", "3"]).expect_code(2).expect_line("To keep them");
+    let refused = restore_to("refused", &[]).expect_code(2);
+    assert!(!cluster.path("refused").exists());
+    let choices = Vec::from_iter(
+        refused.stderr.split("--until-index ").skip(1).map(|rest| rest.split(':').next().unwrap()),
+    );
+    let kept = restore_to("end", &["--until-index", choices[0]]).expect_code(0);
+    assert_eq!(kept.expect_note("are kept, although").json()["last_offset"], 3);
 
-    let new = cluster.path("committed");
-    let options = ["--data-dir", new.to_str().unwrap(), "--until-index", index, "--json"];
-    let restored = restore(&node.data_dir, node.config(), &options).expect_code(0);
+    let restored = restore_to("committed", &["--until-index", choices[1]]).expect_code(0);
     // The log records a commit after a delay, so it may not show the commit of the second event.
     let left_out = 3 - restored.json()["last_offset"].as_u64().expect("an offset");
     assert!((1..=2).contains(&left_out), "{restored:?}");
-    restored.expect_line(&format!("--until-index leaves out {left_out} event"));
+    restored.expect_note(&format!("It leaves out {left_out} event"));
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn restore_to_a_point_names_later_damage() {
         let new = cluster.path(&format!("new-{number}"));
         let options = ["--data-dir", new.to_str().unwrap(), point[0], point[1]];
         let restored = restore(&node.data_dir, node.config(), &options).expect_code(0);
-        restored.expect_line("lacks all events after offset 1, and can lack later erasures and rules");
+        restored.expect_note("lacks all events after offset 1, and can lack later erasures and rules");
     }
 }
 
@@ -140,8 +142,7 @@ fn later_erasure_explains_another_cluster_id() {
         let options = ["--until-index", &index, "--json", "--data-dir", dir.to_str().unwrap()];
         restore(&cluster.nodes[source].data_dir, cluster.nodes[target].config(), &options).expect_code(0)
     };
-    let newest = restore_as(0, 0);
-    assert!(newest.stderr.contains("A directory without them gives another cluster id"), "{}", newest.stderr);
+    let newest = restore_as(0, 0).expect_note("after that point, events were erased");
     assert_ne!(restore_as(2, 2).json()["cluster_id"], newest.json()["cluster_id"]);
     assert_eq!(restore_as(0, 2).json()["cluster_id"], newest.json()["cluster_id"], "the remedy");
 }

@@ -203,7 +203,7 @@ fn timers_fire_after_a_takeover() {
     });
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     let copy = cluster.nodes.pop().expect("the standby node").data_dir.display().to_string();
-    cluster.restore(&copy);
+    cluster.take_over(&copy);
     assert_eq!(wait_fired(&cluster, "due", &["far"]), ["near"]);
 }
 

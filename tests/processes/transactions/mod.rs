@@ -241,7 +241,7 @@ fn version_from_before_a_restore_is_refused() {
     let subscribed = connect(&cluster);
     assert_eq!(read_log(&subscribed).len(), 2);
     cluster.restore(&backup);
-    assert_eq!(Some(put(&cluster, "5")), version);
+    let new_version = Some(put(&cluster, "5"));
 
     let withdraw = |write: &mut Transaction| {
         write.require("t", "k", version);
@@ -250,8 +250,8 @@ fn version_from_before_a_restore_is_refused() {
     assert_error(commit(&old, withdraw), "the cluster was restored");
     assert_error(commit(&subscribed, withdraw), "the cluster was restored");
     let new = connect(&cluster);
-    assert_eq!(version_of(&mut open(&new, "t"), "k"), version);
-    commit(&new, withdraw).expect("a leader");
+    assert_eq!(version_of(&mut open(&new, "t"), "k"), new_version);
+    assert!(matches!(commit(&new, withdraw), Err(Error::Conflict { .. })));
 
     let reader = connect(&cluster);
     version_of(&mut open(&reader, "t"), "k");

@@ -77,6 +77,8 @@ fn first_entry() -> Result<Entry, Failure> {
         producers_names_max: 0,
         ids_max: 0,
         archive: Default::default(),
+        history: Default::default(),
+        restore_rule: None,
         voters: vec![Member { node_id: NodeId(1), incarnation: Incarnation(0) }],
         learners: Vec::new(),
         standbys: Default::default(),

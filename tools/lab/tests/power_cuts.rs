@@ -6,9 +6,14 @@
 #[path = "../../../tests/needs/mod.rs"]
 mod needs;
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use parking_lot::Mutex;
+use tercet::base::checksum::crc32;
+use tercet::base::clock::NS_PER_S;
 use tercet::client::NodeStatus;
 use tercet::config::ThreadingMode;
 use tercet::entry::Durability;
@@ -79,6 +84,79 @@ fn memory_cluster_survives_one_power_cut() {
     assert_eq!(leader.lost, 0);
 }
 
+/// The checksum of each file, and `None` for each directory.
+fn list_files(dir: &Path) -> BTreeMap<PathBuf, Option<u32>> {
+    let mut files = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|name| name.unwrap().path()) {
+        if path.is_dir() {
+            files.extend(list_files(&path));
+        }
+        files.insert(path.clone(), path.is_file().then(|| crc32(&fs::read(&path).unwrap())));
+    }
+    files
+}
+
+/// Runs a command in the directory of the disk, and cuts the power at once.
+#[track_caller]
+fn assert_durable(disk: &mut LossyDisk, command: &str) {
+    let before = list_files(disk.mount_point());
+    let switch = disk.switch().unwrap();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("echo event | \"$0\" tercet {command}"), env!("CARGO_BIN_EXE_tercet-lab")]);
+    let ended = shell.current_dir(disk.mount_point()).output().unwrap();
+    assert!(ended.status.success(), "{command}: {ended:?}");
+    let written = list_files(disk.mount_point());
+    assert_ne!(written, before, "{command}");
+    switch.cut().unwrap();
+    drop(switch);
+    disk.restore().unwrap();
+    assert_eq!(list_files(disk.mount_point()), written, "{command}");
+}
+
+#[test]
+fn exit_code_0_means_on_the_disk() {
+    let _guard = SERIAL.lock();
+    require(LossyDisk::PROGRAMS);
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk =
+        match enter_private_mounts().and_then(|()| LossyDisk::create(&dir.path().join("disk"), 1 << 30)) {
+            Ok(disk) => disk,
+            Err(reason) => return skip(Skip::NotPermitted, reason),
+        };
+    let plan = Plan {
+        nodes: 1,
+        segment_bytes: Some(8 << 20),
+        retention_age_ns: Some(NS_PER_S),
+        ..Plan::new(env!("CARGO_BIN_EXE_tercet-lab").into())
+    };
+    let cluster = Cluster::start(&plan, &Interrupt::default()).unwrap();
+    let address = cluster.servers()[0].to_string();
+    let servers = format!("--servers {address}");
+    let config = format!("--config {}", cluster.node(1).config.display());
+    let keep =
+        |age| cluster.node(1).run(&["topic", "keep", "t", age, "--yes", "--servers", &address]).unwrap();
+
+    keep("--forever");
+    assert_durable(&mut disk, &format!("publish --topic t --ack-log acks {servers}"));
+    let is_archived =
+        |cluster: &Cluster| Ok((cluster.client()?.archive_state()?.log_start.0 > 1).then_some(()));
+    cluster.until("a trimmed log", TIMEOUT, is_archived).unwrap();
+    assert_durable(&mut disk, &format!("backup --output backups/daily {servers}"));
+    assert_durable(&mut disk, &format!("restore --input backups/daily --data-dir restored/data {config}"));
+    assert_durable(&mut disk, &format!("restore --input backups/daily --data-dir twin {config}"));
+    fs::remove_dir_all(disk.mount_point().join("restored/data/group-0/archive")).unwrap();
+    assert_durable(&mut disk, "log import-archive --input twin --data-dir restored/data");
+    publish(&cluster, "p", 1);
+    assert_durable(&mut disk, &format!("backup --update backups/daily {servers}"));
+    keep("--stop");
+    assert_durable(&mut disk, &format!("backup --update backups/daily {servers}"));
+    assert!(disk.mount_point().join("backups/daily/previous-1").exists());
+    assert_durable(&mut disk, &format!("backup --update backups/daily --prune {servers}"));
+    assert_durable(&mut disk, &format!("format --data-dir new/data {config}"));
+    assert_durable(&mut disk, &format!("certs --output tls/ca --client shop {config}"));
+    assert_durable(&mut disk, &format!("bench --output results/first --duration 1s --rate 100 {servers}"));
+}
+
 /// Whether a node may have lost acknowledged entries.
 fn is_recovering(row: &NodeStatus) -> bool {
     row.counters.iter().any(|(name, value)| name == "batcher_in_doubt" && *value > 0)
@@ -145,7 +223,8 @@ fn pitfall_60_rebooted_quorum_needs_accept_loss() {
         cluster.restart_with(id, &["--accept-loss"]).unwrap();
     }
     let rows = cluster.settled(TIMEOUT).unwrap();
-    assert_eq!(rows[0].last_offset, before, "the reboot was simulated, so nothing is lost");
+    let jump = rows[0].counters.iter().find(|(name, _)| name == "jump_first_offset");
+    assert_eq!(jump.unwrap().1, before.unwrap() + 1, "the reboot was simulated, so nothing is lost");
     let settled = |cluster: &Cluster| {
         let rows = cluster.statuses(&cluster.ids())?;
         Ok((rows.len() == 3 && !rows.iter().any(is_recovering)).then_some(()))

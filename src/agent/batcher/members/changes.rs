@@ -9,14 +9,16 @@
 //!
 //! The file also builds a leader's first entry, which can be a configuration, and the list of members for operators.
 
+use std::sync::Arc;
+
 use super::Members;
 use crate::agent::batcher::context::Context;
 use crate::agent::batcher::peers::Peers;
-use crate::base::ids::{Incarnation, LogIndex, NodeId};
+use crate::base::ids::{Incarnation, LogIndex, NodeId, TERMS_SKIPPED};
 use crate::base::limits::NODES_MAX;
 use crate::entry::{
-    CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Configuration, Entry, Member, MemberAddresses, SealContext,
-    encode_configuration, encode_noop,
+    CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Configuration, Entry, JUMPS_SINCE, Member, MemberAddresses,
+    SealContext, encode_configuration, encode_noop,
 };
 use crate::protocol::client::{ChangeKind, ChangeOutcome, LeaderMembers, MemberChange, MemberRow};
 use crate::protocol::frame::Protocol;
@@ -41,13 +43,43 @@ impl Members {
     ///
     /// In a new cluster it names the incarnations of all voters, so nothing is acknowledged before the log says who is a
     /// member (decision 0006). On old data it raises the cluster version, so each request follows an entry with a supported version.
+    /// After a restore or an accepted loss it jumps, so no event gets the offset of a lost one.
     pub fn term_start_entry(&self, context: &SealContext, peers: &Peers, cx: &Context) -> Entry {
         let newest = self.configurations.newest();
         let has_all_names = newest.members().all(|member| member.incarnation != Incarnation(0));
-        if has_all_names && newest.producers_names_max > 0 && newest.cluster_version >= CLUSTER_VERSION_MIN {
+        let is_complete =
+            has_all_names && newest.producers_names_max > 0 && newest.cluster_version >= CLUSTER_VERSION_MIN;
+        let follows_loss = self.follows_loss(context, &cx.raft);
+        if is_complete && !follows_loss {
             return encode_noop(context);
         }
-        encode_members(context, &self.complete(newest.clone(), peers, cx))
+        let mut next = self.complete(newest.clone(), peers, cx);
+        let SealContext { index, base_offset: first, timestamp_unix_ns, .. } = *context;
+        if follows_loss && next.cluster_version >= JUMPS_SINCE {
+            Arc::make_mut(&mut next.history).jump_to_time(index, first, timestamp_unix_ns);
+            let next_offset = next.history.last_jump_end();
+            tracing::info!(
+                "events from offset {first} on may be lost, so new events begin at offset {next_offset}"
+            );
+        } else if follows_loss {
+            tracing::warn!(
+                "offsets can't jump in cluster version {}, so new events get the offsets of lost ones, from {first} on",
+                next.cluster_version
+            );
+        }
+        encode_members(context, &next)
+    }
+
+    /// Whether events may be lost between the last entry and this first entry of a term.
+    fn follows_loss(&self, context: &SealContext, raft: &Raft) -> bool {
+        let newest = self.configurations.newest();
+        let index = self.configurations.index();
+        // `format` writes the first configuration of a new cluster at index 1. With `--next-offset`, the restore itself has jumped.
+        let is_restored =
+            !newest.has_started() && index > LogIndex(1) && newest.history.jump_at(index).is_none();
+        // The voter that has accepted the loss can have been some terms behind this log.
+        let last_term = raft.term_at(context.index.prev()).expect("a log knows the term of its last entry");
+        is_restored || context.term.since(last_term) >= TERMS_SKIPPED / 2
     }
 
     /// Adds what this node knows: incarnations, the limit of producers' names, addresses. Raises the cluster version as far as
@@ -67,7 +99,6 @@ impl Members {
         } else {
             CLUSTER_VERSION_MIN
         };
-        configuration.cluster_version = configuration.cluster_version.max(version);
         for (node, addresses) in &cx.settings.listed {
             if configuration.member(*node).is_some() {
                 configuration.addresses.insert(*node, addresses.clone());
@@ -76,6 +107,7 @@ impl Members {
         if is_new {
             configuration.cluster_id = configuration.cluster_id.with_random_half(self.random);
         }
+        configuration.raise_version(version);
         configuration
     }
 

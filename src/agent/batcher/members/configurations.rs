@@ -184,6 +184,8 @@ pub mod tests {
             producers_names_max: 0,
             ids_max: 0,
             archive: Default::default(),
+            history: Default::default(),
+            restore_rule: None,
             voters: members(voters),
             learners: members(learners),
             standbys: Default::default(),

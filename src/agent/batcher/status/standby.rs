@@ -108,8 +108,7 @@ impl<C: Clock> Batcher<C> {
         let is_standby = self.cx.raft.membership().is_standby(node);
         let report = self.peers.find(node).and_then(|peer| peer.standby);
         let report = report.filter(|_| is_standby && self.cx.raft.is_leader());
-        let next_offset = self.cx.log.applied().next_offset;
-        let events_behind = report.map_or(0, |report| next_offset.0.saturating_sub(report.next_offset.0));
+        let events_behind = report.map_or(0, |report| self.count_events_from(report.next_offset));
         let behind_ns = report.map_or(0, |report| self.time_behind_ns(report.next_offset));
 
         counters.is_standby.set(is_standby.into());

@@ -15,7 +15,7 @@ use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{BatcherReply, CatchUpPurpose, CatchUpRequest, ReplyTo};
 use crate::base::clock::{Clock, NS_PER_MS, NS_PER_S};
 use crate::base::ids::{LogIndex, Offset};
-use crate::entry::{Entry, EntryHeader, consumer_of, encode_noop};
+use crate::entry::{Entry, EntryHeader, Span, consumer_of, encode_noop};
 use crate::log::{ReadError, SegmentStart};
 use crate::metrics::ConsumerGauges;
 use crate::protocol::client::{CONSUMERS_PAGE_MAX, ConsumerDetails, RequestErrorCode, ServerMessage};
@@ -130,8 +130,7 @@ impl<C: Clock> Batcher<C> {
         let state =
             ConsumerState { position: self.cx.position_of(known), ..known.consumer.unwrap_or_default() };
         let has_position = state.position > Offset::ZERO;
-        let since = |offset: Offset| if has_position { offset.0.saturating_sub(state.position.0) } else { 0 };
-        let events_behind = since(self.cx.log.applied().next_offset);
+        let events_behind = if has_position { self.count_events_from(state.position) } else { 0 };
         ConsumerDetails {
             name: Cow::Owned(known.name.to_owned()),
             epoch: known.epoch,
@@ -149,11 +148,17 @@ impl<C: Clock> Batcher<C> {
         }
     }
 
+    /// The committed events from a reader's position on.
+    pub(super) fn count_events_from(&self, position: Offset) -> u64 {
+        self.history().count_events(Span::new(position, self.cx.log.applied().next_offset))
+    }
+
     /// Time since the event at a reader's position was written. Zero: it isn't behind, or has no position.
     pub(super) fn time_behind_ns(&self, position: Offset) -> u64 {
-        if position == Offset::ZERO || position >= self.cx.log.applied().next_offset {
+        if position == Offset::ZERO || self.count_events_from(position) == 0 {
             return 0;
         }
+        let position = self.history().pass_jumps(position);
         let log_time_ns = self.cx.log.log_time_ns(self.cx.now_ns);
         self.write_times.at(position).map_or(0, |written_ns| log_time_ns.saturating_sub(written_ns).max(1))
     }

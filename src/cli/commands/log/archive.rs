@@ -14,14 +14,15 @@ use serde_json::{Value, json};
 
 use super::check_hard_state;
 use super::export::Export;
+use crate::backup::{ArchiveNeeds, check_origins, find_damage, gaps_before, read_options, visit_archive};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::units::{counted, show_bytes};
-use crate::cli::local::verify::{check, read_options};
+use crate::cli::local::verify::check;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::output::print_stderr;
 use crate::entry::{NEVER, Span};
 use crate::log::{RealDisk, VerifyReport, read_checkpoints, read_first_offset};
-use crate::node::{ArchiveNeeds, NodeFailure, find_damage, gaps_before, visit_archive_and_gaps};
+use crate::node::NodeFailure;
 
 pub(super) struct Checked {
     files: u64,
@@ -61,6 +62,7 @@ fn check_gaps(gaps: &[Span]) -> Result<(), Failure> {
 impl Checked {
     /// `None`: the cluster has never had rules.
     pub(super) fn read(needs: &mut ArchiveNeeds, data_dir: &Path) -> Result<Option<Self>, Failure> {
+        check_origins(&RealDisk, data_dir, needs.history())?;
         let Some(mut archive) = needs.open(RealDisk, data_dir)? else { return Ok(None) };
         warn_of_losses(&archive.rules().lost, Span::new(Offset::ZERO, NEVER));
         let damage = find_damage(&mut archive)?;
@@ -131,7 +133,10 @@ pub(super) fn export(
         Err(failure) => export.note_flaw(&failure.line),
     }
     // Opening can find newer rules. If it fails, those of the log still apply.
-    let opened = needs.open(RealDisk, data_dir);
+    let opened = needs.open(RealDisk, data_dir).and_then(|archive| match archive {
+        Some(_) if checked.is_ok() => check_origins(&RealDisk, data_dir, needs.history()).map(|()| archive),
+        _ => Ok(archive),
+    });
     export.apply_erasures_of(Arc::clone(needs.rules()));
     let Some(mut archive) = opened.inspect_err(|failure| export.note_flaw(failure))? else { return Ok(()) };
     if needs.first_stored == Offset::ZERO {
@@ -147,7 +152,7 @@ pub(super) fn export(
     let span =
         Span::new(Offset(*offsets.start()), Offset(offsets.end().saturating_add(1)).min(needs.first_stored));
     warn_of_losses(&archive.rules().lost, span);
-    visit_archive_and_gaps(&mut archive, span, |archived| export.print(archived), warn_of_gap)
+    visit_archive(&mut archive, span, |archived| export.print(archived), warn_of_gap)
         .inspect_err(|failure| export.note_flaw(failure))?;
     check_gaps(&Vec::from_iter(
         gaps_before(&archive, span.next).into_iter().filter(|gap| gap.next > span.first),

@@ -13,8 +13,8 @@ use crate::base::units::counted;
 use crate::cli::events::print::attributes_json;
 use crate::cli::health::checksum_text;
 use crate::entry::{
-    Configuration, ConsumerPosition, EntryKind, EntryView, EventView, EventsView, LogStart, PositionsView,
-    ProducerRef, StatePart,
+    Configuration, ConsumerPosition, EntryKind, EntryView, EventView, EventsView, Jump, LogStart,
+    PositionsView, ProducerRef, StatePart,
 };
 
 const SHOWN_CHARS: usize = 100;
@@ -164,6 +164,7 @@ fn configuration_json(configuration: &Configuration) -> Value {
     let ids = |members: &[crate::entry::Member]| -> Vec<u16> {
         members.iter().map(|member| member.node_id.0).collect()
     };
+    let describe_jump = |jump: &Jump| json!({ "index": jump.index.0, "first_offset": jump.first.0, "next_offset": jump.next.0 });
     json!({
         "cluster_id": configuration.cluster_id.to_string(),
         "cluster": configuration.cluster_name,
@@ -173,6 +174,7 @@ fn configuration_json(configuration: &Configuration) -> Value {
         "producers_max": configuration.producers_max,
         "producers_names_max": configuration.producers_names_max,
         "ids_max": configuration.ids_max,
+        "jumps": configuration.history.jumps.iter().map(describe_jump).collect::<Value>(),
         "voters": ids(&configuration.voters),
         "learners": ids(&configuration.learners),
         "standbys": configuration.standbys.iter().map(|node| node.0).collect::<Vec<_>>(),
@@ -194,11 +196,16 @@ fn write_text(out: &mut impl Write, entry: &EntryView<'_>) -> io::Result<()> {
         EntryKind::Configuration => entry.configuration().map(|configuration| {
             let voters: Vec<String> =
                 configuration.voters.iter().map(|member| member.node_id.to_string()).collect();
+            let jump = configuration.history.jump_at(index);
             format!(
-                "cluster '{}', durability {}, voters {}",
+                "cluster '{}', durability {}, voters {}{}",
                 configuration.cluster_name,
                 configuration.durability.as_str(),
-                voters.join(" ")
+                voters.join(" "),
+                jump.map_or_else(String::new, |jump| format!(
+                    ", offsets jump from {} to {}",
+                    jump.first, jump.next
+                ))
             )
         }),
         EntryKind::OpenProducer => entry.open_producer().map(|open| format!("'{}'", open.name)),

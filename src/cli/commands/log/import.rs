@@ -1,9 +1,6 @@
 //! `tercet log import-archive` gives a stopped node the kept events of a backup, or of another node.
 //!
-//! A file doesn't name its cluster or its history, so a node would serve the events of any file in its directory. The logs beside the
-//! two archives show whether they belong together.
-//!
-//! So the command compares the cluster ids and the histories of both logs first. Then it fills the gaps in the node's archive, while it
+//! The logs beside the two archives show whether they belong together. So the command compares the cluster ids and the histories of both logs first. Then it fills the gaps in the node's archive, while it
 //! holds the lock of the data directory. The input stays unchanged.
 
 use std::path::{Path, PathBuf};
@@ -11,19 +8,17 @@ use std::process::ExitCode;
 
 use clap::Args;
 
+use crate::archive::delete_marks;
+use crate::backup::{self, ArchiveNeeds, Lineage, check_origins, find_backup, gaps_before, read_options};
 use crate::base::ids::LogIndex;
 use crate::base::units::counted;
-use crate::cli::local::origins::warn_of_copied_files;
 use crate::cli::local::verify::check;
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output;
 use crate::entry::Span;
-use crate::log::layout::LOCK_NAME;
-use crate::log::{Disk, RealDisk, read_checkpoints, read_entries};
-use crate::node::{
-    self, ArchiveNeeds, Lineage, NO_NODE, NodeFailure, find_backup, gaps_before, log_options,
-    read_first_stored,
-};
+use crate::log::layout::{LOCK_NAME, group_dir};
+use crate::log::{Disk, RealDisk, read_checkpoints, read_entries, read_first_offset};
+use crate::node::{GROUP, NO_NODE, NodeFailure};
 
 #[derive(Args)]
 pub struct ImportOptions {
@@ -55,10 +50,10 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
     let input_lineage = Lineage::read(input, of_input.commit_hint).map_err(NodeFailure::from)?;
     let node_lineage = Lineage::read(data_dir, of_node.commit_hint).map_err(NodeFailure::from)?;
     check_history(input, &input_lineage, &node_lineage)?;
-    warn_of_copied_files(input);
-    warn_of_copied_files(data_dir);
 
     let mut needs = read_needs(data_dir, of_node.commit_hint)?;
+    check_origins(&RealDisk, data_dir, needs.history())?;
+    delete_marks(&RealDisk, &group_dir(data_dir, GROUP)).map_err(NodeFailure::from)?;
     let no_rules = || Failure::usage(format!("{} has no rules for kept topics", data_dir.display()));
     let mut archive = needs.open(RealDisk, data_dir)?.ok_or_else(no_rules)?;
     for Span { first, next } in &archive.rules().lost {
@@ -68,7 +63,7 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
         ));
     }
 
-    let count = node::import_archive(&mut archive, needs.first_stored, input, of_input.commit_hint)?;
+    let count = backup::import_archive(&mut archive, needs.first_stored, input, of_input.commit_hint)?;
     output::print_stdout(format_args!(
         "imported the kept events of {}\n",
         counted(count, "offset", "offsets")
@@ -85,13 +80,13 @@ pub fn import_archive(options: &ImportOptions) -> Outcome {
 
 /// The archive deletes what its rules don't keep, so only committed rules count.
 fn read_needs(data_dir: &Path, committed: LogIndex) -> Result<ArchiveNeeds, NodeFailure> {
-    let mut needs = ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &log_options())?);
-    read_entries(&RealDisk, data_dir, &log_options(), &mut |entry, _| {
+    let mut needs = ArchiveNeeds::new(&read_checkpoints(&RealDisk, data_dir, &read_options())?);
+    read_entries(&RealDisk, data_dir, &read_options(), &mut |entry, _| {
         if entry.header().index <= committed {
             needs.note(entry);
         }
     })?;
-    needs.first_stored = read_first_stored(&RealDisk, data_dir)?;
+    needs.first_stored = read_first_offset(&RealDisk, data_dir, &read_options())?;
     Ok(needs)
 }
 
@@ -106,10 +101,7 @@ fn check_history(input: &Path, of_input: &Lineage, of_node: &Lineage) -> Result<
     match of_node.continues(of_input) {
         Some(true) => {}
         Some(false) => {
-            return Err(refuse(
-                input,
-                "the cluster has lost some of its entries, and has used their offsets again",
-            ));
+            return Err(refuse(input, "the cluster has lost some of its entries"));
         }
         None => output::print_stderr(
             "warning: the input is too old for a check of its history. If it is from another cluster, or has events that this one \

@@ -18,14 +18,14 @@ use self::dump::Dump;
 use self::export::Export;
 pub use self::import::import_archive;
 pub use self::report::to_json;
+use crate::backup::{ArchiveNeeds, PointSearch, Until, find_backup, read_options};
 use crate::base::ids::Offset;
-use crate::cli::local::origins::warn_of_copied_files;
-use crate::cli::local::verify::{CheckError, check, read_options};
+use crate::cli::local::verify::{CheckError, check};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome};
 use crate::cli::terminal::output::{self, is_broken_pipe};
+use crate::entry::Span;
 use crate::log::layout::HARD_STATE_NAME;
 use crate::log::{LogError, LostRun, RealDisk, VerifyReport, read_checkpoints};
-use crate::node::{ArchiveNeeds, PointSearch, Until, find_backup};
 
 #[derive(Subcommand)]
 pub enum LogCommand {
@@ -70,7 +70,6 @@ pub struct ExportOptions {
 
 pub fn verify(options: &LogOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
-    warn_of_copied_files(data_dir);
     // An error is ignored here, because `check` reports damaged checkpoints.
     let checkpoints = read_checkpoints(&RealDisk, data_dir, &read_options()).unwrap_or_default();
     let mut needs = ArchiveNeeds::new(&checkpoints);
@@ -90,14 +89,15 @@ pub fn verify(options: &LogOptions) -> Outcome {
                 ));
             }
             let archive = archive::Checked::read(&mut needs, data_dir)?;
+            let events = needs.history().count_events(Span::new(Offset(1), report.next_offset));
             if options.json {
-                let mut object = to_json(&report);
+                let mut object = to_json(&report, events);
                 object["oldest_restore_point"] =
                     search.oldest().ok().as_ref().map(report::point_to_json).into();
                 object["archive"] = archive.as_ref().map(archive::Checked::to_json).into();
                 output::print_json(&object)?;
             } else {
-                let text = report::to_text(data_dir, &report, &search.oldest());
+                let text = report::to_text(data_dir, &report, events, &search.oldest());
                 output::print_stdout(
                     archive.as_ref().map_or_else(|| text.clone(), |archive| archive.add_to(&text)),
                 )?;
@@ -157,7 +157,6 @@ pub fn dump(options: &LogOptions) -> Outcome {
 
 pub fn export(options: &ExportOptions) -> Outcome {
     let data_dir = &find_backup(&options.data_dir);
-    warn_of_copied_files(data_dir);
     let offsets = options.from.unwrap_or(0)..=options.to.unwrap_or(u64::MAX);
     let mut export = Export::new(stdout(), offsets.clone(), options.skip_erased);
     let mut unchecked_from = options.from;

@@ -6,11 +6,11 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{LogError, LostRun, VerifyReport};
+use crate::backup::{NoPoint, Point};
 use crate::base::ids::EntryId;
 use crate::base::limits::NODE_ID_MAX;
 use crate::cli::health::checksum_text;
 use crate::cli::local::verify::CheckError;
-use crate::node::{NoPoint, Point};
 
 fn id_json(id: EntryId) -> Value {
     json!({ "term": id.term.0, "index": id.index.0 })
@@ -20,7 +20,8 @@ pub fn point_to_json(point: &Point) -> Value {
     json!({ "index": point.header.index.0, "offset": point.last_offset().0, "time": point.time_text() })
 }
 
-pub fn to_json(report: &VerifyReport) -> Value {
+/// `events` counts all that were ever written.
+pub fn to_json(report: &VerifyReport, events: u64) -> Value {
     let segments: Vec<Value> = report
         .segments
         .iter()
@@ -53,7 +54,7 @@ pub fn to_json(report: &VerifyReport) -> Value {
         "voted_for": report.hard_state.voted_for.map(|node| node.0),
         "claimed_tail": report.hard_state.unconfirmed_tail.map(id_json),
         "entries": report.recovery.entries,
-        "events": report.next_offset.0.saturating_sub(1),
+        "events": events,
         "bytes": report.recovery.bytes,
         "last_index": report.last.index.0,
         "last_term": report.last.term.0,
@@ -107,17 +108,22 @@ fn first_error_to_json(error: &CheckError) -> Value {
     }
 }
 
-pub fn to_text(data_dir: &Path, report: &VerifyReport, oldest: &Result<Point, NoPoint>) -> String {
+pub fn to_text(
+    data_dir: &Path,
+    report: &VerifyReport,
+    events: u64,
+    oldest: &Result<Point, NoPoint>,
+) -> String {
     let mut out = String::new();
     // Writing to a String cannot fail.
-    let _ = write_text(&mut out, data_dir, report);
+    let _ = write_text(&mut out, data_dir, report, events);
     out + &match oldest {
         Ok(point) => format!("  can be restored to any point from {point} on\n"),
         Err(why) => format!("  cannot be restored: it {why}\n"),
     }
 }
 
-fn write_text(out: &mut String, data_dir: &Path, report: &VerifyReport) -> std::fmt::Result {
+fn write_text(out: &mut String, data_dir: &Path, report: &VerifyReport, events: u64) -> std::fmt::Result {
     let recovery = &report.recovery;
     let last = report.last;
     let owner = match report.identity.node_id.0 {
@@ -128,11 +134,10 @@ fn write_text(out: &mut String, data_dir: &Path, report: &VerifyReport) -> std::
     writeln!(out, "{}: {owner} of cluster {}: {verdict}", data_dir.display(), report.identity.cluster_id)?;
     writeln!(
         out,
-        "  {} entries in {} segments ({:.1} MiB), {} events, last: {last}",
+        "  {} entries in {} segments ({:.1} MiB), {events} events, last: {last}",
         recovery.entries,
         recovery.segments,
         recovery.bytes as f64 / f64::from(1 << 20),
-        report.next_offset.0.saturating_sub(1),
     )?;
     writeln!(
         out,

@@ -10,7 +10,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::archive::check_archive;
+use super::archive::{check_archive, check_restore_rule};
 use super::archive_writes::check_archive_writes;
 use super::security::check_security;
 use super::service::check_service;
@@ -204,6 +204,7 @@ impl<'a> ClusterView<'a> {
         found.extend(check_service(status, &self.answers));
         found.extend(check_tables(status, &self.answers));
         found.extend(check_archive(status));
+        found.extend(check_restore_rule(status));
         found.extend(check_archive_writes(status, &self.answers, count_first_site(status)));
         found.extend(self.check_clients(status));
         found.extend(self.check_authorities(status));

@@ -46,7 +46,7 @@ pub fn create(
     if let Some(mistake) = explain_bad_dir_name(dir) {
         return Err(Failure::usage(mistake));
     }
-    fs::create_dir_all(dir)
+    crate::base::files::create_dir_durably(dir)
         .map_err(|error| Failure::usage(format!("cannot create {}: {error}", dir.display())))?;
     let _lock = lock(dir);
 

@@ -67,9 +67,9 @@ const showService = ({ nodes }) => {
   const running = nodes.filter(node => node.service), name = findServiceName();
   $("service").hidden = running.length === 0;
   show($("service-name"), "Service ", name ? consumerLink(name) : "");
-  const row = ({ node_id: id, last_offset: last, service }) => [
+  const row = ({ node_id: id, service }) => [
     String(id), mark(["running", "paused"].includes(service.condition) ? "" : "late", service.condition.replace("_", " ")),
-    count(Math.max(0, last - service.offset)), service.saved_offset ? count(service.saved_offset) : "never",
+    count(service.events_behind), service.saved_offset ? count(service.saved_offset) : "never",
     service.saved_offset ? bytes(service.saved_bytes) : "",
   ];
   const columns = [["Node"], ["State"], ["Behind", "n"], ["Saved at", "n"], ["Size", "n rare"]];

@@ -194,7 +194,7 @@ impl Engine {
     fn note_gap<T: Default>(&mut self, readers: &mut Readers, result: Result<T, Error>) -> Result<T, Error> {
         let error = match result {
             Err(error @ Error::Trimmed { .. }) => error,
-            // New events can have the lost offsets, so the consumer ends, and stores no more positions.
+            // Its positions can follow lost events, so the consumer ends, and stores no more positions.
             Err(error @ Error::EventsLost { .. }) => return Err(self.leader.end(error)),
             result => return result,
         };
@@ -275,7 +275,7 @@ impl Engine {
             .and_then(|cluster| cluster.fetch_intact_start(Reader::Filter(filter.text()), position.0).ok());
         let first_offset = first_offset.max(newest.unwrap_or(0));
         let matching = cluster
-            .filter(|_| newest.is_some() && !filter.matches_all())
+            .filter(|_| newest.is_some())
             .and_then(|cluster| cluster.count_deleted(filter.text(), position, Offset(first_offset)))
             .filter(|events| *events > 0);
         let position = position.0;

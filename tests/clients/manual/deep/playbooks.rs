@@ -50,8 +50,6 @@ fn back_up_and_restore() {
     terminal.run("--until").expect_part("up to offset 1\n");
     terminal.run("old-discarded");
     terminal.run("-21 --config").expect_part("up to offset 1707").expect_shown_words();
-    terminal.shell(&terminal.adapt(&find_block(PAGE, "sh", "old-discarded")));
-    terminal.run("--keep orders");
     cluster.nodes[0].start();
     terminal.run("topic keep orders").expect_part("is kept for 2600d, from offset 1 on");
     terminal.replace("bb5f7824241862a832c5311ad1cd53b8", cluster.id());

@@ -77,9 +77,19 @@ fn first_partition(r: &mut Reader<'_>) -> Result<(), Malformed> {
     r.i32().and_then(|_| r.string()).and_then(|_| r.take(8)).map(drop)
 }
 
+fn read_batches(mut batches: &[u8]) -> Result<Vec<(u64, String)>, Malformed> {
+    let mut all = Vec::new();
+    while !batches.is_empty() {
+        let (batch, rest) = batches.split_at(12 + Reader::new(&batches[8..]).i32()? as usize);
+        all.extend(read_records(batch)?);
+        batches = rest;
+    }
+    Ok(all)
+}
+
 fn read_records(batch: &[u8]) -> Result<Vec<(u64, String)>, Malformed> {
     // Only a control batch has attributes.
-    if batch.is_empty() || batch[22] != 0 {
+    if batch[22] != 0 {
         return Ok(Vec::new());
     }
     let base = Reader::new(batch).i64()?;
@@ -187,7 +197,7 @@ impl Client {
                 let end = r.i64()?;
                 let _ = r.take(12)?;
                 let batch = r.bytes()?;
-                Ok(result(code, (read_records(batch)?, end as u64)))
+                Ok(result(code, (read_batches(batch)?, end as u64)))
             })
         })
     }

@@ -495,7 +495,7 @@ fn tag_of_another_cluster_is_refused() {
     cluster.restore(&backup);
     assert_eq!(web.post(&format!("/v1/events?topic=e&cluster_id={old_id}"), "").0, 403);
     restart_with_id(&mut web, &cluster);
-    assert_eq!(web.ask("PUT", ROW, &[], "5").1, tag);
+    let new_tag = web.ask("PUT", ROW, &[], "5").1;
 
     let delete = |id: &str| web.ask("DELETE", &row_in(id), &[("If-Match", &tag)], "");
     let (status, _, error) = delete(&old_id);
@@ -504,5 +504,6 @@ fn tag_of_another_cluster_is_refused() {
     assert_eq!(delete("").0, 400);
     assert_eq!(web.get(&format!("/v1/events?from=2&cluster_id={old_id}")).0, 403);
     assert_eq!(web.get(ROW).1, "5");
-    assert_eq!(delete(&cluster.id()).0, 200);
+    assert_eq!(delete(&cluster.id()).0, 412, "the old version is not used again");
+    assert_eq!(web.ask("DELETE", &row_in(&cluster.id()), &[("If-Match", &new_tag)], "").0, 200);
 }

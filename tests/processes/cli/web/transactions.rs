@@ -260,8 +260,9 @@ fn check_restore_after_read(path: &str) {
     assert!(status == 200 && answer.contains("was restored"), "{answer}");
     let timer = with_id(&[json!({ "send": { "topic": "due", "body": "", "after": "1h", "name": "n" } })]);
     doors.run(&timer, &[]).expect_code(0);
+    let tag = format!("\"{}\"", client(&doors.cluster).last_offset().expect("a leader").expect("the timer"));
     let (status, answer) =
-        read(doors.web.send("DELETE", "/v1/timers?topic=due&name=n", &[("If-Match", "\"3\"")], b""));
+        read(doors.web.send("DELETE", "/v1/timers?topic=due&name=n", &[("If-Match", &tag)], b""));
     assert!(status == 200 && answer.contains("was restored"), "{answer}");
 }
 

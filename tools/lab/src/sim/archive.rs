@@ -10,24 +10,25 @@ use super::invariants::{Archives, End, FilesState, is_erased};
 use super::node::{DATA_DIR, GROUP, SimNode};
 use super::report::Violation;
 use super::workload::event_hash;
-use tercet::archive::{ARCHIVE_NAME, Archive, FileName};
+use tercet::archive::{ARCHIVE_NAME, Archive, Archived, FileName};
+use tercet::backup::{fill_archive, gaps_before, open_archive, visit_archive, write_backup_rules};
 use tercet::base::ids::{LogIndex, Offset};
-use tercet::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule, Keeping, NEVER, Span};
+use tercet::entry::{ArchiveRules, Erasure, FOREVER_NS, KeepRule, Keeping, LogHistory, NEVER, Span};
 use tercet::log::Disk;
 use tercet::log::layout::group_dir;
-use tercet::node::{NodeFailure, fill_archive, gaps_before, open_archive, visit_archive, write_backup_rules};
+use tercet::node::NodeFailure;
 
 /// An archive that advances less in one liveness period has no backlog, or is too slow.
 const BACKLOG_EVENTS_MIN: u64 = 10_000;
 /// The same for the files that merges remove.
 const BACKLOG_FILES_MIN: u64 = 500;
 
-fn open(disk: &SimDisk, rules: &Arc<ArchiveRules>) -> Archive<SimDisk> {
-    open_archive(disk.clone(), Path::new(DATA_DIR), Arc::clone(rules)).expect("a copy has no faults")
+fn open(disk: &SimDisk, rules: &Arc<ArchiveRules>, history: &Arc<LogHistory>) -> Archive<SimDisk> {
+    open_archive(disk.clone(), Path::new(DATA_DIR), Arc::clone(rules), history).expect("a copy has no faults")
 }
 
 /// The kept events that the node would lack after the worst power loss.
-fn find_durable_gaps(node: &SimNode, rules: &Arc<ArchiveRules>) -> Vec<Span> {
+fn find_durable_gaps(node: &SimNode, rules: &Arc<ArchiveRules>, history: &Arc<LogHistory>) -> Vec<Span> {
     let dir = group_dir(Path::new(DATA_DIR), GROUP).join(ARCHIVE_NAME);
     let durable = node.disk.durable_files().into_iter().chain(node.disk.durable_old_names());
     // This runs after each change of a file. Comparing bytes is much cheaper than comparing the components of paths.
@@ -35,7 +36,7 @@ fn find_durable_gaps(node: &SimNode, rules: &Arc<ArchiveRules>) -> Vec<Span> {
     let archived = durable.filter(|path| path.as_os_str().as_encoded_bytes().starts_with(&prefix));
     let names = SimDisk::with_empty_files(archived);
     names.create_dir_all(&dir).expect("a new disk has no faults");
-    gaps_before(&open(&names, rules), NEVER)
+    gaps_before(&open(&names, rules, history), NEVER)
 }
 
 fn find_overlap(spans: &[Span], gaps: &[Span]) -> Option<Span> {
@@ -50,7 +51,7 @@ fn show_all(index: LogIndex, first_offset: Offset) -> Arc<ArchiveRules> {
 }
 
 /// An event that one of these erasures matches, in any file of a node's archive.
-fn find_erased(node: &SimNode, erasures: &[Erasure]) -> Option<Offset> {
+fn find_erased(node: &SimNode, erasures: &[Erasure], history: &Arc<LogHistory>) -> Option<Offset> {
     let mut found = None;
     for path in node.disk.files() {
         let name = path.file_name().and_then(|name| FileName::parse(name.to_str()?));
@@ -61,13 +62,13 @@ fn find_erased(node: &SimNode, erasures: &[Erasure]) -> Option<Offset> {
         let alone = SimDisk::new(0);
         alone.create_dir_all(path.parent().expect("it has one")).expect("a new disk has no faults");
         alone.put(&path, &node.disk.bytes(&path));
-        let mut archive = open(&alone, &show_all(header.newest_rules, Offset(1)));
-        let read = visit_archive(&mut archive, header.span(), |archived| {
+        let mut archive = open(&alone, &show_all(header.newest_rules, Offset(1)), history);
+        let take = |archived: Archived<'_>| {
             if is_erased(erasures, archived.event.topic, archived.offset) {
                 found = Some(archived.offset);
             }
-        });
-        read.expect("a new disk has no faults");
+        };
+        visit_archive(&mut archive, header.span(), take, drop).expect("a new disk has no faults");
     }
     found
 }
@@ -80,6 +81,7 @@ impl Cluster {
     /// Checks a node after one of its turns.
     pub(super) fn check_archive(&mut self, place: usize) -> Result<(), Violation> {
         let Some(serving) = self.nodes[place].serving() else { return Ok(()) };
+        self.archives.note_history(&serving.batcher.configurations().committed().history);
         let held = self.archives.held.entry(place).or_default();
         held.first_stored = held.first_stored.max(serving.reader.first_stored());
         let committed = serving.batcher.archive_rules();
@@ -106,7 +108,7 @@ impl Cluster {
     /// Checks the members for each erasure whose record these rules have dropped.
     fn follow_rules(&mut self, rules: Arc<ArchiveRules>) -> Result<(), String> {
         let old = std::mem::replace(&mut self.archives.rules, Arc::clone(&rules));
-        let Archives { members, erasures, held, .. } = &mut self.archives;
+        let Archives { members, erasures, held, history, .. } = &mut self.archives;
         erasures.extend(rules.erasures.iter().filter(|erasure| erasure.since > old.index));
         let has_forgotten = find_forgotten(&rules) > find_forgotten(&old);
         if has_forgotten {
@@ -123,7 +125,7 @@ impl Cluster {
                 held.spans.clear();
             } else if held.first_stored < before {
                 return Err(format!("the log of node {} has events before offset {before}", node.id));
-            } else if let Some(offset) = find_erased(node, &dropped) {
+            } else if let Some(offset) = find_erased(node, &dropped, history) {
                 return Err(format!("the archive of node {} has the erased event {offset}", node.id));
             }
         }
@@ -133,7 +135,7 @@ impl Cluster {
     /// Reads the files of a node whenever its report covers further erasures.
     fn check_clean(&mut self, place: usize) -> Result<(), String> {
         let node = &self.nodes[place];
-        let Archives { erasures, held, .. } = &mut self.archives;
+        let Archives { erasures, held, history, .. } = &mut self.archives;
         let serving = node.serving().filter(|_| !erasures.is_empty());
         let report = serving.and_then(|serving| serving.reader.archive().report(Offset::ZERO, Offset::ZERO));
         let clean_index = report.map(|report| report.clean_index).unwrap_or_default();
@@ -142,7 +144,7 @@ impl Cluster {
         if clean_count <= checked_count || !self.adversary.damaged_disks.is_whole(place) {
             return Ok(());
         }
-        match find_erased(node, &erasures[..clean_count]) {
+        match find_erased(node, &erasures[..clean_count], history) {
             Some(offset) => Err(format!("node {} is clean up to {clean_index}, but has {offset}", node.id)),
             None => Ok(()),
         }
@@ -155,7 +157,9 @@ impl Cluster {
         // A disk can be lost or damaged after its report.
         let whole =
             self.nodes.iter().enumerate().filter(|(place, _)| self.adversary.damaged_disks.is_whole(*place));
-        let gaps: Vec<_> = whole.map(|(_, node)| find_durable_gaps(node, &self.archives.rules)).collect();
+        let gaps: Vec<_> = whole
+            .map(|(_, node)| find_durable_gaps(node, &self.archives.rules, &self.archives.history))
+            .collect();
         let ends = gaps.iter().flatten().map(|gap| gap.first).chain([trimmed.first]);
         let count = |offset| {
             self.nodes.len() - gaps.iter().filter(|it| it.iter().any(|gap| gap.contains(offset))).count()
@@ -173,7 +177,7 @@ impl Cluster {
 
     fn check_files(&mut self, place: usize) -> Result<(), String> {
         let node = &self.nodes[place];
-        let Archives { rules, held, .. } = &mut self.archives;
+        let Archives { rules, held, history, .. } = &mut self.archives;
         let Some(reader) = node.serving().map(|serving| &serving.reader) else { return Ok(()) };
         let archive = reader.archive();
         let held = held.entry(place).or_default();
@@ -192,7 +196,7 @@ impl Cluster {
         if std::mem::replace(&mut held.files, files) == files {
             return Ok(());
         }
-        let gaps = find_durable_gaps(node, rules);
+        let gaps = find_durable_gaps(node, rules, history);
         if let Some(lost) = find_overlap(&held.spans, &gaps) {
             return Err(format!("node {} had {lost:?}, which a power loss would delete now", node.id));
         }
@@ -200,7 +204,11 @@ impl Cluster {
         let Some(report) = archive.report(Offset::ZERO, Offset::ZERO) else { return Ok(()) };
         let claimed = Span::new(archive.rules().first_offset(), NEVER).without(report.gaps);
         // With thousands of files, the search for gaps takes most of a run's time.
-        let own_gaps = if archive.rules() == rules { gaps } else { find_durable_gaps(node, archive.rules()) };
+        let own_gaps = if archive.rules() == rules && archive.history() == history {
+            gaps
+        } else {
+            find_durable_gaps(node, archive.rules(), archive.history())
+        };
         match find_overlap(&claimed, &own_gaps) {
             Some(unsynced) => Err(format!("node {} reports {unsynced:?}, which is not durable", node.id)),
             None => Ok(()),
@@ -243,12 +251,12 @@ impl Cluster {
 
     /// Adds the archive to a backup. The first node sends it.
     pub(super) fn copy_archive(&self, backup: &SimDisk) -> Result<(), NodeFailure> {
-        let Archives { rules, log_start, .. } = &self.archives;
+        let Archives { rules, log_start, history, .. } = &self.archives;
         if rules.index == LogIndex::ZERO {
             return Ok(());
         }
-        let mut source = open(&self.nodes[0].disk.snapshot(0), rules);
-        let mut copy = open(backup, rules);
+        let mut source = open(&self.nodes[0].disk.snapshot(0), rules, history);
+        let mut copy = open(backup, rules, history);
         fill_archive(&mut copy, *log_start, |_, request| {
             Ok::<_, NodeFailure>(Some(source.read_piece(request)?))
         })?;
@@ -257,7 +265,7 @@ impl Cluster {
 
     /// Each archive has exactly the events of the log that the last rules keep.
     pub(super) fn check_final_archives(&self, end: &End) -> Result<(), String> {
-        let Archives { rules, erasures, log_start, .. } = &self.archives;
+        let Archives { rules, erasures, log_start, history, .. } = &self.archives;
         let mut kept = Vec::new();
         for events in
             end.log().iter().filter_map(|entry| entry.events().ok()).filter(|_| !rules.rules.is_empty())
@@ -274,11 +282,12 @@ impl Cluster {
         }
         let all = show_all(rules.index, rules.first_offset());
         for node in self.nodes.iter().filter(|_| rules.index > LogIndex::ZERO) {
-            let mut archive = open(&node.disk.snapshot(0), &all);
+            let mut archive = open(&node.disk.snapshot(0), &all, history);
             let mut found = Vec::new();
-            let read = visit_archive(&mut archive, Span::new(Offset(1), *log_start), |it| {
+            let take = |it: Archived<'_>| {
                 found.push((it.offset, event_hash(it.producer, it.event.sequence, it.event.body)));
-            });
+            };
+            let read = visit_archive(&mut archive, Span::new(Offset(1), *log_start), take, drop);
             if read.is_err() || found != kept {
                 let at = found.iter().zip(&kept).take_while(|(found, kept)| found == kept).count();
                 return Err(format!(

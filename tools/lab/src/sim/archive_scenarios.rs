@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use super::cluster::Cluster;
 use super::coverage::rare;
-use super::invariants::Archives;
 use super::net::Host;
 use super::node::{Crash, DATA_DIR, SimNode};
 use super::plan::{Feature, Plan};
@@ -15,14 +14,14 @@ use super::scenarios::{commit_index, count_members, last_index};
 use super::standby::keep_little;
 use super::workload::{Job, Publisher};
 use tercet::agent::batcher::RetentionSettings;
-use tercet::archive::{ARCHIVE_NAME, FileHeader, FileName};
-use tercet::base::checksum::crc32;
+use tercet::archive::{ARCHIVE_NAME, FileName};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{COUNTER_MAX, GroupId, LogIndex, Offset};
 use tercet::base::prng::Prng;
 use tercet::entry::FOREVER_NS;
-use tercet::log::Disk;
-use tercet::log::layout::{MARKS_NAME, group_dir};
+use tercet::log::StoredHardState;
+use tercet::log::hard_state::HardStateFile;
+use tercet::log::layout::{HARD_STATE_NAME, group_dir};
 use tercet::metrics::names;
 use tercet::protocol::archive::ArchiveChange;
 
@@ -85,14 +84,6 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         ..Profile::PLAIN
     },
     Profile {
-        name: "foreign-file",
-        about: "an operator copies a file of another cluster into the archive of a stopped node",
-        adjust: delete_soon_under_little_load,
-        script: Some(copy_foreign_file),
-        reaches: &[rare::FOREIGN_FILE_DELETED],
-        ..Profile::PLAIN
-    },
-    Profile {
         name: "erased-rows",
         about: "long after the erasure of a row, its watcher returns, and a consumer makes a dead letter of it",
         adjust: delete_soon_under_little_load,
@@ -116,14 +107,18 @@ pub(super) const ARCHIVE_SCENARIOS: &[Profile] = &[
         name: "given-up-archive",
         about: "the only voter loses events that the standby node has archived, and uses their offsets again",
         features: &[Feature::Standby],
-        adjust: |plan| {
-            keep_little(plan);
-            plan.shape.nodes = 2;
-            plan.shape.founders = 1;
-            plan.shape.standby = plan.shape.ids().last();
-        },
-        script: Some(reuse_archived_offsets),
-        reaches: &[rare::ARCHIVED_OFFSETS_REUSED],
+        adjust: use_one_voter_and_standby,
+        script: Some(|cluster| lose_archived_events(cluster, Loss::Unnoticed)),
+        reaches: &[rare::ARCHIVED_EVENTS_LOST],
+        ..Profile::PLAIN
+    },
+    Profile {
+        name: "accepted-loss",
+        about: "the only voter loses events that the standby node has archived, and the operator accepts that",
+        features: &[Feature::Standby],
+        adjust: use_one_voter_and_standby,
+        script: Some(|cluster| lose_archived_events(cluster, Loss::Accepted)),
+        reaches: &[rare::ARCHIVED_EVENTS_LOST],
         ..Profile::PLAIN
     },
 ];
@@ -134,6 +129,19 @@ const QUIET_AGE_NS: u64 = 500 * NS_PER_MS;
 const QUIET_ROUNDS: usize = 6;
 /// Each of the promises below must come true within this time.
 const PATIENCE_NS: u64 = 20 * NS_PER_S;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    Unnoticed,
+    Accepted,
+}
+
+fn use_one_voter_and_standby(plan: &mut Plan) {
+    keep_little(plan);
+    plan.shape.nodes = 2;
+    plan.shape.founders = 1;
+    plan.shape.standby = plan.shape.ids().last();
+}
 
 fn keep_little_of_one_publisher(plan: &mut Plan) {
     keep_little(plan);
@@ -327,54 +335,6 @@ fn trim_before_first_step(cluster: &mut Cluster) -> Result<(), Violation> {
     Ok(())
 }
 
-/// The name and the bytes of a file that claims that no event before `next_offset` is kept.
-fn make_empty_file(next_offset: Offset, rules_index: LogIndex) -> (String, Vec<u8>) {
-    let directory = [0; 4];
-    let header = FileHeader {
-        first_offset: Offset(1),
-        next_offset,
-        oldest_rules: rules_index,
-        newest_rules: rules_index,
-        file_bytes: (FileHeader::BYTES + directory.len()) as u64,
-        directory_bytes: directory.len() as u32,
-        directory_crc: crc32(&directory),
-        ..FileHeader::default()
-    };
-    let name = FileName { header, clean_index: LogIndex::ZERO, clock_lag_ns: None };
-    (name.to_string(), [&header.encode()[..], &directory].concat())
-}
-
-/// The node has all events of that file. At the end of the run, each archive must have exactly the kept events.
-fn copy_foreign_file(cluster: &mut Cluster) -> Result<(), Violation> {
-    let dir = group_dir(Path::new(DATA_DIR), GroupId(0));
-    for node in &cluster.nodes {
-        node.disk
-            .create_dir_all(&dir.join(MARKS_NAME))
-            .and_then(|()| node.disk.sync_dir(&dir))
-            .expect("the disk has no faults");
-    }
-    let follower = (cluster.keep_all()? + 1) % 3;
-    let find_end = |cluster: &Cluster| {
-        let reader = &cluster.nodes[follower].serving()?.reader;
-        let end = reader.archive().gaps().first()?.first.min(reader.first_stored());
-        (end > cluster.archives.rules.first_offset()).then_some(end)
-    };
-    cluster.run_for(3 * NS_PER_S)?;
-    cluster.reach("archived events", |cluster| find_end(cluster).is_some())?;
-    let (name, bytes) = make_empty_file(find_end(cluster).unwrap_or_default(), cluster.archives.rules.index);
-    let path = dir.join(ARCHIVE_NAME).join(name);
-    cluster.nodes[follower].crash(Crash::Killed);
-    cluster.nodes[follower].disk.put(&path, &bytes);
-    cluster.nodes[follower].restart_at_ns = Some(cluster.now_ns());
-    cluster.expect("a copied file only fills gaps", "the node keeps it in place of its own", |cluster| {
-        let node = &cluster.nodes[follower];
-        !node.disk.files().contains(&path)
-            && node.serving().is_some_and(|it| it.reader.archive().count_unknown_files() == 0)
-    })?;
-    cluster.coverage.count(rare::FOREIGN_FILE_DELETED);
-    Ok(())
-}
-
 /// After a restart, a node's segment ends later than the leader's.
 fn trim_quiet_log(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.keep_all()?;
@@ -401,7 +361,7 @@ fn trim_quiet_log(cluster: &mut Cluster) -> Result<(), Violation> {
 
 /// The voter loses acknowledged events, so the invariants begin again. At the end of the run, each archive must have exactly the
 /// events of the new log.
-fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
+fn lose_archived_events(cluster: &mut Cluster, loss: Loss) -> Result<(), Violation> {
     const VOTER: usize = 0;
     const STANDBY: usize = 1;
     cluster.publishers[0].stop_new_events();
@@ -431,6 +391,10 @@ fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.nodes.iter_mut().for_each(|node| node.crash(Crash::Killed));
     before_loss.kill();
     cluster.nodes[VOTER].disk = before_loss;
+    match loss {
+        Loss::Unnoticed => cluster.invariants.forget_offsets(),
+        Loss::Accepted => accept_rollback(&mut cluster.nodes[VOTER]),
+    }
     cluster.nodes[VOTER].restart_at_ns = Some(cluster.now_ns());
     cluster.nodes[STANDBY].restart_at_ns = None;
     cluster.publishers.pop();
@@ -438,7 +402,6 @@ fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.subscribers.iter().for_each(|subscriber| subscriber.record_mut().last_read = Offset::ZERO);
     cluster.subscribers.iter().for_each(Program::crash);
     let far_subscriber = cluster.subscribers.pop();
-    cluster.archives = Archives::default();
     cluster.begin_invariants_after(VOTER, chain)?;
     cluster.reach("a log that begins after the standby node's", |cluster| {
         let voter = cluster.nodes[VOTER].serving();
@@ -451,6 +414,14 @@ fn reuse_archived_offsets(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.reach("a new log on the standby node", |cluster| last_index(cluster, STANDBY) > standby_end)?;
     cluster.unchecked = None;
     cluster.subscribers.extend(far_subscriber);
-    cluster.coverage.count(rare::ARCHIVED_OFFSETS_REUSED);
+    cluster.coverage.count(rare::ARCHIVED_EVENTS_LOST);
     Ok(())
+}
+
+/// Records the rollback, as if a peer had reported it. The node then starts with `--accept-loss`.
+fn accept_rollback(node: &mut SimNode) {
+    let path = Path::new(DATA_DIR).join(HARD_STATE_NAME);
+    let (mut file, state) = HardStateFile::open(&node.disk, &path, true).expect("a copy has no faults");
+    file.write(&StoredHardState { rolled_back: true, ..state }).expect("a copy has no faults");
+    node.accept_loss = true;
 }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::coverage::{Coverage, rare};
 use super::faults::{Adversary, fault};
@@ -545,7 +546,7 @@ impl Cluster {
         }
         for fact in &*facts {
             if let Fact::Delivered(Delivered { offset, is_input, .. }) = fact {
-                self.inputs.add(*offset, *is_input);
+                self.inputs.add(*offset, *is_input, &self.archives.history);
             }
         }
         let now = (now_ns, self.leading_place().is_some());
@@ -557,6 +558,7 @@ impl Cluster {
             let events =
                 self.world.borrow_mut().take_ready(client_owner(SHORT_SUBSCRIBERS + 1 + place as u16));
             if !events.is_empty() || short_subscriber.next_due_ns() <= now_ns {
+                short_subscriber.history = Arc::clone(&self.archives.history);
                 short_subscriber.turn(now_ns, facts)?;
             }
         }

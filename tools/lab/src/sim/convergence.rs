@@ -103,11 +103,12 @@ impl Cluster {
         {
             return Some(format!("the backup ends at {copied:?}; the log ends at {last}"));
         }
-        let mut places = 0..self.subscribers.len();
-        let late = places
-            .find(|&at| !is_faulty(at) && self.subscribers[at].record().last_read.next() != next_offset);
+        let expected = |place: usize| {
+            self.archives.history.pass_jumps(self.subscribers[place].record().last_read.next())
+        };
+        let late = (0..self.subscribers.len()).find(|&at| !is_faulty(at) && expected(at) != next_offset);
         late.map(|place| {
-            let at = self.subscribers[place].record().last_read.next();
+            let at = expected(place);
             format!(
                 "the subscriber of node {} expects offset {at}; the log's next offset is {next_offset}",
                 place + 1

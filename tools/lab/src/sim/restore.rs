@@ -1,14 +1,19 @@
 //! Some runs lose the whole cluster at the end, and restore it from its standby node, or from the backup that was made during the
 //! run. The restored cluster has faults too. All invariants go on: it has every event that the old one acknowledged.
 
+use std::path::Path;
+
 use super::cluster::Cluster;
 use super::coverage::rare;
 use super::disk::SimDisk;
+use super::node::DATA_DIR;
 use super::report::Violation;
 use super::run::advance_until;
 use super::workload::Publisher;
+use tercet::backup::{Point, Until, read_options};
 use tercet::base::clock::NS_PER_MS;
-use tercet::node::{NodeFailure, Point, Until};
+use tercet::log;
+use tercet::node::NodeFailure;
 
 /// Simulated time with faults after a restore.
 const SAFETY_NS: u64 = 1_500 * NS_PER_MS;
@@ -27,7 +32,7 @@ impl Cluster {
         let mut last = None;
         for node in &mut self.nodes {
             let restored = node.restore(copy, until, &shape).map_err(as_violation)?;
-            self.shape.cluster_id = restored.cluster_id;
+            self.shape.cluster_id = restored.configuration.cluster_id;
             last = Some(restored.last);
         }
         self.world.borrow_mut().replace_cluster();
@@ -46,7 +51,10 @@ impl Cluster {
                 self.copy_archive(&copy).map(|()| copy).map_err(as_violation)?
             }
         };
-        self.restore_all(&copy, Until::End)?;
+        // A standby node doesn't record at once that its last entries are committed.
+        let report = log::verify(&copy, Path::new(DATA_DIR), &read_options(), &mut |_, _| ());
+        let last = report.map_err(|error| as_violation(error.into()))?.last;
+        self.restore_all(&copy, Until::Index(last.index))?;
         self.invariants.note_restored();
         let now_ns = self.now_ns();
         self.adversary.begin_again(now_ns, &self.shape);

@@ -89,8 +89,7 @@ fn simulate(seed: u64, options: Options, report: &mut Report) -> Result<(), Viol
     outcome?;
     let end = stop_and_read(&mut cluster)?;
     count_rare_states(report, &cluster);
-    let last = end.log().last();
-    report.events_committed = last.map_or(0, |entry| entry.header().next_offset().prev().0);
+    report.events_committed = end.log().iter().map(|entry| u64::from(entry.header().event_count)).sum();
     cluster.invariants.finish(&end)?;
     cluster
         .check_final_archives(&end)

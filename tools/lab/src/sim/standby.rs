@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::coverage::rare;
 use super::disk::SimDisk;
 use super::faults::{fault, isolate};
-use super::invariants::Invariants;
+use super::invariants::{Archives, Invariants};
 use super::node::{Crash, DATA_DIR, Serving};
 use super::plan::{Feature, Plan};
 use super::profile::Profile;
@@ -16,12 +16,12 @@ use super::restore::as_violation;
 use super::scenarios::{REACHES_ITS_STATE, ROUNDS_MAX, commit_index, count_members, last_index, raft};
 use super::workload::Publisher;
 use tercet::agent::batcher::RetentionSettings;
+use tercet::backup::{PointSearch, Until};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{LogIndex, Offset};
 use tercet::base::prng::Prng;
 use tercet::base::service::ServiceKind;
 use tercet::log;
-use tercet::node::{PointSearch, Until};
 use tercet::raft::Raft;
 
 /// The place of the standby node in the scenarios.
@@ -167,8 +167,9 @@ impl Cluster {
         }
         terms.reverse();
         let shape = &self.shape;
-        self.invariants = Invariants::new(true, shape.batcher, shape.segment_bytes, shape.retention);
-        self.invariants.begin_after(&terms);
+        let new = Invariants::new(true, shape.batcher, shape.segment_bytes, shape.retention);
+        self.invariants.begin_after(new, &terms);
+        self.archives = Archives::default();
         Ok(())
     }
 
@@ -213,7 +214,7 @@ fn take_over(cluster: &mut Cluster) -> Result<(), Violation> {
         .map_err(unreadable)?;
     let oldest = search.oldest().map_or(report.last.index, |point| point.header.index);
     let until = match prng.below(3) {
-        0 => Until::End,
+        0 => Until::Index(report.last.index),
         1 if oldest > LogIndex(100) => Until::Index(oldest),
         _ => {
             Until::Index(LogIndex(prng.between(oldest.0.midpoint(report.last.index.0), report.last.index.0)))

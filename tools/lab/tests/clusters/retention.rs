@@ -295,6 +295,6 @@ fn quiet_log_deletes_old_events() {
     cluster.stop_and_verify();
     cluster.nodes.truncate(added);
     assert_eq!(number(&cluster.restore(&copy), "last_offset"), 3);
-    assert_eq!(number(&publish(&cluster, "1\n2\n3\n5\n"), "last_offset"), 4);
+    assert_eq!(number(&publish(&cluster, "1\n2\n3\n5\n"), "duplicates"), 3);
     assert_eq!(read(&cluster, 0), "5\n");
 }

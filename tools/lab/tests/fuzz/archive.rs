@@ -153,7 +153,7 @@ pub fn file(bytes: &[u8]) {
 fn check_file(mut bytes: Vec<u8>) {
     write_crc(&mut bytes, HEADER_CRC_AT);
     let Ok(header) = FileHeader::parse(&mut ByteReader::new(&bytes)) else { return };
-    let name = FileName { header, clean_index: LogIndex::ZERO, clock_lag_ns: None };
+    let name = FileName { header, ..FileName::default() };
     let Some(parsed) = FileName::parse(&name.to_string()) else { return };
     assert_eq!(parsed, name);
     let disk = SimDisk::new(1);

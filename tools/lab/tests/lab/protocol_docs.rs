@@ -53,6 +53,8 @@ fn configuration() -> Configuration {
         producers_names_max: 0,
         ids_max: 0,
         archive: Default::default(),
+        history: Default::default(),
+        restore_rule: None,
         voters: vec![member(1), member(2), member(3)],
         learners: vec![],
         standbys: Default::default(),

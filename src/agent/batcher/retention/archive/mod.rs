@@ -2,7 +2,7 @@
 //!
 //! The reader writes the files, but only the leader may decide what is deleted, and it can't see the disks of others. So each member
 //! reports its gaps every second. This file passes rules and reports between the reader and the peers. From them, `trims` decides how
-//! far the log may be trimmed, `changes` and `erasures` make the next rules, and `readers` says what clients can read.
+//! far the log may be trimmed, `archive::changes` and `erasures` make the next rules, and `readers` says what clients can read.
 //!
 //! This file changes [`ArchiveTracker`], and as leader appends new rules when events have become too old. Rules with the index zero mean
 //! that the cluster has never had any. Their *history* has the indexes of the last changes that removed events.
@@ -10,7 +10,6 @@
 //! It also shares the committed rules with the other agents, and fetches *pieces* (spans of archived events) from peers to fill gaps. Each
 //! report of the reader starts the work of `upkeep/`. On a full disk, the log writer is asked to free space.
 
-pub mod changes;
 mod copies;
 mod erasures;
 mod readers;
@@ -20,15 +19,15 @@ mod trims;
 
 use std::sync::Arc;
 
-use self::changes::Place;
 use self::stale_reads::StaleReads;
 use crate::agent::batcher::Batcher;
 use crate::agent::batcher::peers::PeerArchive;
 use crate::agent::counter_set::counter_set;
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveEvent, ArchiveQuery, ArchiveTask, LogCommand};
+use crate::archive::changes::{self, Place};
 use crate::base::clock::{Clock, NS_PER_S};
 use crate::base::ids::{LogIndex, NodeId, Offset};
-use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, NEVER, Span};
+use crate::entry::{ArchiveRules, Configuration, FOREVER_NS, LogHistory, NEVER, Span};
 use crate::log::DiskErrorKind;
 use crate::metrics::{Counters, names};
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
@@ -47,11 +46,28 @@ counter_set!(ArchiveCounters {
     bytes = names::ARCHIVE_BYTES,
     missing = names::ARCHIVE_MISSING,
     is_failing = names::ARCHIVE_IS_FAILING,
+    has_restore_rule = names::HAS_RESTORE_RULE,
+    age_before_restore_ns = names::RESTORE_RULE_AGE_BEFORE_NS,
+    offsets_skipped = names::OFFSETS_SKIPPED,
+    jump_first_offset = names::JUMP_FIRST_OFFSET,
+    jump_next_offset = names::JUMP_NEXT_OFFSET,
 });
+
+impl ArchiveCounters {
+    fn show(&self, Configuration { history, restore_rule, .. }: &Configuration) {
+        self.has_restore_rule.set(restore_rule.is_some().into());
+        self.age_before_restore_ns.set(restore_rule.map_or(0, |rule| rule.age_before_ns));
+        self.offsets_skipped.set(history.jumps.iter().map(|jump| jump.span().count()).sum());
+        self.jump_first_offset.set(history.jumps.last().map_or(0, |jump| jump.first.0));
+        self.jump_next_offset.set(history.last_jump_end().0);
+    }
+}
 
 pub(in super::super) struct ArchiveTracker {
     /// The committed rules.
     rules: Arc<ArchiveRules>,
+    /// The committed history of the log.
+    history: Arc<LogHistory>,
     /// The last report of this node's reader.
     own: Option<ArchiveReport>,
     /// For each committed rule, the offset before which its events are too old. It is empty until the reader has reported under these
@@ -66,15 +82,18 @@ pub(in super::super) struct ArchiveTracker {
 }
 
 impl ArchiveTracker {
-    pub fn new(rules: Arc<ArchiveRules>, counters: &Counters) -> Self {
+    pub fn new(committed: &Configuration, registry: &Counters) -> Self {
+        let counters = ArchiveCounters::new(registry);
+        counters.show(committed);
         Self {
-            stale_reads: StaleReads::new(&rules, counters),
-            rules,
+            stale_reads: StaleReads::new(&committed.archive, registry),
+            rules: Arc::clone(&committed.archive),
+            history: Arc::clone(&committed.history),
             own: None,
             aged: Vec::new(),
             step_ns: None,
             last_ageing_ns: None,
-            counters: ArchiveCounters::new(counters),
+            counters,
         }
     }
 
@@ -96,15 +115,26 @@ impl<C: Clock> Batcher<C> {
         &self.archiving.rules
     }
 
+    /// The committed history of the log.
+    pub fn history(&self) -> &LogHistory {
+        &self.archiving.history
+    }
+
     /// The first event of the log. Earlier events are deleted, or in the archive.
     pub const fn log_start_offset(&self) -> Offset {
         self.retention.log_start().offset
     }
 
-    /// Publishes the committed rules to the other agents. Call this before they learn of the commit. `written_unix_ns` is the time of the
+    /// Publishes the committed rules and history to the other agents. Call this before they learn of the commit. `written_unix_ns` is the time of the
     /// configuration's entry, or `None` for a checkpoint.
     pub(in super::super) fn follow_archive_rules(&mut self, written_unix_ns: Option<u64>) {
-        let rules = self.members.configurations().committed().archive;
+        let committed = self.members.configurations().committed();
+        self.archiving.counters.show(&committed);
+        let Configuration { archive: rules, history, .. } = committed;
+        if history != self.archiving.history {
+            self.cx.rings.archive_rules.set_history(&history);
+            self.archiving.history = history;
+        }
         if rules != self.archiving.rules {
             self.cx.rings.archive_rules.set(&rules);
             // A clock that is far behind could hide a late entry, so a negative age counts too.
@@ -190,7 +220,10 @@ impl<C: Clock> Batcher<C> {
         let counters = &self.archiving.counters;
         counters.files.set(report.files);
         counters.bytes.set(report.bytes);
-        counters.missing.set(report.count_missing());
+        let deleted = Span::new(Offset(1), report.log_start);
+        let missing = report.gaps.iter().map(|gap| gap.clip(deleted)).filter(|gap| !gap.is_empty());
+        // A gap stops readers even if it has only skipped offsets.
+        counters.missing.set(missing.map(|gap| self.archiving.history.count_events(gap).max(1)).sum());
         for peer in Vec::from_iter(self.peers.iter().map(crate::agent::batcher::Peer::id)) {
             self.send_report(peer, Report::Archive(Box::new(report.clone())));
         }

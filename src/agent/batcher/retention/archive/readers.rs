@@ -50,7 +50,7 @@ impl<C: Clock> Batcher<C> {
         join_passings(&Vec::from_iter(names.filter_map(|name| find(&name))))
     }
 
-    /// How many offsets a consumer at this position can't read any more. Those that it passes don't count.
+    /// How many events a consumer at this position can't read any more. Those that it passes don't count.
     pub(in super::super::super) fn count_deleted_unread(&self, consumer: &str, position: Offset) -> u64 {
         let log_start = self.retention.log_start().offset;
         if position >= log_start {
@@ -59,7 +59,7 @@ impl<C: Clock> Batcher<C> {
         let passing = self.passing_of(consumer, 0);
         let filter = self.archive_filter_of(consumer).unwrap_or("");
         let stop = self.archiving.rules.passable_span(filter, position, passing).next;
-        Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)).count()
+        self.history().count_events(Span::new(stop, self.archive_start_for(consumer, stop).min(log_start)))
     }
 }
 

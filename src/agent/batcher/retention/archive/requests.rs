@@ -10,7 +10,6 @@
 
 use std::sync::Arc;
 
-use super::changes::{self, Keep};
 use super::copies;
 use super::erasures::{self};
 use crate::agent::batcher::Batcher;
@@ -18,14 +17,16 @@ use crate::agent::batcher::context::Refusal;
 use crate::agent::batcher::members::ConfigurationChange;
 use crate::agent::connections::access::LimitedClient;
 use crate::agent::rings::commands::{ArchiveAsker, ArchiveQuery, ArchiveTask, BatcherReply, ReplyTo};
+use crate::archive::changes::{self, Keep};
 use crate::archive::list_selectors;
 use crate::base::clock::{CLOCK_ERROR_NS_MAX, Clock};
 use crate::base::ids::Offset;
-use crate::entry::{ArchiveRules, Erasure, NEVER, Passing, Span, Stored};
+use crate::entry::{ArchiveRules, Configuration, Erasure, NEVER, Passing, Span, Stored, explain_loss};
 use crate::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
 };
 use crate::protocol::client::{ChangeOutcome, RequestErrorCode, ServerMessage};
+use crate::protocol::frame::Protocol;
 use crate::protocol::peer::RetentionSettings;
 use crate::stream::{StepQuestion, TopicFilter};
 
@@ -47,6 +48,7 @@ impl<C: Clock> Batcher<C> {
     pub(in super::super::super) fn ask_archive(
         &mut self,
         reply_to: ReplyTo,
+        protocol: Protocol,
         question: ArchiveQuestion<'_>,
         limited: Option<Arc<LimitedClient>>,
     ) {
@@ -66,6 +68,12 @@ impl<C: Clock> Batcher<C> {
                 self.handle_start_question(self.choose_filter(filter, consumer, client), unix_ns)
             }
             ArchiveQuestion::Stored { filter, consumer, offset, unix_ns } => {
+                // A consumer's start is checked with this question, so no consumer is placed among lost events.
+                if let Some(skipped) = self.history().find_loss(offset) {
+                    let text = explain_loss(offset, skipped);
+                    let reply = protocol.answer_lost_start(reply_to.request_id, skipped, &text);
+                    return self.cx.answer(reply_to.connection, &reply);
+                }
                 self.handle_stored_question(self.choose_filter(filter, consumer, client), offset, unix_ns)
             }
             ArchiveQuestion::Passing { consumer, partitions } => {
@@ -159,8 +167,11 @@ impl<C: Clock> Batcher<C> {
     /// missing events the client would skip.
     fn handle_stored_question(&self, filter: Option<&str>, offset: Offset, unix_ns: u64) -> Handled {
         let rules = &self.archiving.rules;
-        let log_start = self.retention.log_start().offset;
         let offset = offset.max(Offset(1));
+        let log_start = self.retention.log_start().offset;
+        // A reader that has only skipped offsets before the log's start has missed nothing.
+        let log_start =
+            if self.history().pass_jumps(offset) < log_start { log_start } else { log_start.min(offset) };
         let in_log = offset.max(log_start);
         // A reader of all topics never skips missing events.
         let can_pass = filter.is_some_and(|filter| !matches!(filter, "" | "*"));
@@ -233,7 +244,7 @@ impl<C: Clock> Batcher<C> {
         let next = match checked.map(|()| self.seal_before_rules()) {
             Ok(place) => match self.apply_change(change, place) {
                 Ok(rules) => Ok(self
-                    .with_rules(rules, place)
+                    .with_requested_rules(rules, change, place)
                     .map(|next| ConfigurationChange { next, description: "have changed" })),
                 Err(Refusal { code, text }) => return self.cx.refuse(reply_to, code, &text),
             },
@@ -241,6 +252,21 @@ impl<C: Clock> Batcher<C> {
         };
         // The rules are part of the configuration, so this call appends them, and replies after the commit.
         self.change_members(reply_to, "the rules of the archive", next);
+    }
+
+    /// Like `with_rules`. A request for the pattern `*` makes that rule the operator's own, even if its age stays.
+    fn with_requested_rules(
+        &self,
+        rules: ArchiveRules,
+        change: ArchiveChange<'_>,
+        place: changes::Place,
+    ) -> Option<Configuration> {
+        let next = self.with_rules(rules, place);
+        let newest = self.members.configurations().newest();
+        if newest.restore_rule.is_none() || !matches!(change, ArchiveChange::Keep { pattern: "*", .. }) {
+            return next;
+        }
+        Some(Configuration { restore_rule: None, ..next.unwrap_or_else(|| newest.clone()) })
     }
 
     /// Returns a changed copy of the newest rules. This changes no state.

@@ -71,7 +71,6 @@ pub const TAKEN_OVER: &str = "taken_over";
 pub const SETTLED_WITHOUT_STANDBY: &str = "settled_without_standby";
 pub const TORN_BESIDE_STANDBY: &str = "torn_beside_standby";
 pub const TRIMMED_WITHOUT_ARCHIVE: &str = "trimmed_without_archive";
-pub const FOREIGN_FILE_DELETED: &str = "foreign_file_deleted";
 pub const KAFKA_TOPIC_CREATED_AGAIN: &str = "kafka_topic_created_again";
 pub const TOPIC_LISTS_COPIED: &str = "topic_lists_copied";
 pub const FULL_ARCHIVES_FREED: &str = "full_archives_freed";
@@ -79,7 +78,7 @@ pub const ERASED_ROW_WATCHED: &str = "erased_row_watched";
 pub const CLOCK_STEP_FOUND: &str = "clock_step_found";
 pub const TRIMMED_BEFORE_ARCHIVE_STEP: &str = "trimmed_before_archive_step";
 pub const QUIET_LOG_TRIMMED: &str = "quiet_log_trimmed";
-pub const ARCHIVED_OFFSETS_REUSED: &str = "archived_offsets_reused";
+pub const ARCHIVED_EVENTS_LOST: &str = "archived_events_lost";
 
 /// All states that must occur with the default profile. One row of recovery's table is left out: `row_durable_no_room` needs a forged
 /// watermark, so `tests/lab/log/recovery_rules.rs` covers it.

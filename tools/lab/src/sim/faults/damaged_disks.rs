@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::sim::node::{DATA_DIR, Serving, Shape, SimNode};
+use tercet::backup::{find_damage, gaps_before, open_archive};
 use tercet::base::ids::{Incarnation, NodeId};
 use tercet::log;
-use tercet::node::{find_damage, gaps_before, open_archive};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
@@ -160,8 +160,10 @@ fn has_intact_archive(node: &SimNode) -> bool {
     let Some(serving) = node.serving() else { return false };
     let rules = serving.batcher.archive_rules();
     let log_start = serving.batcher.log_start_offset();
+    let history = &serving.batcher.configurations().committed().history;
     let is_intact = || {
-        let mut archive = open_archive(node.disk.snapshot(0), Path::new(DATA_DIR), Arc::clone(rules)).ok()?;
+        let mut archive =
+            open_archive(node.disk.snapshot(0), Path::new(DATA_DIR), Arc::clone(rules), history).ok()?;
         // The node notices a deleted file only when it reads it.
         let is_known = archive.gaps() == node.serving()?.reader.archive().gaps();
         Some(

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use tercet::archive::Erased;
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset};
-use tercet::entry::{ArchiveRules, Erasure, Span};
+use tercet::entry::{ArchiveRules, Erasure, LogHistory, Span};
 
 #[derive(Default)]
 pub struct Archives {
     /// The newest ones that any node has committed.
     pub rules: Arc<ArchiveRules>,
+    /// The newest one that any node has committed.
+    pub history: Arc<LogHistory>,
     /// The members when these rules were committed.
     pub members: Vec<NodeId>,
     /// Each committed erasure, in order. The rules drop their records.
@@ -18,6 +20,15 @@ pub struct Archives {
     /// The latest one of any node.
     pub log_start: Offset,
     pub held: BTreeMap<usize, Held>,
+}
+
+impl Archives {
+    pub fn note_history(&mut self, history: &Arc<LogHistory>) {
+        let is_first = self.history.id == 0 && history.id != 0;
+        if is_first || history.last_jump_end() > self.history.last_jump_end() {
+            self.history = Arc::clone(history);
+        }
+    }
 }
 
 /// One node at its last check.

@@ -22,6 +22,7 @@ impl Invariant for ExactlyOnce {
         let mut next_offset = Offset(1);
         let skipped = find_skipped(end);
         for entry in end.log() {
+            next_offset = next_offset.plus(entry.header().skipped_offsets);
             let Ok(events) = entry.events() else { continue };
             for (offset, event) in &events {
                 let producer =

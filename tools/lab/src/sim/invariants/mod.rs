@@ -21,6 +21,7 @@ mod leader_completeness;
 mod leader_votes;
 mod linearizable;
 mod log_matching;
+mod offsets;
 mod one_change;
 mod promises;
 mod quorum_stable;
@@ -221,6 +222,8 @@ trait Invariant {
 
 pub struct Invariants {
     all: Vec<Box<dyn Invariant>>,
+    /// The only one that holds across a loss.
+    offsets: offsets::Offsets,
     leaders: election_safety::LeaderCount,
 }
 
@@ -270,7 +273,7 @@ impl Invariants {
         if durable {
             all.push(Box::new(quorum_stable::QuorumStable::default()));
         }
-        Self { all, leaders }
+        Self { all, offsets: offsets::Offsets::default(), leaders }
     }
 
     #[must_use]
@@ -282,8 +285,9 @@ impl Invariants {
         &mut self,
         mut check: impl FnMut(&mut dyn Invariant) -> Result<(), String>,
     ) -> Result<(), Violation> {
-        for invariant in &mut self.all {
-            check(invariant.as_mut()).map_err(|what| Violation::new(invariant.name(), what))?;
+        let offsets: &mut dyn Invariant = &mut self.offsets;
+        for invariant in self.all.iter_mut().map(Box::as_mut).chain([offsets]) {
+            check(invariant).map_err(|what| Violation::new(invariant.name(), what))?;
         }
         Ok(())
     }
@@ -360,9 +364,15 @@ impl Invariants {
         self.all.iter_mut().for_each(|invariant| invariant.note_restored());
     }
 
-    /// For new invariants of a cluster that was restored with entries of these terms, and has lost later ones.
-    pub fn begin_after(&mut self, terms: &[Term]) {
+    /// The cluster continues with entries of these terms, and has lost later ones. So the `new` invariants take over.
+    pub fn begin_after(&mut self, new: Self, terms: &[Term]) {
+        *self = Self { offsets: std::mem::take(&mut self.offsets), ..new };
         self.all.iter_mut().for_each(|invariant| invariant.begin_after(terms));
+    }
+
+    /// The cluster has lost entries, and can't know that. So it uses their offsets again.
+    pub fn forget_offsets(&mut self) {
+        self.offsets = offsets::Offsets::default();
     }
 
     /// Checks all logs at the end.

@@ -1,17 +1,19 @@
-//! Subscribers get every committed event once, in order and without a gap, and the same events from every node
-//! (PITFALLS 29).
+//! Subscribers get every committed event once, in order and without a gap (PITFALLS 29).
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::{End, Invariant, View};
-use crate::sim::workload::{Delivered, event_hash};
+use crate::sim::workload::Delivered;
 use tercet::base::ids::{LogIndex, Offset};
+use tercet::entry::LogHistory;
 
 #[derive(Default)]
 pub(super) struct Readers {
     committed: LogIndex,
-    /// Hash of each event when it was first delivered, by offset.
-    events: BTreeMap<Offset, u64>,
+    /// The committed history with the latest jump.
+    history: Arc<LogHistory>,
+    delivered: BTreeSet<Offset>,
     /// Some subscriber learned that its next events were deleted.
     has_trimmed: bool,
 }
@@ -23,12 +25,16 @@ impl Invariant for Readers {
 
     fn observe(&mut self, view: &View<'_>) -> Result<(), String> {
         self.committed = self.committed.max(view.raft.commit_index());
+        let history = &view.configurations.committed().history;
+        if history.last_jump_end() > self.history.last_jump_end() {
+            self.history = Arc::clone(history);
+        }
         Ok(())
     }
 
     fn check_delivery(&mut self, event: &Delivered) -> Result<(), String> {
-        let Delivered { node, index, offset, expected, hash, .. } = *event;
-        if offset != expected {
+        let Delivered { node, index, offset, expected, .. } = *event;
+        if offset != self.history.pass_jumps(expected) {
             return Err(format!("node {node} sent offset {offset} where {expected} was expected"));
         }
         if index > self.committed {
@@ -37,10 +43,7 @@ impl Invariant for Readers {
                 self.committed
             ));
         }
-        let known = *self.events.entry(offset).or_insert(hash);
-        if known != hash {
-            return Err(format!("node {node} sent a different event at offset {offset} than before"));
-        }
+        self.delivered.insert(offset);
         Ok(())
     }
 
@@ -54,24 +57,9 @@ impl Invariant for Readers {
     }
 
     fn finish(&mut self, end: &End) -> Result<(), String> {
-        let mut offset = Offset(1);
-        for entry in end.log() {
-            let Ok(events) = entry.events() else { continue };
-            for (_, event) in &events {
-                let producer =
-                    events.producers().get(event.producer_slot).ok_or("an event has no producer")?;
-                let hash = event_hash(producer.name, event.sequence, event.body);
-                let seen = self.events.get(&offset);
-                if seen.is_some_and(|seen| *seen != hash) {
-                    return Err(format!(
-                        "a subscriber got a different event at offset {offset} than the log has"
-                    ));
-                }
-                offset = offset.next();
-            }
-        }
-        if !self.has_trimmed && (self.events.len() as u64) < offset.prev().0 {
-            return Err(format!("subscribers got {} of {} events", self.events.len(), offset.prev()));
+        let count = end.log().iter().map(|entry| entry.header().event_count as usize).sum();
+        if !self.has_trimmed && self.delivered.len() < count {
+            return Err(format!("subscribers got {} of {count} events", self.delivered.len()));
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{End, Invariant, View};
 use crate::sim::workload::{TopicsCounted, hash_topics, parse_filter};
-use tercet::base::ids::{LogIndex, Term};
+use tercet::base::ids::{LogIndex, Offset, Term};
 use tercet::entry::TopicRow;
 
 #[derive(Default)]
@@ -47,11 +47,15 @@ impl Invariant for Topics {
                 entry.events().iter().flatten().map(|(offset, event)| (offset, event.topic, written_ns)),
             );
         }
+        let log_end = end.log().last().map_or(Offset(1), |entry| entry.header().next_offset());
         for answer in &self.answers {
             let filter = parse_filter(answer.filter);
             let mut rows = BTreeMap::new();
-            let part = all.get(answer.first.0 as usize - 1..answer.next.0 as usize - 1);
-            let part = part.ok_or_else(|| format!("{answer:?} is beyond the log"))?;
+            if answer.first > answer.next || answer.next > log_end {
+                return Err(format!("{answer:?} is beyond the log"));
+            }
+            let place_of = |offset| all.partition_point(|event| event.0 < offset);
+            let part = &all[place_of(answer.first)..place_of(answer.next)];
             for &(last_offset, topic, last_written_unix_ns) in part.iter().filter(|it| filter.matches(it.1)) {
                 let new =
                     TopicRow { events: 0, first_offset: last_offset, last_offset, last_written_unix_ns };

@@ -33,6 +33,7 @@ use tercet::agent::Agent;
 use tercet::agent::batcher::RetentionSettings;
 use tercet::agent::boot::{BootError, boot_with};
 use tercet::agent::rings::control::Fatal;
+use tercet::backup::{NewNode, RestoreOptions, RestorePlan, Until, plan_restore, restore_to};
 use tercet::base::clock::{NS_PER_MS, NS_PER_S};
 use tercet::base::ids::{Incarnation, LogIndex, NodeId, Offset, StartId, Term};
 use tercet::base::prng::Prng;
@@ -40,7 +41,7 @@ use tercet::base::tls::ClientRefusal;
 use tercet::entry::{CLUSTER_VERSION_MAX, CLUSTER_VERSION_MIN, Entry, Member};
 use tercet::log::layout::{HEADER_BYTES, HeaderFound, SegmentHeader};
 use tercet::log::{self, Identity, LogError, LogRepair, LogStore, StoredHardState};
-use tercet::node::{ArchivePolicy, NewNode, NodeFailure, Restored, Until, restore_to};
+use tercet::node::NodeFailure;
 use tercet::raft::is_unknown_tail;
 
 /// Small, so that some writes of the thread `node` leave entries for the log writer.
@@ -488,21 +489,27 @@ impl SimNode {
     ///
     /// # Errors
     /// The copy is not valid.
-    pub fn restore(&mut self, copy: &SimDisk, until: Until, shape: &Shape) -> Result<Restored, NodeFailure> {
+    pub fn restore(
+        &mut self,
+        copy: &SimDisk,
+        until: Until,
+        shape: &Shape,
+    ) -> Result<RestorePlan<SimDisk>, NodeFailure> {
         self.replace_disk(shape);
         self.disk = SimDisk::new(self.prng.next_u64());
         let dir = Path::new(DATA_DIR);
         let options = shape.log_options();
         let kept_patterns = shape.kept_by_restore.iter().map(ToString::to_string).collect();
-        let place = NewNode {
+        let choices = RestoreOptions { until, kept_patterns, ..RestoreOptions::default() };
+        let mut restored = plan_restore(copy, dir, shape.first_configuration(), &choices)?;
+        let node = NewNode {
             disk: self.disk.clone(),
             dir,
             options,
             node_id: self.id,
             incarnation: self.incarnation,
-            archive_policy: ArchivePolicy { kept_patterns, ..ArchivePolicy::default() },
         };
-        let restored = restore_to(place, copy, dir, until, shape.first_configuration())?;
+        restore_to(&mut restored, &node)?;
         // Retention may delete the new configuration later.
         log::verify(&self.disk, dir, &options, &mut |entry, _| {
             if entry.header().index > restored.last.header.index {

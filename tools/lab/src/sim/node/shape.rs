@@ -119,6 +119,8 @@ impl Shape {
             producers_names_max: if self.remembers_names { self.names_max } else { 0 },
             ids_max: 0,
             archive: Default::default(),
+            history: Default::default(),
+            restore_rule: None,
             voters,
             learners: Vec::new(),
             standbys: Default::default(),

@@ -12,6 +12,8 @@ use tercet::protocol::archive::ArchiveChange;
 use tercet::protocol::client::SubscribeFrom;
 use tercet::{Cluster, Error, Read, ReadFrom, Reading, StartAt};
 
+/// Only a jump reaches this offset.
+const JUMPED_OFFSET_MIN: u64 = 1 << 40;
 const PATTERNS: [&str; 5] = ["quakes", "t/*", "t/a", "flights", "q*"];
 /// No consumer reads this topic alone, so only subscribers must allow for its erased events.
 const ERASED_TOPIC: &str = "flights";
@@ -42,7 +44,7 @@ pub fn change_rules(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
             8..13 => cluster.change_archive(keep(machine.between(300, 4000) * NS_PER_MS)),
             13 => cluster.change_archive(keep(0)),
             14 => erase(cluster, Erased::All),
-            _ => erase(cluster, Erased::Offset(Offset(machine.between(1, state.log_start.0 + 50)))),
+            _ => erase(cluster, Erased::Offset(choose_offset(machine, state.log_start.plus(50)))),
         }?;
         machine.sleep(machine.between(0, if state.rules.rules.len() < 2 { 20 } else { 900 }) * NS_PER_MS);
     }
@@ -57,11 +59,20 @@ pub fn erase_often(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
         may_delete: false,
     })?;
     while machine.check().is_ok() && !machine.record.borrow().is_stopping {
-        let offset = Offset(machine.between(1, cluster.archive_state()?.log_start.0 + 50));
+        let offset = choose_offset(machine, cluster.archive_state()?.log_start.plus(50));
         erase(cluster, if machine.chance(100_000) { Erased::All } else { Erased::Offset(offset) })?;
         machine.sleep(machine.between(0, 200) * NS_PER_MS);
     }
     Ok(())
+}
+
+/// An offset up to `last`. After a jump, most offsets have no event, so it is near one of the ends.
+fn choose_offset(machine: &Machine, last: Offset) -> Offset {
+    if last.0 < JUMPED_OFFSET_MIN {
+        return Offset(machine.between(1, last.0));
+    }
+    let distance = machine.between(0, 2_000);
+    Offset(if machine.chance(500_000) { 1 + distance } else { last.0 - distance })
 }
 
 fn erase(cluster: &Cluster, erased: Erased<'_>) -> Result<(), Error> {
@@ -72,7 +83,7 @@ fn erase(cluster: &Cluster, erased: Erased<'_>) -> Result<(), Error> {
 pub fn read_history(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     let filter = FILTERS[machine.between(0, FILTERS.len() as u64 - 1) as usize];
     let log_start = cluster.archive_state()?.log_start;
-    let start = machine.chance(500_000).then(|| Offset(machine.between(1, log_start.0)));
+    let start = machine.chance(500_000).then(|| choose_offset(machine, log_start));
     let ended = read(machine, cluster, filter, start);
     if let Err(Error::Trimmed { asked, .. }) = ended
         && cluster.archive_state()?.rules.find_start(filter, Offset(asked)).0 == asked
@@ -83,6 +94,11 @@ pub fn read_history(machine: &Machine, cluster: &Cluster) -> Result<(), Error> {
     match ended {
         // A backup was restored.
         Err(Error::WrongCluster { .. } | Error::WrongPosition { .. }) => Ok(()),
+        Err(Error::EventsLost { skipped: Some(skipped), .. })
+            if start.is_some_and(|it| skipped.start < it.0 && it.0 < skipped.end) =>
+        {
+            Ok(())
+        }
         ended => ended,
     }
 }

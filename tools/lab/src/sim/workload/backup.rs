@@ -8,12 +8,13 @@ use crate::sim::disk::SimDisk;
 use crate::sim::net::SimNet;
 use crate::sim::node::{DATA_DIR, client_address};
 use crate::sim::report::Violation;
+use tercet::backup::LogCopy;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{ClusterId, EntryId, LogIndex, NodeId};
 use tercet::base::prng::Prng;
 use tercet::entry::Entry;
 use tercet::log::Checkpoint;
-use tercet::node::{LogCopy, NodeFailure};
+use tercet::node::NodeFailure;
 use tercet::protocol::client::{ClientHelloReply, ClientMessage, CopyKind, Purpose, ServerMessage};
 
 enum Step {

@@ -1,6 +1,8 @@
 //! A client of one node with short subscriptions of all kinds on one connection. It often disconnects while the node
 //! still reads its log for one of them, and then comes back with others.
 
+use std::sync::Arc;
+
 use super::link::Link;
 use super::{Delivered, Fact, SubscriptionStart, TopicsCounted, event_hash, hash_topics, parse_filter};
 use crate::sim::net::SimNet;
@@ -10,7 +12,7 @@ use tercet::archive::{Archived, visit_runs};
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{NodeId, Offset};
 use tercet::base::prng::Prng;
-use tercet::entry::{EntryView, TopicRow};
+use tercet::entry::{EntryView, LogHistory, TopicRow};
 use tercet::protocol::client::{
     ClientHelloReply, ClientMessage, Entries, Events, Purpose, ServerMessage, Subscribe, SubscribeFrom,
     SubscribeMode, SubscriptionError, SubscriptionErrorCode,
@@ -55,6 +57,8 @@ pub struct ShortSubscriber {
     /// The last offset that this connection has received.
     received: Offset,
     last_received: Offset,
+    /// The newest one that any node has committed.
+    pub history: Arc<LogHistory>,
     deadline_ns: u64,
 }
 
@@ -70,6 +74,7 @@ impl ShortSubscriber {
             subscribed: 0,
             received: Offset::ZERO,
             last_received: Offset::ZERO,
+            history: Arc::default(),
             deadline_ns: 200 * NS_PER_MS,
         }
     }
@@ -136,6 +141,16 @@ impl ShortSubscriber {
         self.deadline_ns = now_ns + self.prng.between(NS_PER_MS, most_ns);
     }
 
+    /// The offset of an event, or one shortly after the log's end, or one at the start of a jump.
+    fn choose_offset(&mut self) -> Offset {
+        const MARGIN: u64 = 20;
+        let jumps = &self.history.jumps;
+        let part = if jumps.is_empty() { 0 } else { self.prng.below(jumps.len() as u64 + 1) as usize };
+        let first = part.checked_sub(1).map_or(Offset(1), |earlier| jumps[earlier].next);
+        let last = jumps.get(part).map_or(self.last_received, |jump| jump.first.min(self.last_received));
+        first.plus(self.prng.below(last.next().since(first) + MARGIN))
+    }
+
     fn subscribe(&mut self) {
         if self.subscriptions.len() as u64 >= SUBSCRIPTIONS_MAX {
             return;
@@ -143,7 +158,7 @@ impl ShortSubscriber {
         let from = match self.prng.below(4) {
             0 => SubscribeFrom::Latest,
             1 => SubscribeFrom::Earliest,
-            _ => SubscribeFrom::Offset(Offset(1 + self.prng.below(self.last_received.0 + 20))),
+            _ => SubscribeFrom::Offset(self.choose_offset()),
         };
         // Numbers of ended subscriptions are used again.
         let free =
@@ -177,7 +192,7 @@ impl ShortSubscriber {
     /// The request's id contains the filter, and whether it begins at the log's start.
     fn ask_for_topics(&mut self) {
         let request_id = self.prng.below(2 * FILTERS.len() as u64);
-        let offset = Offset(request_id % 2 * (1 + self.prng.below(self.last_received.0 + 1)));
+        let offset = Offset(request_id % 2 * self.choose_offset().min(self.last_received.next()).0);
         let filter = FILTERS[request_id as usize / 2];
         self.link
             .iter_mut()
@@ -238,6 +253,7 @@ impl ShortSubscriber {
     }
 
     fn ended(&mut self, error: &SubscriptionError<'_>) -> Result<(), String> {
+        let history = Arc::clone(&self.history);
         let subscription = self.subscription(error.subscription)?;
         let next_offset = match subscription.from {
             SubscribeFrom::Offset(offset) => subscription.next_offset.max(offset),
@@ -247,6 +263,7 @@ impl ShortSubscriber {
             SubscriptionErrorCode::BelowLogStart { first_offset } => {
                 next_offset > Offset::ZERO && first_offset > next_offset
             }
+            SubscriptionErrorCode::Lost { skipped } => history.find_loss(next_offset) == Some(skipped),
             SubscriptionErrorCode::ReadFailed | SubscriptionErrorCode::Draining => true,
             _ => false,
         };
@@ -314,7 +331,11 @@ impl ShortSubscriber {
     ) -> Result<(), String> {
         let node = self.node;
         let header = entry.header();
+        let history = Arc::clone(&self.history);
         let subscription = self.subscription(number)?;
+        if history.find_loss(subscription.start).is_some_and(|skipped| header.base_offset >= skipped.next) {
+            return Err(format!("node {node} serves a start at {}, after lost events", subscription.start));
+        }
         // Entries are sent complete, so the first one may begin before the requested offset. Later ones may not.
         if header.base_offset < subscription.next_offset && subscription.next_offset != subscription.start {
             return Err(format!(

@@ -24,7 +24,7 @@ use tercet::config::Settings;
 use tercet::entry::CLUSTER_VERSION_MAX;
 use tercet_lab::services::WITH_LEDGER;
 
-use super::steps::{assert_step, read_steps, tercet};
+use super::steps::{assert_step, assert_step_after_jump, client, read_steps, tercet};
 use super::{list_files, write_if_asked};
 use crate::cluster::{TERCET, TestCluster, TestNode, wait_for};
 use crate::packed::unpack;
@@ -194,11 +194,17 @@ fn old_backups_are_restored() {
         if !backup.exists() {
             crate::cluster::copy_dir(&cluster.path("node-1"), &backup);
         }
-        cluster.restore(backup.to_str().unwrap());
+        let first_lost = cluster.restore(backup.to_str().unwrap())["last_offset"].as_u64().unwrap() + 1;
         wait_version(&cluster, CLUSTER_VERSION_MAX);
+        let jump = first_lost..client(&cluster).last_offset().unwrap().unwrap() + 1;
+        assert!(jump.end > 1 << 50, "{jump:?}");
+        tercet(&cluster, "topic keep * --stop --yes", "").expect_code(0);
         // The restored cluster has no standby node.
         let is_about_data = |step: &&Value| step["command"] != "tercet member list --json";
-        read_steps(&cluster).iter().filter(is_about_data).for_each(|step| assert_step(&cluster, step));
+        read_steps(&cluster)
+            .iter()
+            .filter(is_about_data)
+            .for_each(|step| assert_step_after_jump(&cluster, step, &jump));
         assert_equal_logs(&mut cluster);
     });
 }

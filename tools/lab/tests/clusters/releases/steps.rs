@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::net::TcpStream;
+use std::ops::Range;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -89,9 +90,26 @@ fn keep_fields_of(expected: &Value, found: &mut Value) {
 
 #[track_caller]
 pub fn assert_step(cluster: &TestCluster, step: &Value) {
+    assert_step_after_jump(cluster, step, &(0..0));
+}
+
+/// Turns each offset after the jump into the one that the event would have without it.
+fn undo_jump(line: &str, jump: &Range<u64>) -> String {
+    let new = jump.end..jump.end + (jump.end - jump.start).min(1000);
+    let undo = |digits: &[u8]| {
+        let text = String::from_utf8_lossy(digits).into_owned();
+        let offset = text.parse().ok().filter(|offset| new.contains(&(offset + 1)));
+        offset.map_or(text, |offset: u64| (offset + jump.start - jump.end).to_string())
+    };
+    line.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit()).map(undo).collect()
+}
+
+/// The step was recorded in a cluster that has not skipped these offsets.
+#[track_caller]
+pub fn assert_step_after_jump(cluster: &TestCluster, step: &Value, jump: &Range<u64>) {
     let command = step["command"].as_str().unwrap();
     let expected = step["output"].as_array().unwrap();
-    let lines = run_step(cluster, step);
+    let lines = Vec::from_iter(run_step(cluster, step).iter().map(|line| undo_jump(line, jump)));
     for (line, expected) in lines.iter().zip(expected) {
         let mut found = if expected.is_string() { json!(line) } else { serde_json::from_str(line).unwrap() };
         keep_fields_of(expected, &mut found);

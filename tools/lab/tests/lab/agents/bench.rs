@@ -117,6 +117,8 @@ pub fn configuration(voters: u16) -> Configuration {
         producers_names_max: 0,
         ids_max: 0,
         archive: Default::default(),
+        history: Default::default(),
+        restore_rule: None,
         voters,
         learners: Vec::new(),
         standbys: Default::default(),

@@ -28,7 +28,7 @@ pub struct Place {
 
 /// A request to add, change or stop a rule.
 #[derive(Clone, Copy)]
-pub(super) struct Keep<'a> {
+pub struct Keep<'a> {
     pub pattern: &'a str,
     /// Zero stops the rule.
     pub age_ns: u64,
@@ -41,7 +41,7 @@ fn find_rule(rules: &ArchiveRules, pattern: &str) -> Result<usize, usize> {
 }
 
 /// Adds, changes or stops a rule. After an error, `next` may be partly changed, and the caller must drop it.
-pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> Result<(), String> {
+pub fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> Result<(), String> {
     let Keep { pattern, age_ns, may_delete } = request;
     if !is_keep_pattern(pattern) {
         return Err(format!(
@@ -64,7 +64,9 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
         Err(_) if age_ns == 0 => {}
         Err(at) => next.rules.insert(at, make_rule(next, pattern, own_age_ns, place)),
     }
-    if count_own_rules(next) > KEEP_RULES_MAX {
+    // After a restore there can be one rule too many, which must not prevent changes of the others.
+    let is_added = old_age_ns == 0 && age_ns > 0;
+    if is_added && count_own_rules(next) > KEEP_RULES_MAX {
         // Beyond the limit, the new rule replaces the narrower rules that it makes redundant.
         take_over(next, pattern, own_age_ns);
     }
@@ -72,7 +74,7 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
     if next.effective_age_ns(pattern) < applied_age_ns {
         next.history.iter_mut().for_each(|history| history.shortened = place.index);
     }
-    if count_own_rules(next) > KEEP_RULES_MAX {
+    if is_added && count_own_rules(next) > KEEP_RULES_MAX {
         return Err(format!(
             "there are {KEEP_RULES_MAX} rules already; add a prefix that ends in '*' and has at least their age, which replaces some"
         ));
@@ -82,15 +84,23 @@ pub(super) fn keep(next: &mut ArchiveRules, request: Keep<'_>, place: Place) -> 
 
 /// Keeps the topics of a pattern for ever. A restore calls this before any node runs. After an error, drop `next`.
 ///
+/// Unlike [`keep`], this replaces no narrower rule, because the operator needs those when this rule ends. So the rule for `*` can be one
+/// too many.
+///
 /// # Errors
-/// The pattern is not valid, or there are too many rules.
+/// There are too many rules.
 pub fn keep_forever(next: &mut ArchiveRules, pattern: &str, place: Place) -> Result<(), String> {
-    let has_rule = find_rule(next, pattern).is_ok_and(|at| !next.rules[at].is_remnant());
-    // `keep` would replace narrower rules. But the operator will shorten this rule, and needs them then.
-    if !has_rule && count_own_rules(next) >= KEEP_RULES_MAX {
+    assert!(is_keep_pattern(pattern), "the command has checked the pattern");
+    match find_rule(next, pattern) {
+        Ok(at) => next.rules[at].keeping.age_ns = FOREVER_NS,
+        Err(at) => next.rules.insert(at, make_rule(next, pattern, FOREVER_NS, place)),
+    }
+    drop_remnants(next, place.index);
+    let others = next.rules.iter().filter(|rule| !rule.is_remnant() && rule.pattern != "*");
+    if others.count() > KEEP_RULES_MAX {
         return Err(format!("there are {KEEP_RULES_MAX} rules already; use only patterns that have a rule"));
     }
-    keep(next, Keep { pattern, age_ns: FOREVER_NS, may_delete: false }, place)
+    check_limits(next, "rules")
 }
 
 /// Lets each rule begin at the log's start at the latest, as in a running cluster. A restored rule can be newer than the restored log.
@@ -187,7 +197,7 @@ fn drop_remnants(next: &mut ArchiveRules, index: LogIndex) {
 }
 
 /// Gives up these spans, which no member has. After an error, drop `next`.
-pub(super) fn give_up(next: &mut ArchiveRules, lost: &[Span], place: Place) -> Result<(), String> {
+pub fn give_up(next: &mut ArchiveRules, lost: &[Span], place: Place) -> Result<(), String> {
     assert!(lost.iter().all(|span| span.next <= place.log_start), "the log has its own events");
     if !lost.is_empty() {
         next.give_up(lost);
@@ -197,7 +207,7 @@ pub(super) fn give_up(next: &mut ArchiveRules, lost: &[Span], place: Place) -> R
 }
 
 /// Moves the first offset of each rule to its offset in `aged`, before which events are too old, but never beyond the log's start.
-pub(super) fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
+pub fn age(next: &mut ArchiveRules, aged: &[Offset], place: Place) {
     assert_eq!(aged.len(), next.rules.len(), "the offsets are those of these rules");
     let mut deleting = Vec::new();
     for (rule, aged) in next.rules.iter_mut().zip(aged) {
@@ -260,7 +270,10 @@ mod tests {
     fn restored_rules_cover_the_log_and_are_not_replaced() {
         let patterns = Vec::from_iter((0..KEEP_RULES_MAX).map(|number| format!("t{number:04}")));
         let mut rules = change(&Vec::from_iter(patterns.iter().map(|pattern| (pattern.as_str(), 5))));
-        assert!(keep_forever(&mut rules.clone(), "*", place(2)).is_err());
+        assert!(keep_forever(&mut rules.clone(), "new", place(2)).is_err());
+        let mut restored = rules.clone();
+        keep_forever(&mut restored, "*", place(2)).unwrap();
+        assert_eq!(count_own_rules(&restored), KEEP_RULES_MAX + 1);
         cover_log(&mut rules, place(2).log_start);
         keep_forever(&mut rules, "t0002", place(2)).unwrap();
         assert_eq!(firsts(&rules)[..4], [("t0000", 10), ("t0001", 20), ("t0002", 20), ("t0003", 20)]);

@@ -4,12 +4,11 @@
 //! the entries up to there. The log must also contain the snapshots that its service and its tables need at that point.
 //!
 //! [`PointSearch`] gets each entry once, and does no I/O. A restore uses it to find its last entry, and `tercet log verify` to find the
-//! oldest possible point. For a point in time, it also reports signs of a wrong clock (`restore_clocks.rs`).
+//! oldest possible point.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::restore_clocks::{ClockCheck, Stamp};
 use super::service_needs::ServiceNeeds;
 use crate::base::clock::NS_PER_S;
 use crate::base::ids::{LogIndex, Offset, Term};
@@ -28,10 +27,6 @@ pub enum Until {
 }
 
 impl Until {
-    const fn time(self) -> Option<SystemTime> {
-        if let Self::Time(time) = self { Some(time) } else { None }
-    }
-
     fn includes(self, point: &Point) -> bool {
         match self {
             Self::End => true,
@@ -116,12 +111,9 @@ pub struct Found {
     pub checkpoint: Option<Checkpoint>,
     /// The last entry with events up to the point. `None`: there is none, or retention has deleted it.
     pub last_events: Option<Point>,
-    /// The time of the first entry after the wanted time.
-    pub next_time: Option<SystemTime>,
-    /// A clock jumped near the wanted time, so the times of the entries around the point can be wrong.
-    pub is_time_uncertain: bool,
-    /// An event next to the point, whose publisher's clock gives another point.
-    pub misplaced_event: Option<Offset>,
+    /// The first entry after the point, and the number of events from there on.
+    pub left_out: Option<Point>,
+    pub left_out_events: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -143,13 +135,12 @@ pub struct PointSearch {
     last: Option<Point>,
     /// The last entry that `until` includes.
     chosen: Option<Candidate>,
-    /// An entry was not included. Later ones aren't either, even if a wrong clock has given them an earlier time.
-    is_past: bool,
     /// The last entry that follows an excluded one, but whose time is not after the wanted time. A wrong clock causes this.
     later_point: Option<Point>,
     /// The last included entry that has events.
     last_events: Option<Point>,
-    clocks: ClockCheck,
+    left_out: Option<Point>,
+    left_out_events: u64,
     /// The last configuration among the included entries.
     configuration: Option<Configuration>,
 }
@@ -163,10 +154,10 @@ impl PointSearch {
             oldest: None,
             last: None,
             chosen: None,
-            is_past: false,
             later_point: None,
             last_events: None,
-            clocks: ClockCheck::new(until.time()),
+            left_out: None,
+            left_out_events: 0,
             configuration: None,
         }
     }
@@ -189,9 +180,7 @@ impl PointSearch {
         self.oldest = self.oldest.or(Some(point)).filter(|_| is_possible);
         self.last = Some(point);
 
-        self.is_past |= self.is_exact() || !self.until.includes(&point);
-        self.clocks.note_events(entry, !self.is_past);
-        if !self.is_past {
+        if !self.is_past() && !self.is_exact() && self.until.includes(&point) {
             // A log that has only the entry of term 0 can still be restored as a whole.
             let can_end = is_possible || (is_complete && self.until == Until::End);
             self.chosen = Some(Candidate { point, can_end });
@@ -201,10 +190,10 @@ impl PointSearch {
             if point.header.event_count > 0 {
                 self.last_events = Some(point);
             }
-            self.clocks.note_included(Stamp::of(&point.header));
-        } else if matches!(self.until, Until::Time(_)) {
-            self.clocks.note_excluded(Stamp::of(&point.header));
-            if self.until.includes(&point) && is_possible {
+        } else {
+            self.left_out.get_or_insert(point);
+            self.left_out_events += u64::from(point.header.event_count);
+            if matches!(self.until, Until::Time(_)) && self.until.includes(&point) && is_possible {
                 self.later_point = Some(point);
             }
         }
@@ -217,9 +206,14 @@ impl PointSearch {
         self.until == Until::Offset(point.last_offset()) || self.until == Until::Index(point.header.index)
     }
 
+    /// Whether an entry was left out. Later ones are too, even if a wrong clock has given them an earlier time.
+    pub(super) const fn is_past(&self) -> bool {
+        self.left_out.is_some()
+    }
+
     /// Whether later entries can't change the result, so that their damage does no harm.
     pub fn is_decided(&self) -> bool {
-        (self.is_past || self.is_exact()) && self.later_point.is_none()
+        (self.is_past() || self.is_exact()) && self.later_point.is_none()
     }
 
     /// The last entry so far, if the log can end there.
@@ -252,7 +246,7 @@ impl PointSearch {
         let is_missing = match self.until {
             Until::Index(index) => point.header.index < index,
             // An offset inside the next entry is no error: the restore ends before that entry.
-            Until::Offset(offset) => point.last_offset() < offset && !self.is_past,
+            Until::Offset(offset) => point.last_offset() < offset && !self.is_past(),
             Until::End | Until::Time(_) => false,
         };
         if is_missing {
@@ -266,9 +260,8 @@ impl PointSearch {
             configuration: configuration.ok_or(NoPoint::Empty)?,
             checkpoint,
             last_events: self.last_events,
-            next_time: self.clocks.next_time(),
-            is_time_uncertain: self.clocks.is_uncertain(),
-            misplaced_event: self.clocks.misplaced_event(),
+            left_out: self.left_out,
+            left_out_events: self.left_out_events,
         })
     }
 }

@@ -3,12 +3,12 @@
 //! The chain values at one index would answer that, but the later copy may have deleted that entry. So a [`Lineage`] compares the start of
 //! the term that contains the entry, which checkpoints remember. This module changes no file.
 //!
-//! A cluster that has lost entries uses their offsets for other events. So `tercet backup` compares an earlier backup with the cluster, and
+//! A cluster that has lost entries uses their indexes again. So `tercet backup` compares an earlier backup with the cluster, and
 //! `tercet log import-archive` compares its input with the node.
 
 use std::path::Path;
 
-use super::removals::log_options;
+use super::copy::read_options;
 use crate::base::ids::LogIndex;
 use crate::entry::{EntryView, HISTORY_SINCE};
 use crate::log::{self, Checkpoint, LogError, RealDisk};
@@ -35,9 +35,9 @@ impl Lineage {
     /// # Errors
     /// The log is damaged.
     pub fn read(dir: &Path, committed: LogIndex) -> Result<Self, LogError> {
-        let checkpoints = log::read_checkpoints(&RealDisk, dir, &log_options())?;
+        let checkpoints = log::read_checkpoints(&RealDisk, dir, &read_options())?;
         let mut lineage = checkpoints.last().map(Self::of_checkpoint).unwrap_or_default();
-        log::read_entries(&RealDisk, dir, &log_options(), &mut |entry, _| {
+        log::read_entries(&RealDisk, dir, &read_options(), &mut |entry, _| {
             if (lineage.last_index.next()..=committed).contains(&entry.header().index) {
                 lineage.add_entry(entry);
             }

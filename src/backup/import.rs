@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::archive_copy::{fill_archive, find_damage, open_archive};
-use super::error::NodeFailure;
-use super::removals::log_options;
+use super::archive::{check_origins, fill_archive, find_damage, open_archive};
+use super::copy::read_options;
 use crate::archive::{Archive, ArchiveError, KeepFilter, RunWriter, visit_entry};
 use crate::base::ids::{LogIndex, Offset};
 use crate::entry::{ArchiveRules, NEVER, Span};
 use crate::log::{self, RealDisk};
+use crate::node::NodeFailure;
 use crate::protocol::archive::{Piece, PieceRequest};
 
 /// One pass over the input's log takes at most about this much memory.
@@ -66,7 +66,7 @@ impl Input<'_> {
         let mut keep_filter = KeepFilter::new(Arc::clone(rules));
         let mut pieces = VecDeque::new();
         let mut bytes = 0;
-        log::read_entries(&RealDisk, self.dir, &log_options(), &mut |entry, _| {
+        log::read_entries(&RealDisk, self.dir, &read_options(), &mut |entry, _| {
             let header = entry.header();
             let span = Span::new(header.base_offset, header.next_offset()).clip(wanted);
             if span.is_empty() || !usable.contains(&header.index) || bytes >= PASS_BYTES_MAX {
@@ -104,10 +104,8 @@ pub fn import_archive(
     dir: &Path,
     committed: LogIndex,
 ) -> Result<u64, NodeFailure> {
-    let mut of_input = open_archive(RealDisk, dir, Arc::clone(archive.rules()))?;
-    // Files may have been copied into the input by hand, even if it has no record of its own files (`archive/marks.rs`). Offset zero: the
-    // files are not compared with a log.
-    of_input.note_unknown_origins(Offset::ZERO);
+    check_origins(&RealDisk, dir, archive.history())?;
+    let of_input = open_archive(RealDisk, dir, Arc::clone(archive.rules()), archive.history())?;
     if of_input.newest_rules().max(archive.newest_rules()) > archive.rules().index {
         let what = "the node lacks the latest rules; start it, let it catch up, and stop it with SIGTERM";
         return Err(NodeFailure::Damaged(what.to_owned()));
@@ -124,7 +122,7 @@ pub fn import_archive(
             archive.want_from(piece.boundary.max(request.span.first.next()));
             return Ok(None);
         }
-        count += piece.span.count();
+        count += archive.history().count_events(piece.span);
         Ok::<_, NodeFailure>(Some(piece))
     })?;
     Ok(count)

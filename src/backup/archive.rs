@@ -1,41 +1,26 @@
 //! The archive of a directory that no node uses: for backups, restores, and `tercet log`.
 //!
 //! A running node gives its archive the committed rules, runs its syncs, and fetches missing events from peers. Here [`ArchiveNeeds`] gets
-//! the rules from the log, and [`fill_archive`] runs the same steps in a loop. Only that function, `copy_archive` and
+//! the rules from the log, and [`fill_archive`] runs the same steps in a loop. Only that function and
 //! [`write_backup_rules`] change files.
 //!
 //! The *rules* say which topics are kept and which events are erased. A *gap* is a span of kept events that the archive lacks. The
 //! functions that read take `&mut Archive`, because a read records damaged parts as gaps in memory.
-//!
-//! A restored cluster can continue from an earlier entry. So `restart_rules` returns a copy of the rules without later indexes and offsets.
 
 use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{GROUP, NodeFailure};
-use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Marks, Step};
+use crate::archive::{ARCHIVE_NAME, Archive, ArchiveError, ArchiveLimits, Archived, Origins, Step};
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::checksum::crc32;
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset};
 use crate::base::limits::ENTRY_BYTES_MAX;
-use crate::entry::{ArchiveRules, EntryKind, EntryView, History, Span};
+use crate::entry::{ArchiveRules, Configuration, EntryKind, EntryView, LogHistory, RestoreRule, Span};
 use crate::log::layout::{RULES_NAME, group_dir};
-use crate::log::{Checkpoint, Disk, DiskError, DiskFile, Identity, LogError};
+use crate::log::{Checkpoint, Disk, DiskFile, Identity, LogError};
+use crate::node::{GROUP, NodeFailure};
 use crate::protocol::archive::{Piece, PieceRequest};
-
-fn disk_failure(error: DiskError) -> NodeFailure {
-    LogError::from(error).into()
-}
-
-impl From<ArchiveError> for NodeFailure {
-    fn from(error: ArchiveError) -> Self {
-        match error {
-            ArchiveError::Refused(error) => disk_failure(error),
-            error => Self::Damaged(error.to_string()),
-        }
-    }
-}
 
 /// An entry that trims the log.
 #[derive(Debug)]
@@ -49,6 +34,10 @@ struct Trim {
 #[derive(Default, Debug)]
 pub struct ArchiveNeeds {
     rules: Arc<ArchiveRules>,
+    /// Of the newest configuration, which has the index `configuration_index`.
+    history: Arc<LogHistory>,
+    restore_rule: Option<RestoreRule>,
+    configuration_index: LogIndex,
     /// The first event in the files of the log.
     pub first_stored: Offset,
     trims: Vec<Trim>,
@@ -56,8 +45,9 @@ pub struct ArchiveNeeds {
 
 impl ArchiveNeeds {
     pub fn new(checkpoints: &[Checkpoint]) -> Self {
-        let rules = checkpoints.iter().filter_map(|it| it.configuration().ok()).map(|it| it.archive);
-        Self { rules: rules.max_by_key(|rules| rules.index).unwrap_or_default(), ..Self::default() }
+        let mut needs = Self::default();
+        checkpoints.iter().for_each(|checkpoint| needs.note_configuration(&checkpoint.configuration.view()));
+        needs
     }
 
     pub fn note(&mut self, entry: &EntryView<'_>) {
@@ -69,11 +59,27 @@ impl ArchiveNeeds {
                 let index = entry.header().index;
                 self.trims.extend(entry.trim().map(|start| Trim { index, log_start: start.offset }));
             }
-            EntryKind::Configuration => {
-                entry.configuration().into_iter().for_each(|it| self.note_rules(it.archive))
-            }
+            EntryKind::Configuration => self.note_configuration(entry),
             _ => {}
         }
+    }
+
+    fn note_configuration(&mut self, entry: &EntryView<'_>) {
+        let Ok(Configuration { archive, history, restore_rule, .. }) = entry.configuration() else { return };
+        self.note_rules(archive);
+        if entry.header().index > self.configuration_index {
+            self.configuration_index = entry.header().index;
+            self.history = history;
+            self.restore_rule = restore_rule;
+        }
+    }
+
+    pub const fn history(&self) -> &Arc<LogHistory> {
+        &self.history
+    }
+
+    pub(super) const fn restore_rule(&self) -> Option<RestoreRule> {
+        self.restore_rule
     }
 
     fn note_rules(&mut self, rules: Arc<ArchiveRules>) {
@@ -98,20 +104,13 @@ impl ArchiveNeeds {
     /// # Errors
     /// The disk fails, or the rules of a backup are damaged.
     pub fn open<D: Disk>(&mut self, disk: D, data_dir: &Path) -> Result<Option<Archive<D>>, NodeFailure> {
-        let path = group_dir(data_dir, GROUP).join(ARCHIVE_NAME).join(RULES_NAME);
         // A node has that file only if somebody has copied it there, perhaps from another cluster.
         let is_node = Identity::read(&disk, data_dir).is_ok_and(|identity| !identity.is_backup());
-        if !is_node && disk.exists(&path).map_err(disk_failure)? {
-            let bytes = disk.read_file(&path, ENTRY_BYTES_MAX as u64).map_err(disk_failure)?;
-            let rules =
-                bytes.split_last_chunk().filter(|(rules, crc)| crc32(rules) == u32::from_le_bytes(**crc));
-            let rules = rules.and_then(|(rules, _)| ArchiveRules::parse(&mut ByteReader::new(rules)).ok());
-            let damaged =
-                || NodeFailure::Damaged(format!("{} is damaged; use another backup", path.display()));
-            self.note_rules(Arc::new(rules.ok_or_else(damaged)?));
+        if !is_node && let Some(rules) = read_backup_rules(&disk, data_dir)? {
+            self.note_rules(Arc::new(rules));
         }
         (self.rules.index > LogIndex::ZERO)
-            .then(|| open_archive(disk, data_dir, Arc::clone(&self.rules)))
+            .then(|| open_archive(disk, data_dir, Arc::clone(&self.rules), &self.history))
             .transpose()
     }
 }
@@ -122,13 +121,22 @@ pub fn open_archive<D: Disk>(
     disk: D,
     data_dir: &Path,
     rules: Arc<ArchiveRules>,
+    history: &Arc<LogHistory>,
 ) -> Result<Archive<D>, NodeFailure> {
     let mut archive = Archive::new(disk, &group_dir(data_dir, GROUP), ArchiveLimits::default());
+    archive.set_history(Arc::clone(history));
     archive.set_rules(rules);
     // The callers use no event that is in the log, so no file needs a comparison with the log.
     // With the highest index as the log's start, all files count as older than the log.
-    archive.load(LogIndex(COUNTER_MAX), Offset::ZERO).map_err(disk_failure)?;
+    archive.load(LogIndex(COUNTER_MAX), Offset::ZERO)?;
     Ok(archive)
+}
+
+/// # Errors
+/// The archive has files of another history, or can't be listed.
+pub fn check_origins(disk: &impl Disk, data_dir: &Path, history: &LogHistory) -> Result<(), NodeFailure> {
+    let owner = Identity::read(disk, data_dir).map_err(LogError::from)?.incarnation;
+    Ok(Origins::read(disk, &group_dir(data_dir, GROUP), owner, history)?.check()?)
 }
 
 /// The kept events before `end` that an archive lacks.
@@ -154,23 +162,11 @@ pub fn find_damage<D: Disk>(archive: &mut Archive<D>) -> Result<Vec<String>, Nod
     Ok(damage)
 }
 
-/// Passes the archived events of a span to `take`. It passes over gaps, which [`gaps_before`] has afterwards.
+/// Passes the archived events of a span to `take`, and each gap to `on_gap`, in order.
 ///
 /// # Errors
 /// The system refuses to open a file.
 pub fn visit_archive<D: Disk>(
-    archive: &mut Archive<D>,
-    span: Span,
-    take: impl FnMut(Archived<'_>),
-) -> Result<(), NodeFailure> {
-    visit_archive_and_gaps(archive, span, take, |_| {})
-}
-
-/// Like [`visit_archive`], but passes each gap to `on_gap`, before the events that follow the gap.
-///
-/// # Errors
-/// The system refuses to open a file.
-pub fn visit_archive_and_gaps<D: Disk>(
     archive: &mut Archive<D>,
     mut span: Span,
     mut take: impl FnMut(Archived<'_>),
@@ -214,7 +210,7 @@ pub fn fill_archive<D: Disk, E: From<NodeFailure>>(
         match step {
             // The task stores its result, and the next step reports a failure.
             Step::Sync(task) => drop(task.run()),
-            Step::Failed(error) => return Err(disk_failure(error).into()),
+            Step::Failed(error) => return Err(NodeFailure::from(error).into()),
             // Only `take_piece` can have returned this: it has refused the piece.
             Step::Idle => {
                 return Err(
@@ -224,6 +220,23 @@ pub fn fill_archive<D: Disk, E: From<NodeFailure>>(
             _ => {}
         }
     }
+}
+
+/// The rules under which the archive of a backup is complete. `None`: it has no such file.
+pub(super) fn read_backup_rules(
+    disk: &impl Disk,
+    data_dir: &Path,
+) -> Result<Option<ArchiveRules>, NodeFailure> {
+    let path = group_dir(data_dir, GROUP).join(ARCHIVE_NAME).join(RULES_NAME);
+    if !disk.exists(&path)? {
+        return Ok(None);
+    }
+    let bytes = disk.read_file(&path, ENTRY_BYTES_MAX as u64)?;
+    let rules = bytes.split_last_chunk().filter(|(rules, crc)| crc32(rules) == u32::from_le_bytes(**crc));
+    let rules = rules.and_then(|(rules, _)| ArchiveRules::parse(&mut ByteReader::new(rules)).ok());
+    rules
+        .map(Some)
+        .ok_or_else(|| NodeFailure::Damaged(format!("{} is damaged; use another backup", path.display())))
 }
 
 /// Stores the rules under which the archive of a backup is complete.
@@ -246,57 +259,5 @@ pub fn write_backup_rules<D: Disk>(
         file.sync_data()?;
         disk.sync_dir(dir).and_then(|()| disk.sync_dir(&group_dir))
     };
-    write(&group_dir.join(ARCHIVE_NAME)).map_err(disk_failure)
-}
-
-/// The rules for a restored cluster, whose first configuration has this index, and whose next event has this offset.
-pub(super) fn restart_rules(rules: &ArchiveRules, index: LogIndex, next_offset: Offset) -> ArchiveRules {
-    // An *unchecked* erasure is from release 0.4, which doesn't check whether snapshots of the tables have a copy.
-    let last_unchecked = rules.history_or_worst_case().unchecked;
-    let has_unchecked = rules.erasures.iter().any(|erasure| erasure.since <= last_unchecked);
-    let mut rules = ArchiveRules { index, ..rules.clone() };
-    for rule in &mut rules.rules {
-        rule.keeping.first_offset = rule.keeping.first_offset.min(next_offset);
-        rule.keeping.since = index;
-        // `raised` is the index at which the rule's first offset last grew. Like all indexes here, it must not exceed `index`.
-        rule.raised = rule.raised.min(index);
-    }
-    // The later offsets will belong to other events.
-    for erasure in &mut rules.erasures {
-        erasure.before = erasure.before.min(next_offset);
-        erasure.since = index;
-    }
-    // The input can have later rules than the restored point. The new files are written under the rules of `index`. See `History` for the
-    // meaning of these indexes.
-    if let Some(History { stopped, given_up, forgotten, shortened, unchecked }) = &mut rules.history {
-        *unchecked = if has_unchecked { index } else { LogIndex::ZERO };
-        for earlier in [stopped, given_up, forgotten, shortened] {
-            *earlier = index.min(*earlier);
-        }
-    }
-    rules.stops.iter_mut().for_each(|stop| stop.index = stop.index.min(index));
-    rules.lost = Vec::from_iter(rules.lost.iter().map(|lost| lost.clip(Span::new(Offset(1), next_offset))));
-    rules.lost.retain(|lost| !lost.is_empty());
-    rules
-}
-
-/// Copies the kept events before `end` into the archive of a new data directory.
-pub(super) fn copy_archive<D: Disk + Clone>(
-    input: &mut Archive<D>,
-    disk: &D,
-    data_dir: &Path,
-    rules: Arc<ArchiveRules>,
-    end: Offset,
-) -> Result<(), NodeFailure> {
-    // A mark shows that a file was not copied in by hand. With the directory of marks in place, each new file gets a mark only if its
-    // source has one. If the input has no copied files, `restore` creates the marks at the end.
-    if input.count_unknown_files() > 0 {
-        Marks::new(disk, &group_dir(data_dir, GROUP)).begin(|_| false).map_err(disk_failure)?;
-    }
-    fill_archive(&mut open_archive(disk.clone(), data_dir, rules)?, end, |_, request| {
-        // The new rules have another index than the input's rules from which they are derived. So each archive gets the index that it
-        // knows.
-        let piece = input.read_piece(PieceRequest { rules_index: input.rules().index, ..request })?;
-        Ok(Some(Piece { rules_index: request.rules_index, ..piece }))
-    })
+    Ok(write(&group_dir.join(ARCHIVE_NAME))?)
 }
