@@ -19,7 +19,7 @@ use tercet::{Cluster, Due, Error, Publisher, StartAt, Subscriber, Transaction};
 use super::choices::{
     Choices, DELAYED_TOPIC, FAILING_CONSUMERS, FILTER_PARTS, KEYS, PATTERNS, TABLE, TOPICS,
 };
-use super::model::{Event, Fate, Model, Reader, Start, selects};
+use super::model::{ALL, Event, Fate, Model, Reader, Start, selects};
 use crate::cluster::{LIMIT, TestCluster, run, wait_for};
 use crate::driver::Driver;
 
@@ -103,12 +103,13 @@ impl History {
     fn fill_log(&mut self, driver: &mut Driver) {
         self.publish_some();
         for _ in 0..self.choices.between(1..4) {
-            match self.choices.between(0..10) {
+            match self.choices.between(0..11) {
                 0 => self.delay_event(),
                 1 | 2 => self.reject_event(driver),
                 3 | 4 => self.stop_consumer(driver, Start::Offset(self.model.next_offset())),
                 5 | 6 => self.keep(),
                 7 => self.stop_rule(),
+                8 => self.restore(),
                 _ => self.erase(),
             }
             self.publish_some();
@@ -288,6 +289,10 @@ impl History {
 
     fn keep(&mut self) {
         let pattern = self.choices.pick(PATTERNS);
+        self.keep_pattern(pattern);
+    }
+
+    fn keep_pattern(&mut self, pattern: &'static str) {
         let age = self.choices.pick(&["--forever", "--for 30d"]);
         let rule = self.command(&format!("topic keep {pattern} {age} --yes"));
         // The log may have been trimmed meanwhile. If the rule begins earlier, another one has kept the same events.
@@ -375,6 +380,32 @@ impl History {
     fn start_node(&mut self) {
         self.cluster.nodes[0].start();
         self.writers = Writers::open(&self.client, self.model.next_offset());
+    }
+
+    /// Loses some events in a restore. The jump is short, because the model has an item for each offset.
+    fn restore(&mut self) {
+        let first_lost = self.model.next_offset();
+        let backup = self.cluster.path(&format!("backup-{first_lost}")).display().to_string();
+        self.command(&format!("backup --output {backup}"));
+        self.cluster.publish("lost\nlost\n");
+        let next_offset = first_lost + self.choices.between(2..6);
+        self.note(&format!("restore, and jump to {next_offset}"));
+        let node = &mut self.cluster.nodes[0];
+        node.kill();
+        fs::remove_dir_all(&node.data_dir).expect("a data directory");
+        let next_text = next_offset.to_string();
+        run(&["restore", "--input", &backup, "--next-offset", &next_text, "--config", node.config()])
+            .expect_code(0);
+        self.start_node();
+        self.model.jump_to(next_offset);
+
+        // The restore has added the rule for all topics.
+        let had_rule = self.model.rules.contains(ALL);
+        self.keep_pattern(ALL);
+        if !had_rule && !self.choices.is_one_in(4) {
+            self.command(&format!("topic keep {ALL} --stop --yes"));
+            self.model.stop(ALL);
+        }
     }
 
     /// Damages or deletes the file with an event, and accepts that loss.

@@ -35,6 +35,7 @@ fn try_seed(seed: u64, libraries: &mut Libraries, counts: &mut Counts) {
     for door in Door::ALL.repeat(SUBSCRIBERS_PER_DOOR) {
         trial.try_subscriber(door);
     }
+    Door::ALL.into_iter().for_each(|door| trial.try_lost_start(door));
     // A consumer has no end. Its last event shows that it has got all earlier ones.
     history.publish(&Vec::from_iter(FILTER_PARTS.iter().copied().filter(|part| !part.contains('*'))));
     trial.model = history.model.clone();

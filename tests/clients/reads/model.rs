@@ -17,6 +17,8 @@ pub enum Fate {
     Archived,
     Deleted,
     GivenUp,
+    /// A jump has skipped this offset, so it has no event.
+    Skipped,
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +41,7 @@ impl Event {
 
     /// Readers get no error for an erased event.
     pub fn is_missing(&self) -> bool {
-        !self.is_stored() && !self.is_erased
+        !self.is_stored() && !self.is_erased && self.fate != Fate::Skipped
     }
 }
 
@@ -56,6 +58,8 @@ pub struct Model {
     pub events: Vec<Event>,
     pub log_start: u64,
     pub rules: BTreeSet<&'static str>,
+    /// The offsets that restores have skipped.
+    pub jumps: Vec<Range<u64>>,
     /// The offsets that were given up.
     lost: Vec<Range<u64>>,
     /// The kept events there. No file has their times, so a node may not know that they have become too old since.
@@ -74,6 +78,7 @@ impl Model {
             events: Vec::new(),
             log_start: 1,
             rules: BTreeSet::new(),
+            jumps: Vec::new(),
             lost: Vec::new(),
             given_up: BTreeSet::new(),
             covered_from,
@@ -87,6 +92,20 @@ impl Model {
             event.fate = Fate::Archived;
         }
         self.delete_unkept();
+    }
+
+    pub fn jump_to(&mut self, next_offset: u64) {
+        let skipped = self.next_offset()..next_offset;
+        self.events.extend(skipped.clone().map(|offset| Event {
+            offset,
+            topic: String::new(),
+            key: None,
+            body: None,
+            written_ns: 0,
+            fate: Fate::Skipped,
+            is_erased: false,
+        }));
+        self.jumps.push(skipped);
     }
 
     pub fn stop(&mut self, pattern: &str) {
@@ -118,7 +137,8 @@ impl Model {
 
     fn delete_unkept(&mut self) {
         let is_kept = |topic: &str| self.rules.iter().any(|rule| selects(rule, topic));
-        for event in self.events.iter_mut().filter(|it| it.fate != Fate::InLog && !is_kept(&it.topic)) {
+        let is_trimmed = |event: &Event| matches!(event.fate, Fate::Archived | Fate::GivenUp);
+        for event in self.events.iter_mut().filter(|it| is_trimmed(it) && !is_kept(&it.topic)) {
             event.fate = Fate::Deleted;
         }
         for (_, first) in self.covered_from.iter_mut().filter(|(part, _)| !is_kept(part)) {
@@ -209,7 +229,8 @@ impl Reader {
     }
 
     pub fn wants(&self, event: &Event) -> bool {
-        let is_hidden = self.is_consumer && event.topic.starts_with("tercet.later.");
+        let is_hidden =
+            self.is_consumer && event.topic.starts_with("tercet.later.") || event.fate == Fate::Skipped;
         event.offset >= self.next && !is_hidden && self.filter.iter().any(|part| selects(part, &event.topic))
     }
 }
@@ -222,6 +243,11 @@ impl Model {
 
     pub fn is_lost(&self, offset: u64) -> bool {
         self.lost.iter().any(|span| span.contains(&offset))
+    }
+
+    /// The jump that refuses a start at this offset. Such a reader has seen lost events.
+    pub fn find_jump(&self, offset: u64) -> Option<&Range<u64>> {
+        self.jumps.iter().find(|jump| jump.start < offset && offset < jump.end)
     }
 
     fn is_covered(&self, filter: &[&str], offset: u64) -> bool {

@@ -18,6 +18,7 @@ pub struct Counts {
     /// The reads that have failed as the model predicts.
     pub errors: usize,
     pub given_up_warnings: usize,
+    pub lost_starts: usize,
 }
 
 pub struct Trial<'a> {
@@ -51,13 +52,16 @@ impl Trial<'_> {
             1 => Vec::from_iter(all.clone().filter(is_near_border)),
             _ => Vec::from_iter(archived.map(|it| it.offset)),
         };
-        if preferred.is_empty() { self.choices.between(all) } else { self.choices.pick(&preferred) }
+        let offset =
+            if preferred.is_empty() { self.choices.between(all) } else { self.choices.pick(&preferred) };
+        model.find_jump(offset).map_or(offset, |jump| jump.end)
     }
 
     /// The time of the event at such an offset, or directly after it.
     fn pick_time(&mut self, door: Door, reader: &Reader) -> u64 {
         let offset = self.pick_offset(reader).min(self.model.next_offset() - 1);
-        let written_ns = self.model.events[offset as usize - 1].written_ns;
+        let event = self.model.events[offset as usize - 1..].iter().find(|it| it.fate != Fate::Skipped);
+        let written_ns = event.expect("events follow each jump").written_ns;
         (written_ns / door.time_unit_ns() + self.choices.between(0..2)) * door.time_unit_ns()
     }
 
@@ -92,6 +96,26 @@ impl Trial<'_> {
             _ => End::OfLog,
         };
         let _ = self.read(&Read { door, consumer: None, filter: &reader.filter, start, end }, &reader);
+    }
+
+    /// Starts a reader that has seen lost events. Only Kafka's readers continue.
+    pub fn try_lost_start(&mut self, door: Door) {
+        let Some(jump) = self.model.jumps.last().cloned() else { return };
+        let start = Start::Offset(self.choices.between(jump.start + 1..jump.end));
+        let filter =
+            vec![self.choices.filter_part(&self.model, |part| door != Door::Kafka || !part.contains('*'))];
+        let read = Read { door, consumer: None, filter: &filter, start, end: End::OfLog };
+        if door == Door::Kafka {
+            let _ = self.read(&read, &self.model.start_in_kafka(&Reader::new(filter.clone(), false), start));
+            return;
+        }
+        self.counts.lost_starts += 1;
+        let outcome = self.doors.read(&read);
+        let error = outcome.failure.as_ref().map_or("no error", Failure::text);
+        if !outcome.events.is_empty() || !error.contains(&format!("new events begin at offset {}", jump.end))
+        {
+            self.disagree(&read, &format!("got {} events and: {error}", outcome.events.len()));
+        }
     }
 
     fn read(&mut self, read: &Read<'_>, reader: &Reader) -> Result<Outcome, Disagreement> {

@@ -23,6 +23,7 @@ mod copies;
 mod demo;
 mod expiry;
 mod ids;
+mod jumps;
 mod kafka;
 mod late_writes;
 mod lock;

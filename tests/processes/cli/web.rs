@@ -138,6 +138,19 @@ fn body(line: &str) -> String {
 }
 
 #[test]
+fn reader_of_lost_events_gets_status_410() {
+    let mut cluster = TestCluster::start(1);
+    let first_new = super::jumps::lose_ten_events(&mut cluster);
+    let web = Web::start(&cluster, &[]);
+    assert_eq!(web.bodies("/v1/events?from=11"), ["new"; 15]);
+    let from_browser =
+        read(web.send("GET", "/v1/events", &[("Accept", "text/event-stream"), ("Last-Event-ID", "20")], b""));
+    for (status, text) in [web.get("/v1/events?from=21"), from_browser] {
+        assert!(status == 410 && text.contains(&format!("begin at offset {first_new}")), "{status} {text}");
+    }
+}
+
+#[test]
 fn web_shows_what_the_commands_print() {
     let cluster = TestCluster::start(1);
     let servers = cluster.servers();

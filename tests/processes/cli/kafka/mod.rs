@@ -214,6 +214,20 @@ fn gateway_ends_after_a_restore() {
 }
 
 #[test]
+fn readers_continue_after_a_jump() {
+    let mut cluster = TestCluster::start(1);
+    let first_new = super::jumps::lose_ten_events(&mut cluster);
+    let gateway = Gateway::start(&cluster);
+    let mut client = gateway.connect();
+    let new = Vec::from_iter((first_new..first_new + 15).map(|offset| (offset, "new".to_owned())));
+    assert_eq!(client.read("t", 11, 15), new);
+    assert_eq!(client.read("t", 21, 15), new);
+    // A batch has 32 bits for the distance of each record.
+    assert_eq!(client.read("t", 10, 16), [&[(10, "old".to_owned())], &new[..]].concat());
+    assert_eq!(client.list_offset("t", -1), Ok(first_new as i64 + 15));
+}
+
+#[test]
 fn gateway_is_read_only_and_needs_no_cluster() {
     let mut cluster = TestCluster::start(1);
     cluster.publish("one\n");
