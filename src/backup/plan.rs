@@ -103,8 +103,18 @@ pub fn plan_restore<D: Disk + Clone>(
     let (found, mut read) = read_input(disk, dir, options.until)?;
     let Found { point, configuration: old, checkpoint, last_events, left_out, left_out_events } = found;
     let index = point.header.index;
-    if read.is_from_node && index > read.committed && !matches!(options.until, Until::Index(_)) {
+    // Without events, the uncommitted entries have no offsets that the old cluster could have given to other events.
+    let needs_choice = read.is_from_node && index > read.committed && read.uncommitted_events > 0;
+    if needs_choice && !matches!(options.until, Until::Index(_)) {
         return Err(ask_about_uncommitted(dir, &read, &point));
+    }
+    if old.cluster_version > options.version_max.max(CLUSTER_VERSION_MIN) {
+        return Err(NodeFailure::Unusable(format!(
+            "{} has cluster version {}, but `cluster_version_max` is {}; remove that setting, or use a backup from before the upgrade",
+            dir.display(),
+            old.cluster_version,
+            options.version_max
+        )));
     }
     check_origins(disk, dir, read.archive.history())?;
 

@@ -168,6 +168,30 @@ fn cluster_of_version_9_says_that_it_does_not_jump() {
     super::archive_backups::restart_with(&mut cluster, |settings| settings.cluster_version_max = 10);
     cluster.restore(backup.to_str().unwrap());
     assert!(publish(&client(&cluster), "t", &["new"]) > 2);
+
+    // A backup of version 10 is no way back.
+    std::fs::remove_dir_all(&backup).unwrap();
+    let backup = back_up(&cluster);
+    let config = std::fs::read_to_string(cluster.nodes[0].config()).unwrap();
+    let config = String::from_iter(
+        config.split_inclusive('\n').filter(|line| !line.starts_with("cluster_version_max")),
+    );
+    std::fs::write(cluster.nodes[0].config(), format!("cluster_version_max = 9\n{config}")).unwrap();
+    restore(&mut cluster, &backup, &[]).expect_code(2).expect_line("use a backup from before the upgrade");
+}
+
+#[test]
+fn end_of_the_restores_rule_keeps_the_operators_rule() {
+    let mut cluster = TestCluster::start(1);
+    tercet(&cluster, "topic keep * --for 30d").expect_code(0);
+    let backup = back_up(&cluster);
+    cluster.restore(backup.to_str().unwrap());
+    wait_for("the rule", || tercet(&cluster, "status").text().contains("--for 30d").then_some(()));
+    tercet(&cluster, "topic keep * --stop --yes")
+        .expect_code(2)
+        .expect_line("`tercet topic keep '*' --for 30d`");
+    tercet(&cluster, "topic keep * --for 30d --yes").expect_code(0);
+    wait_for("a stop", || (tercet(&cluster, "topic keep * --stop --yes").code == Some(0)).then_some(()));
 }
 
 #[test]

@@ -84,6 +84,20 @@ pub fn describe_age(age_ns: u64) -> String {
     if age_ns == FOREVER_NS { "ever".to_owned() } else { days_text(age_ns) }
 }
 
+/// A restore replaces the operator's own rule for `*`. To stop the restore's rule would stop that rule too.
+fn check_rule_before_restore(cluster: &Cluster) -> Result<(), Failure> {
+    match crate::cli::health::counter(
+        &cluster.leader_status()?,
+        crate::metrics::names::RESTORE_RULE_AGE_BEFORE_NS,
+    ) {
+        0 => Ok(()),
+        age_ns => Err(Failure::usage(format!(
+            "before the restore, all topics were kept for {0}; first return to that rule, with `tercet topic keep '*' --for {0}`",
+            days_text(age_ns)
+        ))),
+    }
+}
+
 pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
     if options.accept_loss {
         accept_loss(cluster)?;
@@ -98,6 +112,9 @@ pub fn run(cluster: &Cluster, options: &KeepOptions) -> Result<(), Failure> {
         return Err(Failure::usage(format!(
             "no rule has the pattern '{pattern}'; `tercet topic keep` shows all"
         )));
+    }
+    if options.stop && pattern == "*" {
+        check_rule_before_restore(cluster)?;
     }
     // A process gives this warning about another system's syntax only once.
     if let Some(warning) = crate::client::take_filter_warning(pattern).filter(|_| !options.stop) {

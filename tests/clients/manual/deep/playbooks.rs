@@ -190,9 +190,9 @@ fn inspection() {
     }
     terminal.assert_all_used_except(&[]);
 
-    let versions = open("upgrade", &cluster).run("jq");
-    versions.expect_part(concat!("[3,\"", env!("CARGO_PKG_VERSION"))).expect_shown_words();
-    assert!(!versions.text().contains("null"));
+    let mut upgrade = open("upgrade", &cluster);
+    upgrade.run("downgrade_possible").expect_part("[3,10,false]");
+    upgrade.shell("tercet status --json | jq '.nodes[].version'").expect_part(env!("CARGO_PKG_VERSION"));
 
     let client = Cluster::new(&cluster.server(0)).expect("an address");
     let _subscriber = client.subscribe(StartAt::Latest, "").expect("a node");
