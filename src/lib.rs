@@ -75,6 +75,8 @@ mod modules {
     pub mod net;
     #[cfg(feature = "node")]
     pub mod node;
+    #[cfg(feature = "cli")]
+    pub mod ops;
     pub mod protocol;
     #[cfg(feature = "node")]
     pub mod raft;

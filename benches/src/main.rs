@@ -192,6 +192,7 @@ fn log() -> Vec<Entry> {
         producers_max: 10,
         producers_names_max: 0,
         ids_max: 0,
+        id_rules: Default::default(),
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,

@@ -1,8 +1,9 @@
 //! Encodes and decodes events outside their entries, because the archive keeps only some events of an entry.
 //!
-//! A *run* has consecutive events of one entry and one producer, which share a header. The message `events` has the same format.
+//! A *run* has up to 64 consecutive events of one entry and one producer, which share a header. The message `events` has the same format.
 
 use crate::base::ids::{LogIndex, Offset};
+use crate::base::limits::BATCH_EVENTS_MAX;
 use crate::entry::{EntryError, EntryView, EventView, TopicRow, checked_events};
 use crate::protocol::client::EventRun;
 
@@ -63,6 +64,7 @@ pub fn visit_runs<'a>(mut runs: &'a [u8], mut take: impl FnMut(Archived<'a>)) ->
 #[derive(Clone, Copy)]
 struct OpenRun {
     index: LogIndex,
+    first_offset: Offset,
     next_offset: Offset,
     /// Where its events begin in the bytes.
     events_at: usize,
@@ -81,22 +83,22 @@ impl RunWriter {
     }
 
     pub fn push(&mut self, Archived { index, written_unix_ns, offset, producer, event }: Archived<'_>) {
-        let at = match self.last {
-            Some(last) if last.index == index && last.next_offset == offset && self.producer == producer => {
-                last.events_at
-            }
-            _ => {
-                let run = EventRun { index, written_unix_ns, first_offset: offset, producer, events: &[] };
-                run.encode(&mut self.bytes);
-                producer.clone_into(&mut self.producer);
-                self.bytes.len()
-            }
+        let is_continued = |last: &OpenRun| {
+            let has_space = offset < last.first_offset.plus(BATCH_EVENTS_MAX as u64);
+            last.index == index && last.next_offset == offset && self.producer == producer && has_space
         };
+        let open = self.last.filter(is_continued).unwrap_or_else(|| {
+            let run = EventRun { index, written_unix_ns, first_offset: offset, producer, events: &[] };
+            run.encode(&mut self.bytes);
+            producer.clone_into(&mut self.producer);
+            OpenRun { index, first_offset: offset, next_offset: offset, events_at: self.bytes.len() }
+        });
+        let at = open.events_at;
         self.bytes.extend_from_slice(event.encoded);
         // The length of the events is the last field before them.
         let length = (self.bytes.len() - at) as u32;
         self.bytes[at - 4..at].copy_from_slice(&length.to_le_bytes());
-        self.last = Some(OpenRun { index, next_offset: offset.next(), events_at: at });
+        self.last = Some(OpenRun { next_offset: offset.next(), ..open });
     }
 
     pub(super) fn bytes(&self) -> &[u8] {

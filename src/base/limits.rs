@@ -21,8 +21,10 @@ pub const PRODUCER_NAME_BYTES_MAX: usize = 255;
 pub const ATTRIBUTES_BYTES_MAX: usize = 32 << 10;
 /// Largest encoded event: body, topic, attributes, fixed part and padding.
 pub const EVENT_BYTES_MAX: usize = EVENT_BODY_BYTES_MAX + ATTRIBUTES_BYTES_MAX + 1024;
-/// Most events in one batch (Raft entry).
+/// Most events that the leader collects into one batch (Raft entry), and most producers of an entry.
 pub const BATCH_EVENTS_MAX: usize = 64;
+/// Most writes of a transaction, and most outputs of a consumer for one event. They stay in one entry.
+pub const WRITES_MAX: usize = 1024;
 /// Largest encoded entry, including header and trailer. It leaves space for 64 producers with long names.
 pub const ENTRY_BYTES_MAX: usize = EVENT_BYTES_MAX + (64 << 10);
 /// Largest frame on the wire, length field included.
@@ -43,8 +45,12 @@ pub const CLUSTER_VERSION_MIN: u32 = 9;
 pub const CLUSTER_VERSION_MAX: u32 = 10;
 /// The oldest release that this one connects to.
 pub const PREVIOUS_RELEASE: &str = "0.5";
-/// The highest limit of remembered ids of events.
+/// The highest limit for the remembered ids of one topic.
 pub const IDS_MAX: u32 = 1_000_000;
+/// The highest limit for all remembered ids. A checkpoint must hold them, with their topics.
+pub const IDS_TOTAL_MAX: u32 = 10_000_000;
+/// Most rules for the ids of topics.
+pub const ID_RULES_MAX: usize = 64;
 /// Most attributes of one event.
 pub const ATTRIBUTES_COUNT_MAX: usize = 64;
 /// Longest id of an event.

@@ -17,6 +17,7 @@ pub mod ids;
 pub mod layout;
 pub mod limits;
 pub mod net;
+pub mod pace;
 pub mod pem;
 pub mod prefetch;
 pub mod prng;

@@ -13,14 +13,11 @@ use super::system::{ns, unix_ns};
 use crate::base::limits::{ATTRIBUTES_COUNT_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::entry::{
     DEAD_LETTER_ATTRIBUTE, DueClock, KEY_ATTRIBUTE, LATER_PREFIX, ROW_ATTRIBUTE, RowChange, RowTime,
-    validate_topic,
+    UNNAMED_PREFIX, validate_topic,
 };
 
 /// A later time is a mistake, such as milliseconds in the place of seconds.
 const AHEAD_MAX: Duration = Duration::from_secs(36_525 * 86_400);
-/// If the user gives a timer no name, the client generates a name with this prefix.
-pub(crate) const UNNAMED_PREFIX: &str = "~";
-
 /// When a row expires, or when a delayed event is due. A `Duration` and a `SystemTime` convert to it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum DueTime {
@@ -175,7 +172,7 @@ impl Timing<'_> {
 
         let table = later_table(event.topic)?;
         // The time tells this timer from the timers of another cluster, and from those that a consumer has set before a reset.
-        let generate = || format!("{UNNAMED_PREFIX}{}-{now_unix_ns:x}", unnamed()).into_bytes();
+        let generate = || format!("{UNNAMED_PREFIX}{}-{now_unix_ns:016x}", unnamed()).into_bytes();
         let name = name.clone().unwrap_or_else(generate);
         check_timer_name(&name)?;
         // An event with this attribute doesn't count as a row, so the timer must not have it.

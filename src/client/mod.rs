@@ -29,6 +29,7 @@ mod exit;
 #[cfg(feature = "cli")]
 mod gateway;
 mod links;
+mod producer_name;
 mod publisher;
 mod read;
 mod requests;
@@ -59,13 +60,13 @@ pub(crate) use self::cluster::parse_cluster_id;
 pub use self::consumer::{Batch, Consumer, Outputs, Reject};
 pub use self::due_time::{Due, DueTime, Timing};
 #[cfg(feature = "cli")]
-pub(crate) use self::due_time::{
-    UNNAMED_PREFIX, check_timer_name, explain_direct_write, explain_lost_time, later_table,
-};
+pub(crate) use self::due_time::{check_timer_name, explain_direct_write, explain_lost_time, later_table};
 #[cfg(feature = "cli")]
 pub(crate) use self::end::End;
 pub use self::error::Error;
 pub use self::error::kind::ErrorKind;
+#[cfg(feature = "cli")]
+pub(crate) use self::error::texts::{describe_reused_id, describe_reused_sequences};
 #[cfg(feature = "cli")]
 pub(crate) use self::error::warn::take_filter_warning;
 #[cfg(feature = "cli")]
@@ -97,6 +98,8 @@ pub(crate) use self::table::{REPLACED, RowPage, check_table_name};
 pub use self::wait::{Client, Readable, arm, wait};
 #[cfg(feature = "cli")]
 pub(crate) use crate::protocol::archive::{ArchiveChange, ArchiveReport};
+#[cfg(feature = "cli")]
+pub(crate) use crate::protocol::client::{IdsChange, IdsReply};
 
 #[cfg(test)]
 mod tests;

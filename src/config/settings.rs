@@ -145,6 +145,7 @@ impl Settings {
             // limit (decision 0003).
             producers_names_max: 0,
             ids_max: 0,
+            id_rules: Default::default(),
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,

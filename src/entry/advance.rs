@@ -8,8 +8,9 @@
 
 use super::error::EntryError;
 use super::event::EventView;
+use super::header::ENTRY_VERSION_SKIPS;
 use crate::base::bytes::ByteReader;
-use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId};
+use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
 use crate::base::limits::BATCH_EVENTS_MAX;
 
@@ -34,27 +35,71 @@ layout! {
     }
 }
 
+layout! {
+    /// What a publisher has sent under the sequences that it skips. All fields are zero for a consumer.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+    pub struct Skipped {
+        /// What these events add to the publisher's running sum.
+        pub sum: u64;
+        /// The last of these events that was refused, because its id belongs to another event. 0: none was.
+        pub last_refused: Sequence;
+    }
+}
+
+/// The change of one producer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AdvanceItem {
+    pub to: ConsumerPosition,
+    /// The default before cluster version 10.
+    pub skipped: Skipped,
+}
+
+impl From<ConsumerPosition> for AdvanceItem {
+    fn from(to: ConsumerPosition) -> Self {
+        Self { to, skipped: Skipped::default() }
+    }
+}
+
+impl AdvanceItem {
+    fn parse(reader: &mut ByteReader<'_>, has_skips: bool) -> Result<Self, EntryError> {
+        let to = ConsumerPosition::parse(reader)?;
+        Ok(Self { to, skipped: if has_skips { Skipped::parse(reader)? } else { Skipped::default() } })
+    }
+}
+
 /// The positions in an `advance` entry.
 #[derive(Clone, Copy, Debug)]
-pub struct PositionsView<'a>(&'a [u8]);
+pub struct PositionsView<'a> {
+    body: &'a [u8],
+    has_skips: bool,
+}
 
 impl<'a> PositionsView<'a> {
-    pub(super) fn parse(body: &'a [u8]) -> Result<Self, EntryError> {
-        if !(1..=POSITIONS_MAX * ConsumerPosition::BYTES).contains(&body.len())
-            || !body.len().is_multiple_of(ConsumerPosition::BYTES)
-        {
+    pub(super) fn parse(version: u8, body: &'a [u8]) -> Result<Self, EntryError> {
+        let has_skips = version == ENTRY_VERSION_SKIPS;
+        let item_bytes = ConsumerPosition::BYTES + if has_skips { Skipped::BYTES } else { 0 };
+        if !(1..=POSITIONS_MAX * item_bytes).contains(&body.len()) || !body.len().is_multiple_of(item_bytes) {
             return Err(EntryError::Malformed("an advance entry has a wrong size"));
         }
         let mut reader = ByteReader::new(body);
         while reader.left() > 0 {
-            ConsumerPosition::parse(&mut reader)?;
+            AdvanceItem::parse(&mut reader, has_skips)?;
         }
-        Ok(Self(body))
+        let view = Self { body, has_skips };
+        if has_skips && view.items().all(|item| item.skipped == Skipped::default()) {
+            return Err(EntryError::Malformed("the entry's version does not fit its positions"));
+        }
+        Ok(view)
+    }
+
+    pub fn items(&self) -> impl Iterator<Item = AdvanceItem> + use<'a> {
+        let mut reader = ByteReader::new(self.body);
+        let has_skips = self.has_skips;
+        std::iter::from_fn(move || AdvanceItem::parse(&mut reader, has_skips).ok())
     }
 
     pub fn iter(&self) -> impl Iterator<Item = ConsumerPosition> + use<'a> {
-        let mut reader = ByteReader::new(self.0);
-        std::iter::from_fn(move || ConsumerPosition::parse(&mut reader).ok())
+        self.items().map(|item| item.to)
     }
 }
 

@@ -16,7 +16,11 @@ use crate::base::limits::{ATTRIBUTES_BYTES_MAX, ATTRIBUTES_COUNT_MAX, ID_BYTES_M
 const FIXED_BYTES: usize = 3;
 /// An event is not stored if another one with the same topic has this id.
 pub const ID_ATTRIBUTE: &str = "tercet.id";
-/// In each write of a transaction that has several: their number. Only clients use it, to compare a duplicate and to warn of a copy.
+/// If an event with an id has this attribute, a repetition must share only the topic and this value.
+pub const INPUT_ATTRIBUTE: &str = "tercet.input";
+/// In the first write of a transaction with an id: the sum of all writes in 16 hexadecimal digits, with the producer's signature.
+pub const SUM_ATTRIBUTE: &str = "tercet.sum";
+/// In each write of a transaction that has several: their number.
 pub const WRITES_ATTRIBUTE: &str = "tercet.writes";
 
 /// Checks the length of an event's id.
@@ -72,12 +76,17 @@ impl<'a> AttributesView<'a> {
         Attributes { bytes: self.bytes }
     }
 
-    /// The value of the first attribute with this name.
-    pub fn get(&self, name: &str) -> Option<&'a [u8]> {
+    /// Like [`iter`](Self::iter), but faster, because the names stay bytes.
+    #[inline]
+    pub(super) fn iter_bytes(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let mut all = self.iter();
-        std::iter::from_fn(|| all.next_bytes())
-            .find(|(found, _)| *found == name.as_bytes())
-            .map(|(_, value)| value)
+        std::iter::from_fn(move || all.next_bytes())
+    }
+
+    /// The value of the first attribute with this name.
+    #[inline]
+    pub fn get(&self, name: &str) -> Option<&'a [u8]> {
+        self.iter_bytes().find(|(found, _)| *found == name.as_bytes()).map(|(_, value)| value)
     }
 }
 

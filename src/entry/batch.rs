@@ -16,7 +16,9 @@ use super::names::validate_name;
 use super::owned::Entry;
 use super::seal::{SealContext, finish};
 use crate::base::ids::{COUNTER_MAX, Epoch, ProducerId};
-use crate::base::limits::{BATCH_EVENTS_MAX, ENTRY_BYTES_MAX, EVENT_BYTES_MAX, PRODUCER_NAME_BYTES_MAX};
+use crate::base::limits::{
+    BATCH_EVENTS_MAX, ENTRY_BYTES_MAX, EVENT_BYTES_MAX, PRODUCER_NAME_BYTES_MAX, WRITES_MAX,
+};
 use crate::base::settings::BatchLimits;
 
 const EVENTS_AT: usize = EntryHeader::BYTES + EVENTS_FIXED_BYTES;
@@ -165,7 +167,7 @@ impl BatchAccumulator {
         }
 
         let used_bytes = if self.is_empty() { EVENTS_AT + TRAILER_BYTES } else { self.entry_bytes() };
-        let events_max = if self.is_empty() { BATCH_EVENTS_MAX } else { self.limits.events_max };
+        let events_max = if self.is_empty() { WRITES_MAX } else { self.limits.events_max };
         let bytes_max = if self.is_empty() { ENTRY_BYTES_MAX } else { self.limits.bytes_max };
         let producer_bytes = if known.is_some() { 0 } else { producer_bytes(producer.name.len()) };
         if self.event_count + count > events_max

@@ -21,6 +21,7 @@ use super::header::{
     ENTRY_VERSION_HISTORY, ENTRY_VERSION_IDS, ENTRY_VERSION_NAMES, ENTRY_VERSION_OF_CLUSTER,
     ENTRY_VERSION_STANDBYS,
 };
+use super::id_rules::IdRules;
 use super::log_history::{JUMPS_SINCE, LogHistory};
 use super::names::{decode_name, validate_name};
 use crate::base::address::Address;
@@ -46,6 +47,10 @@ const STANDBYS_SINCE: u32 = 8;
 pub const ARCHIVE_SINCE: u32 = 8;
 /// The first cluster version in which the rules of the archive have a history, and a consumer can pass missing events.
 pub const HISTORY_SINCE: u32 = 9;
+/// The first cluster version in which ids and named publishers have checksums, and ids last for a time.
+pub const SUMS_SINCE: u32 = 10;
+/// The first cluster version in which an entry can have more events than a batch.
+pub const WRITES_MAX_SINCE: u32 = 10;
 
 layout! {
     pub(super) struct ConfigurationHeader {
@@ -98,8 +103,11 @@ pub struct Configuration {
     pub producers_max: u32,
     /// Most producers that the cluster remembers, active or expired. Zero: it forgets a producer that expires.
     pub producers_names_max: u32,
-    /// The cluster remembers at least this many ids of events. Zero: `producers_names_max`.
+    /// A topic without a rule keeps at most this many ids of events. Before cluster version 10, all topics share them. Zero:
+    /// `producers_names_max`.
     pub ids_max: u32,
+    /// The default before cluster version 10.
+    pub id_rules: IdRules,
     /// Nodes that vote, in ascending order of their ids. At least one.
     pub voters: Vec<Member>,
     /// Nodes that receive the log but don't vote, in ascending order. At most seven nodes together with the voters.
@@ -197,6 +205,10 @@ impl Configuration {
         if !fits_version {
             return Err(EntryError::Malformed("the history does not fit the cluster version"));
         }
+        if self.cluster_version < SUMS_SINCE && self.id_rules != IdRules::default() {
+            return Err(EntryError::Malformed("this cluster version has no rules for ids"));
+        }
+        self.id_rules.check()?;
         self.history.check()?;
         self.archive.check()
     }
@@ -305,6 +317,7 @@ impl Configuration {
             self.history.encode(out);
             out.put_u8(self.restore_rule.is_some().into());
             out.extend(self.restore_rule.iter().flat_map(RestoreRule::encode));
+            self.id_rules.encode(out);
         }
         if self.entry_version() >= ENTRY_VERSION_ADDRESSES {
             for member in self.members() {
@@ -337,6 +350,7 @@ impl Configuration {
             Some(1) => Some(RestoreRule::parse(&mut reader)?),
             Some(_) => return Err(EntryError::OutOfRange("has_restore_rule")),
         };
+        let id_rules = has_history.then(|| IdRules::parse(&mut reader)).transpose()?;
 
         let mut addresses = BTreeMap::new();
         if version >= ENTRY_VERSION_ADDRESSES {
@@ -367,6 +381,7 @@ impl Configuration {
             producers_max: header.producers_max,
             producers_names_max,
             ids_max,
+            id_rules: id_rules.unwrap_or_default(),
             voters: members,
             learners,
             standbys,

@@ -84,7 +84,21 @@ pub struct EventParts<'a> {
     pub body: &'a [u8],
 }
 
+/// The parts of an event that can count for its sums.
+#[derive(Clone, Copy)]
+pub struct Content<'a> {
+    pub topic: &'a [u8],
+    pub priority: u8,
+    pub attributes: AttributesView<'a>,
+    pub body: &'a [u8],
+}
+
 impl<'a> EventView<'a> {
+    pub const fn content(&self) -> Content<'a> {
+        let Self { topic, priority, attributes, body, .. } = *self;
+        Content { topic: topic.as_bytes(), priority, attributes, body }
+    }
+
     /// The fields of this event with other attributes, for encoding a copy.
     pub const fn to_parts(self, attributes: &'a [(&'a str, &'a [u8])]) -> EventParts<'a> {
         let Self { sequence, timestamp_unix_ns, priority, topic, body, .. } = self;
@@ -242,6 +256,15 @@ impl RawEvent {
     pub fn id<'a>(&self, bytes: &'a [u8]) -> Option<TopicAndId<'a>> {
         let id = self.find_attribute(bytes, ID_ATTRIBUTE)?;
         Some(TopicAndId { topic: self.topic(bytes), id })
+    }
+
+    /// `bytes` are as for [`id`](Self::id).
+    #[inline]
+    pub fn content<'a>(&self, bytes: &'a [u8]) -> Content<'a> {
+        let (topic, rest) = bytes[EVENT_FIXED_BYTES..].split_at(self.topic_bytes.into());
+        let (attributes, rest) = rest.split_at(self.attributes_bytes.get().into());
+        let attributes = AttributesView::assume_checked(attributes);
+        Content { topic, priority: self.priority, attributes, body: &rest[..self.body_bytes.get() as usize] }
     }
 
     /// The topic. `bytes` begin with this event, which [`check_event`] has accepted.

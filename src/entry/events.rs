@@ -12,7 +12,7 @@ use super::header::pad8;
 use super::names::{checked_text, decode_name, is_same_name};
 use super::row::ROW_ATTRIBUTE;
 use crate::base::ids::{COUNTER_MAX, Epoch, Offset, ProducerId, Sequence};
-use crate::base::limits::{BATCH_EVENTS_MAX, PRODUCER_NAME_BYTES_MAX};
+use crate::base::limits::{BATCH_EVENTS_MAX, PRODUCER_NAME_BYTES_MAX, WRITES_MAX};
 
 pub(super) const EVENTS_FIXED_BYTES: usize = 8;
 const PRODUCER_FIXED_BYTES: usize = 16;
@@ -209,7 +209,7 @@ impl<'a> EventsView<'a> {
         if !(1..=BATCH_EVENTS_MAX).contains(&producer_count) {
             return Err(EntryError::OutOfRange("producer_count"));
         }
-        if !(1..=BATCH_EVENTS_MAX).contains(&(event_count as usize)) {
+        if !(1..=WRITES_MAX).contains(&(event_count as usize)) {
             return Err(EntryError::OutOfRange("event_count"));
         }
         let Some((events, section)) = rest.split_at_checked(raw.events_bytes.get() as usize) else {
@@ -238,7 +238,7 @@ impl<'a> EventsView<'a> {
         Ok(Self { base_offset, event_count, events, producers, summary: Summary::default() })
     }
 
-    /// Number of events, 1 to 64.
+    /// Number of events, 1 to 1,024.
     pub const fn event_count(&self) -> u32 {
         self.event_count
     }

@@ -10,7 +10,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::error::EntryError;
 use crate::base::checksum::{crc32, fold64};
 use crate::base::ids::{COUNTER_MAX, EntryId, LogIndex, Offset, Term};
-use crate::base::limits::{BATCH_EVENTS_MAX, CLUSTER_VERSION_MAX, ENTRY_BYTES_MAX};
+use crate::base::limits::{CLUSTER_VERSION_MAX, ENTRY_BYTES_MAX, WRITES_MAX};
 
 /// The first four bytes of an entry, in all format versions.
 pub const ENTRY_MAGIC: u32 = u32::from_le_bytes(*b"TCE1");
@@ -34,6 +34,8 @@ pub const ENTRY_VERSION_ARCHIVE: u8 = 7;
 pub const ENTRY_VERSION_HISTORY: u8 = 8;
 /// From this cluster version on, a configuration has its cluster version as its format version. So an older build halts at it.
 pub const ENTRY_VERSION_OF_CLUSTER: u8 = 10;
+/// The format version of an `advance` entry with the sums of skipped sequences.
+pub const ENTRY_VERSION_SKIPS: u8 = 10;
 pub const ENTRY_VERSION_MAX: u8 = CLUSTER_VERSION_MAX as u8;
 pub const TRAILER_BYTES: usize = 16;
 /// Smallest entry: header and trailer, no body.
@@ -59,7 +61,7 @@ pub(super) const fn pad8(bytes: usize) -> usize {
 pub enum EntryKind {
     /// No body. A leader writes it as the first entry of its term (Raft paper, section 8).
     Noop = 1,
-    /// A batch of 1 to 64 events.
+    /// A batch of 1 to 1,024 events.
     Events = 2,
     /// The members of the cluster and the settings that all nodes must share.
     Configuration = 3,
@@ -128,7 +130,7 @@ struct RawHeader {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct EntryHeader {
     pub kind: EntryKind,
-    /// Format version: [`ENTRY_VERSION`], or for a configuration up to [`ENTRY_VERSION_MAX`].
+    /// Format version. Only a configuration or an `advance` entry can have another one than [`ENTRY_VERSION`].
     pub version: u8,
     /// Zero in version 1.
     pub flags: u16,
@@ -146,7 +148,7 @@ pub struct EntryHeader {
     pub log_time_ns: u64,
     /// The leader's wall clock, nanoseconds since 1970. It is displayed, and chooses where reading starts (rule 12).
     pub timestamp_unix_ns: u64,
-    /// 1 to 64 for [`EntryKind::Events`], otherwise zero.
+    /// 1 to 1,024 for [`EntryKind::Events`], otherwise zero.
     pub event_count: u32,
     /// The offsets that a configuration skips with a [`Jump`](super::Jump), otherwise zero.
     pub skipped_offsets: u64,
@@ -179,7 +181,8 @@ impl EntryHeader {
             return Err(EntryError::UnknownVersion(raw.version));
         }
         let kind = EntryKind::from_code(raw.kind)?;
-        if raw.version != ENTRY_VERSION && kind != EntryKind::Configuration {
+        let has_skips = kind == EntryKind::Advance && raw.version == ENTRY_VERSION_SKIPS;
+        if raw.version != ENTRY_VERSION && kind != EntryKind::Configuration && !has_skips {
             return Err(EntryError::UnknownVersion(raw.version));
         }
         if raw.flags.get() != 0 {
@@ -234,10 +237,10 @@ impl EntryHeader {
             }
         }
 
-        if self.kind == EntryKind::Events && !(1..=BATCH_EVENTS_MAX).contains(&(self.event_count as usize)) {
+        if self.kind == EntryKind::Events && !(1..=WRITES_MAX).contains(&(self.event_count as usize)) {
             return Err(EntryError::OutOfRange("event_count"));
         }
-        let may_jump = self.version >= ENTRY_VERSION_OF_CLUSTER;
+        let may_jump = self.kind == EntryKind::Configuration && self.version >= ENTRY_VERSION_OF_CLUSTER;
         if self.skipped_offsets > if may_jump { COUNTER_MAX - self.base_offset.0 } else { 0 } {
             return Err(EntryError::OutOfRange("offset_count"));
         }

@@ -23,11 +23,13 @@ mod archive;
 mod attributes;
 mod batch;
 mod configuration;
+mod content;
 mod dead_letter;
 mod error;
 mod event;
 mod events;
 mod header;
+mod id_rules;
 mod log_history;
 mod names;
 mod open_producer;
@@ -38,27 +40,31 @@ mod row;
 mod row_time;
 mod seal;
 mod service_state;
+mod signature;
 mod topic_counts;
 mod trim;
 mod view;
 
-pub use advance::{ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView};
+pub use advance::{AdvanceItem, ConsumerPosition, POSITION_ATTRIBUTE, POSITIONS_MAX, PositionsView, Skipped};
 pub use archive::{
     ArchiveRules, DEAD_LETTERS_PATTERN, ERASURES_MAX, Erasure, FOREVER_NS, History, KEEP_RULES_MAX, KeepRule,
     Keeping, LOST_SPANS_MAX, NEVER, Passing, REMNANT_NS, STOPS_MAX, Span, Stop, Stored, is_keep_pattern,
 };
-pub use attributes::{Attributes, AttributesView, ID_ATTRIBUTE, WRITES_ATTRIBUTE, check_id};
+pub use attributes::{
+    Attributes, AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE, check_id,
+};
 pub use batch::BatchAccumulator;
 pub use configuration::{
     ARCHIVE_SINCE, Configuration, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, Member, MemberAddresses,
-    RestoreRule, TABLES_SINCE,
+    RestoreRule, SUMS_SINCE, TABLES_SINCE, WRITES_MAX_SINCE,
 };
+pub use content::{SumMark, sum_input};
 pub use dead_letter::{
     DEAD_LETTER_SUFFIX, INCOMPLETE_LETTER, LETTER_ERROR_ATTRIBUTE, LETTER_OFFSET_ATTRIBUTE,
 };
 pub use error::EntryError;
 pub use event::{
-    EVENT_BYTES_MIN, EventParts, EventView, TopicAndId, check_event, checked_events, encode_event,
+    Content, EVENT_BYTES_MIN, EventParts, EventView, TopicAndId, check_event, checked_events, encode_event,
     encoded_event_bytes, next_checked, parse_event, raw_events, set_sequences,
 };
 pub use events::{EventIdentity, Events, EventsView, ProducerRef, ProducersView};
@@ -66,6 +72,7 @@ pub use header::{
     ENTRY_BYTES_MIN, ENTRY_MAGIC, ENTRY_VERSION, ENTRY_VERSION_MAX, EntryHeader, EntryKind, TRAILER_BYTES,
     TRAILER_MAGIC, chain64,
 };
+pub use id_rules::{IdRule, IdRules};
 pub use log_history::{
     CHOSEN_OFFSET_MAX, JUMPS_MAX, JUMPS_SINCE, Jump, LogHistory, explain_loss, offset_at_time,
 };
@@ -81,14 +88,16 @@ pub use row::{
     DEAD_LETTER_ATTRIBUTE, DueClock, RETRY_SUFFIX, ROW_ATTRIBUTE, RowChange, TimeAttribute, check_key,
 };
 pub use row_time::{
-    ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, delayed_attributes,
-    encode_delayed, is_time_attribute, key_of_timer, matches_prefix, strip_later, target_topic,
+    ClockTimes, EXPIRED_ATTRIBUTE, LATER_PREFIX, RowTime, TIMERS_PRODUCER, UNNAMED_PREFIX,
+    delayed_attributes, encode_delayed, is_time_attribute, key_of_timer, matches_prefix, strip_later,
+    target_topic,
 };
 pub use seal::{
     SealContext, encode_advance, encode_begin_tables, encode_configuration, encode_delete_producer,
     encode_noop, encode_open_producer, encode_state_part, encode_trim,
 };
 pub use service_state::{STATE_PART_BYTES_MAX, StatePart};
+pub use signature::Signature;
 pub use topic_counts::{ArchivedTopic, ArchivedTopics, CopiedList, Place, TopicCounts, TopicRow};
 pub use trim::{LogBase, LogStart};
 pub use view::EntryView;
@@ -101,6 +110,8 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     open_producer::DeletedProducer::LAYOUT,
     LogStart::LAYOUT,
     ConsumerPosition::LAYOUT,
+    Skipped::LAYOUT,
+    SumMark::LAYOUT,
     StatePart::LAYOUT,
     TopicRow::LAYOUT,
     Keeping::LAYOUT,
@@ -109,6 +120,8 @@ pub const LAYOUTS: &[crate::base::layout::Layout] = &[
     log_history::LogHistoryHeader::LAYOUT,
     Jump::LAYOUT,
     RestoreRule::LAYOUT,
+    id_rules::IdRulesHeader::LAYOUT,
+    id_rules::IdRuleHeader::LAYOUT,
     Passing::LAYOUT,
     Span::LAYOUT,
 ];

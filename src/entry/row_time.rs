@@ -5,16 +5,19 @@
 //! and compares times. It fires nothing: `agent/batcher/tables/timers.rs` describes all steps of a timer.
 
 use super::advance::POSITION_ATTRIBUTE;
-use super::attributes::{AttributesView, ID_ATTRIBUTE, WRITES_ATTRIBUTE};
+use super::attributes::{AttributesView, ID_ATTRIBUTE, INPUT_ATTRIBUTE, SUM_ATTRIBUTE, WRITES_ATTRIBUTE};
 use super::event::{EventParts, EventView, encode_event};
-use super::partition::{KEY_ATTRIBUTE, consumer_of};
+use super::partition::KEY_ATTRIBUTE;
 use super::row::{AFTER_ATTRIBUTE, AT_ATTRIBUTE, DueClock, ROW_ATTRIBUTE, RowChange, TimeAttribute};
+use super::signature::Signature;
 use crate::base::ids::Sequence;
 
 /// The delete of a due row has this attribute: the offset of that row, in decimal digits.
 pub const EXPIRED_ATTRIBUTE: &str = "tercet.expired";
 /// The delayed events of a topic wait in the table whose name is this prefix and the topic.
 pub const LATER_PREFIX: &str = "tercet.later.";
+/// If the user gives a timer no name, the client generates a name with this prefix.
+pub const UNNAMED_PREFIX: &str = "~";
 /// The producer of the leader's deletes and delayed events. It has the id of the tables, and its sequences are its offsets.
 pub const TIMERS_PRODUCER: &str = "tercet*timers";
 
@@ -29,7 +32,7 @@ impl RowTime {
     /// The value of its attribute: the nanoseconds, a space, and a checksum of the writer's name. A value without the right checksum
     /// is ignored. So neither a copy by another producer nor a program's own attribute sets a due time.
     pub fn to_value(self, producer: &str) -> String {
-        format!("{} {:08x}", self.ns, crc32fast::hash(consumer_of(producer).as_bytes()))
+        Signature::of(producer).sign(self.ns)
     }
 }
 
@@ -75,6 +78,12 @@ impl ClockTimes {
 
 pub fn is_time_attribute(name: &str) -> bool {
     matches!(name, AFTER_ATTRIBUTE | AT_ATTRIBUTE)
+}
+
+/// A generated name has the prefix, and ends with a dash and the time in 16 hexadecimal digits.
+pub(super) fn is_generated_name(name: &[u8]) -> bool {
+    let time = name.rsplit(|byte| *byte == b'-').next().unwrap_or_default();
+    name.starts_with(UNNAMED_PREFIX.as_bytes()) && time.len() == 16 && time.iter().all(u8::is_ascii_hexdigit)
 }
 
 /// Removes [`LATER_PREFIX`]. A table of timers has the permissions of the resulting topic.
@@ -133,8 +142,12 @@ pub fn delayed_attributes(of_row: AttributesView<'_>) -> Vec<(&str, &[u8])> {
         // A row has one due time, so both names of a time count as the same attribute.
         let name = if *name == AT_ATTRIBUTE { AFTER_ATTRIBUTE } else { name };
         let is_own = own.iter_mut().any(|first| first.take_if(|first| *first == name).is_some());
-        // An id, a transaction's size or a consumer's position belongs to the event that set the timer.
-        !is_own && !matches!(name, ID_ATTRIBUTE | WRITES_ATTRIBUTE | POSITION_ATTRIBUTE)
+        // These attributes belong to the event that set the timer.
+        !is_own
+            && !matches!(
+                name,
+                ID_ATTRIBUTE | INPUT_ATTRIBUTE | SUM_ATTRIBUTE | WRITES_ATTRIBUTE | POSITION_ATTRIBUTE
+            )
     };
     of_row.iter().filter(is_kept).collect()
 }

@@ -3,10 +3,12 @@
 //! To *seal* an entry is to give its body a header, checksums and a trailer, for one place in the log. Its bytes never change
 //! afterwards. These functions only return the entry; the caller appends it.
 
-use super::advance::{ConsumerPosition, POSITIONS_MAX};
+use super::advance::{AdvanceItem, ConsumerPosition, POSITIONS_MAX, Skipped};
 use super::configuration::Configuration;
 use super::error::EntryError;
-use super::header::{ENTRY_VERSION, EntryHeader, EntryKind, TRAILER_BYTES, encode_trailer, pad8};
+use super::header::{
+    ENTRY_VERSION, ENTRY_VERSION_SKIPS, EntryHeader, EntryKind, TRAILER_BYTES, encode_trailer, pad8,
+};
 use super::open_producer::{self, DeletedProducer, OpenProducer};
 use super::owned::Entry;
 use super::service_state::StatePart;
@@ -160,14 +162,19 @@ pub fn encode_delete_producer(context: &SealContext, id: ProducerId) -> Entry {
 ///
 /// # Panics
 /// If the context is out of range (see [`SealContext`]), or there are not 1 to 64 positions.
-pub fn encode_advance(
-    context: &SealContext,
-    positions: impl ExactSizeIterator<Item = ConsumerPosition>,
-) -> Entry {
-    assert!((1..=POSITIONS_MAX).contains(&positions.len()), "an entry has 1 to {POSITIONS_MAX} positions");
-    let mut buffer = start(ConsumerPosition::BYTES * positions.len());
-    positions.for_each(|position| buffer.put(&position.encode()));
-    finish(buffer, EntryKind::Advance, 0, context)
+pub fn encode_advance(context: &SealContext, items: &[AdvanceItem]) -> Entry {
+    assert!((1..=POSITIONS_MAX).contains(&items.len()), "an entry has 1 to {POSITIONS_MAX} positions");
+    let has_skips = items.iter().any(|item| item.skipped != Skipped::default());
+    let mut buffer =
+        start((ConsumerPosition::BYTES + if has_skips { Skipped::BYTES } else { 0 }) * items.len());
+    for AdvanceItem { to, skipped } in items {
+        buffer.put(&to.encode());
+        if has_skips {
+            buffer.put(&skipped.encode());
+        }
+    }
+    let version = if has_skips { ENTRY_VERSION_SKIPS } else { ENTRY_VERSION };
+    finish_version(version, buffer, EntryKind::Advance, 0, 0, context)
 }
 
 /// An entry that moves the start of the log to `log_start`.

@@ -65,6 +65,7 @@ pub(super) fn configuration() -> Configuration {
         producers_max: 100_000,
         producers_names_max: 0,
         ids_max: 0,
+        id_rules: Default::default(),
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,
@@ -203,7 +204,7 @@ fn pitfall_52_header_counters_are_limited() {
     }
     assert_eq!(patched(&entry, 24, &[0; 8]), Err(EntryError::OutOfRange("index")));
     assert_eq!(patched(&entry, 40, &[0; 8]), Err(EntryError::OutOfRange("base_offset")));
-    for count in [0u32, 65, u32::MAX] {
+    for count in [0u32, 1025, u32::MAX] {
         let error = patched(&entry, 64, &count.to_le_bytes());
         assert_eq!(error, Err(EntryError::OutOfRange("event_count")));
     }

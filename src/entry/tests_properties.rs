@@ -186,6 +186,7 @@ proptest! {
             producers_max,
             producers_names_max,
             ids_max: 0,
+            id_rules: Default::default(),
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,
@@ -216,7 +217,7 @@ proptest! {
         let open = Entry::decode(encode_open_producer(&context, given).unwrap().bytes()).unwrap();
         prop_assert_eq!(open.open_producer().unwrap(), given);
         let to = ConsumerPosition { id: ProducerId(id), epoch: Epoch(epoch), position: Offset(id), attempts };
-        let advance = Entry::decode(encode_advance(&context, [to; 64].into_iter()).bytes()).unwrap();
+        let advance = Entry::decode(encode_advance(&context, &[to.into(); 64]).bytes()).unwrap();
         assert_header(advance.header(), &context);
         prop_assert_eq!(advance.view().positions().unwrap().iter().collect::<Vec<_>>(), [to; 64]);
         let deleted = Entry::decode(encode_delete_producer(&context, ProducerId(id)).bytes()).unwrap();

@@ -120,7 +120,7 @@ impl<'a> EntryView<'a> {
     /// The positions in an entry of kind [`EntryKind::Advance`].
     pub fn positions(&self) -> Result<PositionsView<'a>, EntryError> {
         self.expect(EntryKind::Advance)?;
-        PositionsView::parse(self.body())
+        PositionsView::parse(self.header.version, self.body())
     }
 
     /// The new log start in an entry of kind [`EntryKind::Trim`].

@@ -38,6 +38,7 @@ pub const CONSUMERS_FAILING: &str = "consumers_failing";
 pub const ELECTION_TIMEOUT_US: &str = "election_timeout_us";
 pub const IDS: &str = "ids";
 pub const IDS_MAX: &str = "ids_max";
+pub const IDS_USED_PERCENT: &str = "ids_used_percent";
 pub const IDS_REMEMBERED_MS: &str = "ids_remembered_ms";
 pub const IS_DISK_STALLED: &str = "is_disk_stalled";
 pub const MISSING_ENTRIES: &str = "missing_entries";
@@ -101,6 +102,8 @@ pub const FLUSH_MEAN_US: &str = "flush_mean_us";
 pub const REFUSED_LATELY: &str = "refused_lately";
 pub const REPAIRED_BEFORE_START: &str = "repaired_entries";
 // The tables, as for the service.
+pub const REFUSED_IDS: &str = "batcher_refused_ids";
+pub const REUSED_IDS: &str = "batcher_reused_ids";
 pub const REFUSED_ROWS: &str = "batcher_refused_rows";
 pub const TABLES_BYTES: &str = "tables_bytes";
 pub const TABLES_BYTES_MAX: &str = "tables_bytes_max";

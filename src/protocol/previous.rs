@@ -3,27 +3,33 @@
 //! A rolling upgrade mixes two releases, so nodes and clients speak both protocols. If they handled both forms of a message, each release
 //! would add cases to all of them. So they know only today's messages, and this file converts at the socket, in both directions.
 //!
-//! Release 0.5 has several messages for one job. It also knows no jumps of the offsets. All other messages have the same bytes in both protocols. The next
-//! release empties this file (see `CONTRIBUTING.md`).
+//! Release 0.5 has several messages for one job. It knows no jumps of the offsets, no sums, no rules for ids, and no entries with more
+//! than 64 events. All other messages have the same bytes in both protocols. The next release empties this file (see `CONTRIBUTING.md`).
 
 use super::archive::ArchiveAnswer;
 use super::client::{
-    ADDRESS_BYTES_MAX, ClientMessage, FILTER_BYTES_MAX, Opening, ReadKind, RequestErrorCode, ServerMessage,
-    Subscribe, SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, TableRead,
+    ADDRESS_BYTES_MAX, AckKind, ClientMessage, FILTER_BYTES_MAX, IdsChange, Opening, ProducerOpened,
+    PublishErrorCode, ReadKind, RequestErrorCode, ServerMessage, Subscribe, SubscribeFrom, SubscribeMode,
+    SubscriptionError, SubscriptionErrorCode, TableRead,
 };
 use super::frame::{
     Fields, Frame, FrameWriter, Protocol, ProtocolError, Variants, wire_enum, wire_messages, wire_struct,
 };
-use crate::base::ids::{GroupId, NodeId, Offset};
-use crate::base::limits::{KEY_BYTES_MAX, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::base::ids::{Epoch, GroupId, NodeId, Offset, ProducerId, Sequence};
+use crate::base::limits::{
+    BATCH_EVENTS_MAX, KEY_BYTES_MAX, PREVIOUS_RELEASE, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX, WRITES_MAX,
+};
 use crate::entry::Passing;
 use crate::entry::Span;
 
 mod kind {
-    pub use crate::protocol::frame::kind::{ADD_MEMBER, OPEN_CONSUMER, OPEN_PRODUCER, READ_TABLE, SUBSCRIBE};
+    pub use crate::protocol::frame::kind::{
+        ADD_MEMBER, OPEN_CONSUMER, OPEN_PRODUCER, PRODUCER_OPENED, READ_TABLE, SUBSCRIBE,
+    };
 
     pub const OPEN_ANONYMOUS_PRODUCER: u8 = 0x4a;
     pub const OPEN_WITH_FILTER: u8 = 0x6d;
+    pub const SET_IDS_MAX: u8 = 0x6f;
     pub const OPEN_WITH_STATE: u8 = 0x73;
     pub const SUBSCRIBE_KEYS: u8 = 0x74;
     pub const ADD_STANDBY: u8 = 0x75;
@@ -59,6 +65,7 @@ wire_messages! {
             filter: &'a str as name(FILTER_BYTES_MAX),
             table: &'a str as name(TOPIC_BYTES_MAX),
         },
+        SET_IDS_MAX => SetIdsMax { request_id: u64, ids_max: u32 },
         READ_TABLE => ReadTable {
             request_id: u64,
             is_current: bool,
@@ -69,6 +76,13 @@ wire_messages! {
             after: &'a [u8] as bytes(KEY_BYTES_MAX),
             bytes_max: u32,
         },
+    }
+}
+
+wire_messages! {
+    /// A reply as release 0.5 encodes it.
+    enum Reply {
+        PRODUCER_OPENED => ProducerOpened { request_id: u64, producer_id: ProducerId, epoch: Epoch, next_sequence: Sequence },
     }
 }
 
@@ -138,6 +152,10 @@ impl<'a> Request<'a> {
             ClientMessage::OpenConsumer { request_id, name, opening } => {
                 Self::of_opening(Consumer { request_id, name }, opening)
             }
+            ClientMessage::ChangeIds {
+                request_id,
+                change: IdsChange::Defaults { age_ns: 0, ids_max, total: 0 },
+            } => Self::SetIdsMax { request_id, ids_max },
             _ => return None,
         })
     }
@@ -210,6 +228,10 @@ impl<'a> Request<'a> {
             Self::PlaceConsumer { consumer, position, passing, is_new: true, is_shared, filter, table } => {
                 open(consumer, Opening::Create { position, passing, is_shared, filter, table })
             }
+            Self::SetIdsMax { request_id, ids_max } => ClientMessage::ChangeIds {
+                request_id,
+                change: IdsChange::Defaults { age_ns: 0, ids_max, total: 0 },
+            },
             Self::ReadTable { request_id, is_current, offset, kind, table, key, after, bytes_max } => {
                 // Only the plain page has no code today.
                 let kind = ReadKind::from_code(kind.code()).unwrap_or(ReadKind::Page);
@@ -231,6 +253,75 @@ impl Protocol {
         let mut frame = FrameWriter::begin(out, request.wire_code(), group);
         request.put_fields(&mut frame);
         frame.finish();
+    }
+
+    /// Why a client must not send this message to a node of this protocol, which would close the connection.
+    pub fn explain_unknown_request(self, message: &ClientMessage<'_>) -> Option<String> {
+        let feature = match message {
+            _ if self != Self::Previous => return None,
+            ClientMessage::ListIds { .. } | ClientMessage::ChangeIds { .. }
+                if Request::of(message).is_none() =>
+            {
+                "rules for ids"
+            }
+            ClientMessage::Advance(advance) if usize::from(advance.event_count) > BATCH_EVENTS_MAX => {
+                "events with more than 64 outputs"
+            }
+            _ => return None,
+        };
+        Some(format!(
+            "{feature} need cluster version 10; upgrade all nodes from {PREVIOUS_RELEASE}, and remove `cluster_version_max`"
+        ))
+    }
+
+    /// Appends a node's message as one frame of this protocol.
+    pub fn encode_reply(self, message: &ServerMessage<'_>, group: GroupId, out: &mut Vec<u8>) {
+        let opened = match message {
+            ServerMessage::ProducerOpened(opened) if self == Self::Previous => opened,
+            _ => return message.encode(group, out),
+        };
+        let ProducerOpened { request_id, producer_id, epoch, next_sequence, .. } = *opened;
+        let reply = Reply::ProducerOpened { request_id, producer_id, epoch, next_sequence };
+        let mut frame = FrameWriter::begin(out, reply.wire_code(), group);
+        reply.put_fields(&mut frame);
+        frame.finish();
+    }
+
+    /// Decodes a node's message from a frame of this protocol.
+    #[inline]
+    pub fn decode_reply(self, frame: Frame<'_>) -> Result<ServerMessage<'_>, ProtocolError> {
+        if self == Self::Previous && frame.header.kind == kind::PRODUCER_OPENED {
+            let mut f = Fields::without_tail(&frame)?;
+            if let Some(Reply::ProducerOpened { request_id, producer_id, epoch, next_sequence }) =
+                Reply::read_fields(frame.header.kind, &mut f)?
+            {
+                f.finish()?;
+                let opened =
+                    ProducerOpened { request_id, producer_id, epoch, next_sequence, marks: Vec::new() };
+                return Ok(ServerMessage::ProducerOpened(opened));
+            }
+        }
+        ServerMessage::decode(frame)
+    }
+
+    /// For a client of release 0.5, each event with a known id is a duplicate.
+    #[inline]
+    pub fn convert_ack(self, kind: AckKind) -> AckKind {
+        if kind == AckKind::IdReused && self == Self::Previous { AckKind::DuplicateId } else { kind }
+    }
+
+    /// A client of release 0.5 retries after `TablesFull`, and shows the text.
+    pub fn convert_refusal(self, code: PublishErrorCode) -> PublishErrorCode {
+        if code == PublishErrorCode::IdsFull && self == Self::Previous {
+            PublishErrorCode::TablesFull
+        } else {
+            code
+        }
+    }
+
+    /// The largest entry that a subscriber can decode. It gets the events of a larger one in runs.
+    pub const fn entry_events_max(self) -> usize {
+        if matches!(self, Self::Previous) { BATCH_EVENTS_MAX } else { WRITES_MAX }
     }
 
     /// The reply to a question about the stored events, if its offset follows lost ones.

@@ -8,7 +8,7 @@
 
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::limits::BATCH_EVENTS_MAX;
-use crate::entry::{EventIdentity, EventsView, ProducerRef};
+use crate::entry::{EventIdentity, EventsView, ProducerRef, Signature, raw_events};
 
 use super::runs::Run;
 
@@ -92,4 +92,11 @@ pub(super) fn last_positions(events: &EventsView<'_>) -> [Offset; BATCH_EVENTS_M
         }
     }
     positions
+}
+
+/// What the events of the producer in this slot add to its running sum.
+pub(super) fn sum_terms(events: &EventsView<'_>, slot: u16, producer: &str) -> u64 {
+    let signature = Signature::of(producer);
+    let own = raw_events(events.encoded()).filter(|(raw, _)| raw.producer_slot() == slot);
+    own.fold(0, |sum, (raw, bytes)| sum.wrapping_add(raw.content(bytes).term(raw.sequence(), signature)))
 }

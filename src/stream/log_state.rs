@@ -8,11 +8,12 @@
 //!
 //! The state also has a [`TablesRow`], which says where the last snapshot of the tables is in the log.
 
-use super::ids::IdLimits;
+use super::ids::{CountLimits, IdLimits};
 use crate::base::ids::{COUNTER_MAX, LogIndex, Offset, ProducerId};
 use crate::base::layout::layout;
 use crate::entry::{
-    Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, StatePart, TABLES_SINCE,
+    Configuration, EntryHeader, EntryKind, HISTORY_SINCE, IDS_MAX_SINCE, IDS_SINCE, SUMS_SINCE, StatePart,
+    TABLES_SINCE,
 };
 
 layout! {
@@ -64,6 +65,8 @@ pub(super) struct LogState {
     pub(super) has_ids: bool,
     /// The limit of ids. `None`: the cluster version has no such limit, and the table of ids has at most `names_max` rows.
     pub(super) ids_max: Option<u32>,
+    /// In this cluster version, ids and named publishers have sums, and ids last for a time.
+    pub(super) has_sums: bool,
     /// The cluster version has tables.
     pub(super) may_have_tables: bool,
     /// The cluster version records where the times of events go backward, and where terms begin.
@@ -84,6 +87,7 @@ impl LogState {
         names_max: 0,
         has_ids: false,
         ids_max: None,
+        has_sums: false,
         may_have_tables: false,
         has_history: false,
         tables: None,
@@ -124,6 +128,7 @@ impl LogState {
     pub(super) fn configure(&mut self, configuration: &Configuration) {
         self.window_ns = configuration.producers_window_ns;
         self.has_ids |= configuration.cluster_version >= IDS_SINCE;
+        self.has_sums |= configuration.cluster_version >= SUMS_SINCE;
         self.may_have_tables |= configuration.cluster_version >= TABLES_SINCE;
         self.has_history |= configuration.cluster_version >= HISTORY_SINCE;
         self.producers_max = configuration.producers_max;
@@ -145,9 +150,12 @@ impl LogState {
 
     pub(super) const fn id_limits(&self) -> IdLimits {
         match (self.ids_max, self.names_max as usize) {
+            (Some(max), _) if self.has_sums => IdLimits::ByTime { ids_max: max as usize },
             // With `ids_max`, one producer can keep that many ids, and half as many rows again remain for the other producers.
-            (Some(max), _) => IdLimits { rows_max: max as usize * 3 / 2, own_max: max as usize },
-            (None, max) => IdLimits { rows_max: max, own_max: max.div_ceil(2) },
+            (Some(max), _) => {
+                IdLimits::ByCount(CountLimits { rows_max: max as usize * 3 / 2, own_max: max as usize })
+            }
+            (None, max) => IdLimits::ByCount(CountLimits { rows_max: max, own_max: max.div_ceil(2) }),
         }
     }
 

@@ -30,6 +30,7 @@ mod producer_table;
 mod producers;
 mod runs;
 mod state;
+mod sums;
 mod term_starts;
 mod topics;
 
@@ -46,7 +47,7 @@ mod tests_state;
 
 pub use clock_steps::{ClockStep, ClockSteps, StepQuestion};
 pub use cursor::{Cursor, Matches};
-pub use ids::{IdKey, Original, id_key};
+pub use ids::{FullPool, HashedId, IdKey, IdUsage, Original, TopicIds, id_key};
 pub use permissions::{ClientPermissions, Clients};
 pub use producer_table::{BrokenRule, ConsumerState, DispensableCounts, EXPIRED_PER_ENTRY_MAX, SavedState};
 pub use producers::{

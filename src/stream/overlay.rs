@@ -64,6 +64,8 @@ pub(super) struct Pending {
     staged_count: u64,
     /// The number of sequences after the staged events, which the next `advance` entry uses up.
     pub(super) staged_skips: u64,
+    /// The last sequence whose event was refused for its id, or zero.
+    pub(super) last_refused: Sequence,
     /// The log time at which the producer was last opened, or last used a sequence.
     pub(super) last_active_ns: u64,
     /// Also true for a service.
@@ -109,6 +111,7 @@ impl From<&Producer> for Pending {
             next_sequence: producer.next_sequence,
             staged_count: 0,
             staged_skips: 0,
+            last_refused: producer.last_refused,
             last_active_ns: producer.last_active_ns,
             is_consumer: producer.consumer.is_some(),
             is_service: producer.saved_state().is_some(),
@@ -193,6 +196,12 @@ impl Overlay {
     /// Reserves the next sequence of a publisher as a skip, for the next `advance` entry.
     pub(super) fn stage_skip(&mut self, id: ProducerId, committed: Option<&Producer>) {
         self.get_or_insert(id, committed).staged_skips += 1;
+    }
+
+    /// Records a skip whose event was refused for its id. Zero changes nothing.
+    pub(super) fn note_refused(&mut self, id: ProducerId, sequence: Sequence, committed: Option<&Producer>) {
+        let pending = self.get_or_insert(id, committed);
+        pending.last_refused = pending.last_refused.max(sequence);
     }
 
     /// Records an appended `advance` entry, which skips the sequences of a publisher before `next`.
@@ -296,6 +305,7 @@ impl Overlay {
             next_sequence: Sequence(1),
             staged_count: 0,
             staged_skips: 0,
+            last_refused: Sequence::ZERO,
             last_active_ns: log_time_ns,
             is_consumer: open.has_position(),
             is_service: open.service.is_some(),

@@ -20,18 +20,22 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use super::clock_steps::ClockSteps;
-use super::ids::IdTable;
+use super::ids::{IdEvent, IdPlace, IdRow, IdTable, PendingIds};
 use super::log_state::LogState;
 use super::runs::{Run, Runs};
+use super::sums::SequenceSums;
 use super::term_starts::TermStarts;
 use crate::base::checksum::{fold64, hash64};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::layout;
-use crate::entry::{ConsumerPosition, LogStart, OpenProducer, Passing, StatePart};
+use crate::entry::{AdvanceItem, LogStart, OpenProducer, Passing, StatePart};
 
 /// Maximum number of producers that are removed or expired per entry, so that a long pause causes no stall. All others
 /// that are due already count as expired.
 pub const EXPIRED_PER_ENTRY_MAX: usize = 256;
+
+/// A publisher has at most this many events without an acknowledgement, so only those can need a repetition after its crash.
+const WINDOW_EVENTS: u64 = 16_384;
 
 /// Why an event in a committed entry is invalid. A correct leader never appends such an event.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Error)]
@@ -119,6 +123,10 @@ pub(super) struct Producer {
     /// The producer is not active, and its offsets are deleted.
     pub(super) is_expired: bool,
     pub(super) consumer: Option<ConsumerState>,
+    /// Only a named publisher has sums, from cluster version 10 on.
+    pub(super) sums: Option<Box<SequenceSums>>,
+    /// The last sequence whose event was refused, because its id belongs to another event. Zero: there is none.
+    pub(super) last_refused: Sequence,
 }
 
 impl Producer {
@@ -134,7 +142,16 @@ impl Producer {
             is_anonymous: false,
             is_expired: false,
             consumer: None,
+            sums: None,
+            last_refused: Sequence::ZERO,
         }
+    }
+
+    /// The sums of a named publisher. They begin at the first call. Call this only in a cluster version with sums.
+    fn sums_mut(&mut self) -> Option<&mut SequenceSums> {
+        let begin = || Box::new(SequenceSums::begin_at(self.next_sequence));
+        let is_named_publisher = !self.is_anonymous && self.consumer.is_none();
+        is_named_publisher.then(|| &mut **self.sums.get_or_insert_with(begin))
     }
 
     /// An empty text means that the filter isn't known.
@@ -176,7 +193,8 @@ impl Producer {
         let words = [epoch, self.next_sequence.0, self.last_active_ns, runs_hash];
         let hash = words.into_iter().fold(fold64(name_hash, id.0), fold64);
         let Some(ConsumerState { position, attempts, is_reset, passing, service }) = self.consumer else {
-            return hash;
+            // Both values are zero before cluster version 10, where the hash must equal that of release 0.5.
+            return hash ^ self.sums.as_ref().map_or(0, |sums| sums.latest.sum) ^ self.last_refused.0;
         };
         let hash = fold64(fold64(hash, position.0), u64::from(attempts) | (u64::from(is_reset) << 32));
         // Without `passing`, the hash must equal that of a build which doesn't know this field.
@@ -412,7 +430,7 @@ impl ProducerTable {
     }
 
     /// Adds the runs of an applied entry to a producer. For a consumer, `position` returns the position that its last output carries. The
-    /// consumer moves there, with zero attempts.
+    /// consumer moves there, with zero attempts. For a named publisher, `sum` returns the sum of its events' terms.
     ///
     /// # Errors
     /// The producer is unknown, expired or fenced, or a sequence is missing or duplicated. The producer is unchanged.
@@ -422,6 +440,7 @@ impl ProducerTable {
         epoch: Epoch,
         runs: impl Iterator<Item = Run> + Clone,
         position: impl FnOnce() -> Offset,
+        sum: impl FnOnce() -> u64,
         now_ns: u64,
     ) -> Result<(), InvalidEvent> {
         let first = runs.clone().next().map(|run| run.first_offset);
@@ -443,7 +462,11 @@ impl ProducerTable {
             }
             expected = run.end_sequence();
         }
+        let has_sums = self.log_state.has_sums;
         self.update(id, now_ns, |producer| {
+            if has_sums && let Some(sums) = producer.sums_mut() {
+                sums.add(expected, sum());
+            }
             for run in runs {
                 producer.next_sequence = run.end_sequence();
                 producer.runs.push(run);
@@ -460,7 +483,11 @@ impl ProducerTable {
     ///
     /// # Errors
     /// The producer is unknown or fenced. Nothing changed.
-    pub(super) fn move_position(&mut self, to: ConsumerPosition, now_ns: u64) -> Result<(), BrokenRule> {
+    pub(super) fn move_position(
+        &mut self,
+        AdvanceItem { to, skipped }: AdvanceItem,
+        now_ns: u64,
+    ) -> Result<(), BrokenRule> {
         // Publishers can skip sequences only in cluster versions with ids of events.
         let known = self.get(to.id).filter(|producer| producer.consumer.is_some() || self.log_state.has_ids);
         let current = known.ok_or(BrokenRule::Unknown)?.epoch;
@@ -469,6 +496,7 @@ impl ProducerTable {
         }
         // Checkpoints allow an empty run only in cluster versions with `ids_max`.
         let marks_start = self.log_state.ids_max.is_some();
+        let has_sums = self.log_state.has_sums;
         self.update(to.id, now_ns, |producer| match &mut producer.consumer {
             Some(consumer) => consumer.advance(to.position, to.attempts),
             // A publisher's sequence never moves back.
@@ -482,10 +510,28 @@ impl ProducerTable {
                         count: 0,
                     });
                 }
-                producer.next_sequence = Sequence(to.position.0);
+                let next_sequence = Sequence(to.position.0);
+                if has_sums && let Some(sums) = producer.sums_mut() {
+                    sums.add(next_sequence, skipped.sum);
+                }
+                producer.last_refused = producer.last_refused.max(skipped.last_refused);
+                producer.next_sequence = next_sequence;
             }
         });
         Ok(())
+    }
+
+    /// Adds the ids of an applied entry.
+    pub(super) fn add_ids(&mut self, pending: &mut PendingIds, ids: &[(IdEvent<'_>, IdPlace)], now_ns: u64) {
+        // A producer counts as silent if it has been idle for half of the row's age. A working publisher has its acknowledgement by then.
+        let may_be_repeated = |row: &IdRow| {
+            self.producers.get(&row.producer).is_some_and(|producer| {
+                let is_silent =
+                    now_ns.saturating_sub(producer.last_active_ns) > (now_ns - row.log_time_ns) / 2;
+                is_silent && producer.next_sequence <= row.sequence.plus(WINDOW_EVENTS)
+            })
+        };
+        self.ids.apply(pending, ids, self.log_state.id_limits(), now_ns, may_be_repeated);
     }
 
     /// Records the snapshot of the service or the tables that ends with the part `last`, if it is newer than the recorded snapshot.
@@ -503,11 +549,15 @@ impl ProducerTable {
     /// Opens a producer. A known name gets a new epoch, and a new name gets the id `index_id`. If expired names are kept,
     /// the table is never full, because the leader checks the limits before it appends the entry.
     pub(super) fn open(&mut self, open: OpenProducer<'_>, index_id: ProducerId, now_ns: u64) -> OpenOutcome {
+        let has_sums = self.log_state.has_sums;
         if let Some(id) = self.id_of(open.name) {
             if self.get(id).is_some_and(|known| self.log_state.is_known(known.last_active_ns)) {
                 self.update(id, now_ns, |producer| {
                     producer.epoch = Epoch(producer.epoch.0.saturating_add(1));
                     producer.is_anonymous &= open.is_anonymous;
+                    if has_sums && let Some(sums) = producer.sums_mut() {
+                        sums.note_opening();
+                    }
                     if let Some(consumer) = &mut producer.consumer {
                         consumer.open(open.consumer.unwrap_or_default(), open.passing);
                         // A reset carries no filter, so the stored filter stays.
@@ -662,10 +712,8 @@ impl ProducerTable {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        ConsumerPosition, ConsumerState, Epoch, LogState, Offset, Producer, ProducerId, ProducerTable,
-        Sequence,
-    };
+    use super::{ConsumerState, Epoch, LogState, Offset, Producer, ProducerId, ProducerTable, Sequence};
+    use crate::entry::ConsumerPosition;
     use crate::stream::Producers;
     use crate::stream::overlay::Overlay;
 
@@ -684,7 +732,7 @@ mod tests {
                 position: Offset(position),
                 attempts,
             };
-            table.move_position(to, 1).unwrap();
+            table.move_position(to.into(), 1).unwrap();
             let producers = Producers::from_parts(table.clone(), Overlay::default());
             let name = |(name, _): (&str, ConsumerState)| name.to_owned();
             let retrying: Vec<_> = producers.retrying_consumers().map(name).collect();

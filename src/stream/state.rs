@@ -13,17 +13,18 @@
 use thiserror::Error;
 
 use super::clock_steps::{ClockStep, ClockSteps};
-use super::ids::{IdLimits, IdRow};
+use super::ids::{ChainHeader, IdRow, IdsEnd};
 use super::log_state::{LogState, TablesRow};
 use super::overlay::Overlay;
 use super::producer_table::{ConsumerState, Producer, ProducerTable, SavedState};
 use super::producers::Producers;
 use super::runs::{Run, Runs};
+use super::sums::SequenceSums;
 use super::term_starts::{TermStart, TermStarts};
 use crate::base::bytes::{ByteReader, ByteWriter, ShortInput};
 use crate::base::ids::{COUNTER_MAX, Epoch, LogIndex, Offset, ProducerId, Sequence};
 use crate::base::layout::{Layout, LayoutError, layout};
-use crate::base::limits::{IDS_MAX, PRODUCER_RUNS_MAX};
+use crate::base::limits::PRODUCER_RUNS_MAX;
 use crate::entry::{Configuration, Passing, put_filter, read_filter, validate_name};
 
 const FLAG_ANONYMOUS: u8 = 1;
@@ -44,6 +45,8 @@ pub const LAYOUTS: &[Layout] = &[
     TablesRow::LAYOUT,
     ClockStep::LAYOUT,
     TermStart::LAYOUT,
+    PublisherRow::LAYOUT,
+    ChainHeader::LAYOUT,
     IdRow::LAYOUT,
 ];
 
@@ -76,6 +79,15 @@ layout! {
         next_sequence: Sequence;
         /// The log time at which it was last active.
         last_active_ns: u64, to COUNTER_MAX;
+    }
+}
+
+layout! {
+    struct PublisherRow {
+        /// Its last event that was refused, because the id belongs to another event. 0: none was.
+        last_refused: Sequence;
+        /// 1: the six marks of its running sum follow.
+        has_sums: u8, to 1;
     }
 }
 
@@ -118,21 +130,22 @@ impl Producers {
     /// Appends the encoded table to `out`, without the leader's uncommitted changes.
     pub fn encode_state(&self, out: &mut Vec<u8>) {
         self.encode_producers(out);
-        self.table().ids.iter().for_each(|row| out.put(&row.encode()));
+        self.table().ids.encode(self.table().log_state.has_sums, out);
     }
 
     /// Starts to encode the table in steps: appends everything except the ids, and returns the size that the ids will have.
     /// [`Self::continue_state`] appends the ids. Entries that are applied meanwhile don't change the result.
     pub fn begin_state(&mut self, out: &mut Vec<u8>) -> usize {
         self.encode_producers(out);
-        self.ids_mut().begin_visit();
-        out.reserve(self.table().ids.len() * IdRow::BYTES);
-        self.table().ids.len() * IdRow::BYTES
+        let has_sums = self.table().log_state.has_sums;
+        let bytes = self.ids_mut().begin_encoding(has_sums);
+        out.reserve(bytes);
+        bytes
     }
 
     /// Appends about `bytes` of the remaining ids. Returns whether more ids follow.
     pub fn continue_state(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
-        self.ids_mut().visit(bytes.div_ceil(IdRow::BYTES), |row| out.put(&row.encode()))
+        self.ids_mut().continue_encoding(out, bytes)
     }
 
     /// Appends everything that precedes the rows of the ids.
@@ -174,6 +187,10 @@ impl Producers {
                 if !passing.is_none() {
                     out.put(&passing.encode());
                 }
+            } else if self.table().log_state.has_sums {
+                let has_sums = producer.sums.is_some().into();
+                out.put(&PublisherRow { last_refused: producer.last_refused, has_sums }.encode());
+                producer.sums.iter().for_each(|sums| sums.encode(out));
             }
         }
 
@@ -216,6 +233,7 @@ impl Producers {
         };
 
         let mut table = ProducerTable::with_log_state(log_state);
+        table.ids.set_rules(&configuration.id_rules);
         let mut last_id = ProducerId(0);
         for _ in 0..producer_count {
             let id = decode_producer(&mut reader, &mut table)?;
@@ -246,29 +264,16 @@ impl Producers {
     }
 }
 
-/// Adds the ids of events to `table`. Their rows have no count, and fill the rest of the input.
+/// Adds the ids of events to `table`.
 fn decode_ids(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Result<(), StateError> {
-    let mut rows_max = table.log_state.id_limits().rows_max;
     if table.log_state.ids_max.is_some() {
         table.ids.is_complete = match reader.u8()? {
             flag @ (0 | 1) => flag == 1,
             _ => return Err(StateError::OutOfRange("the flag of the ids")),
         };
-        // After the limit was lowered, the table shrinks only in steps. So accept as many rows as `LogState::id_limits` allows for the
-        // highest limit.
-        rows_max = rows_max.max(IDS_MAX as usize * 3 / 2);
     }
-    let mut last = (ProducerId(0), Offset::ZERO);
-    while reader.left() > 0 {
-        let row = IdRow::parse(reader)?;
-        let is_ascending = last < (row.producer, row.offset);
-        last = (row.producer, row.offset);
-        let is_valid = is_ascending && row.offset < table.log_state.next_offset && table.ids.len() < rows_max;
-        if !is_valid || !table.ids.add(row, IdLimits { rows_max, own_max: rows_max }) {
-            return Err(StateError::Malformed("an id is repeated, out of order, or beyond the limit"));
-        }
-    }
-    Ok(())
+    let LogState { has_sums, next_offset, log_time_ns, .. } = table.log_state;
+    Ok(table.ids.decode(reader, IdsEnd { has_sums, next_offset, log_time_ns })?)
 }
 
 fn flags_of(producer: &Producer) -> u8 {
@@ -320,6 +325,13 @@ fn decode_producer(reader: &mut ByteReader<'_>, table: &mut ProducerTable) -> Re
         }
         let passing = passing.unwrap_or(Passing::NONE);
         producer.consumer = Some(ConsumerState { position, attempts, is_reset, passing, service });
+    } else if table.log_state.has_sums {
+        let PublisherRow { last_refused, has_sums } = PublisherRow::parse(reader)?;
+        producer.last_refused = last_refused;
+        producer.sums = (has_sums == 1).then(|| SequenceSums::parse(reader)).transpose()?.map(Box::new);
+        if producer.sums.as_ref().is_some_and(|sums| sums.latest.next_sequence != next_sequence) {
+            return Err(StateError::Malformed("a publisher's sum does not end at its next sequence"));
+        }
     }
 
     // A producer's id is the index of the entry that created it. Neither the id nor the time can be later than the checkpoint.

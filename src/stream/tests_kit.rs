@@ -67,6 +67,7 @@ impl TestLog {
     pub(super) fn configure(&mut self, window_ns: u64, producers_max: u32) -> Entry {
         let configuration = Configuration {
             ids_max: 0,
+            id_rules: Default::default(),
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,
@@ -117,7 +118,7 @@ impl TestLog {
 
     pub(super) fn advance(&mut self, id: ProducerId, epoch: u32, position: u64, attempts: u32) -> Entry {
         let to = ConsumerPosition { id, epoch: Epoch(epoch), position: Offset(position), attempts };
-        let entry = encode_advance(&self.context(), [to].into_iter());
+        let entry = encode_advance(&self.context(), &[to.into()]);
         self.add(entry)
     }
 

@@ -47,12 +47,13 @@ const RULES: &[(&str, &[&str])] = &[
         "backup",
         &["base", "entry", "raft", "stream", "log", "protocol", "archive", "config", "client", "node"],
     ),
+    ("ops", &["base", "entry", "client"]),
     ("service", &["base", "entry", "tables", "agent", "client", "node"]),
     (
         "cli",
         &[
             "base", "entry", "metrics", "http", "kafka", "log", "archive", "client", "config", "node",
-            "backup",
+            "backup", "ops",
         ],
     ),
 ];

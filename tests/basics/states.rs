@@ -223,7 +223,7 @@ fn event_that_can_never_pass_is_rejected_at_once() {
             b"bar" => add(&mut outputs, b"auth0|123").map(drop),
             b"long" => add(&mut outputs, &[b'a'; 1025]).map(drop),
             b"large" => outputs.send(Event::new("results", &vec![0; 2 << 20])),
-            b"many" => (0..65).try_for_each(|_| outputs.send(Event::new("results", ""))),
+            b"many" => (0..1025).try_for_each(|_| outputs.send(Event::new("results", ""))),
             _ => add(&mut outputs, b"a").map(drop),
         };
         // Other languages return only the text.

@@ -123,9 +123,15 @@ pub fn known_id_is_a_duplicate(start: Start) {
     assert_eq!(driver.ok("publish", order("1", "shop/1")), ["1", "1", "0"]);
     driver.ok("publisher", ["second"]);
     assert_eq!(driver.ok("publish", order("2", "shop/2")), ["1", "2", "0"]);
-    assert_eq!(driver.ok("publish", order("1 again", "shop/1")), ["2", "1", "1"]);
+    assert_eq!(driver.ok("publish", order("1", "shop/1")), ["2", "1", "1"]);
+    driver.ok("send", order("another", "shop/1"));
+    let (kind, text) = driver.error("flush", NO_FIELDS);
+    assert!(
+        kind == ErrorKind::IdReused as u8 && text.contains("'shop/1'") && text.contains("offset 1;"),
+        "{text}"
+    );
     assert_eq!(driver.error("publish", order("no id", "")).0, 3);
-    assert_eq!(driver.ok("publish", order("3", "shop/3")), ["3", "3", "0"]);
+    assert_eq!(driver.ok("publish", order("3", "shop/3")), ["4", "3", "0"]);
     assert_eq!(texts(&mut driver, ""), ["1", "2", "3"]);
     driver.end();
 }

@@ -283,6 +283,7 @@ static const std::map<std::string, command> commands{
     {"tx_new", plain([](auto &f) {
        transaction = {};
        if (!f.at(1).empty()) transaction.id(f[1]);
+       if (f.size() > 2) transaction.input(f[2]);
      })},
     {"tx_require", plain([](auto &f) {
        if (f.at(3) == "absent") return transaction.require(f[1], f[2], std::nullopt);

@@ -24,6 +24,8 @@ KINDS = {
     tercet.DataLoss: 8,
     tercet.Conflict: 9,
     tercet.SystemFailure: 11,
+    tercet.IdReused: 12,
+    tercet.SequenceReused: 13,
 }
 
 
@@ -285,8 +287,8 @@ class Driver:
 
         self.consumer.run_batch(put, size=2, wait=math.inf)
 
-    def do_tx_new(self, id: bytes) -> None:
-        self.transaction = tercet.Transaction(id=id or None)
+    def do_tx_new(self, id: bytes, input: bytes | None = None) -> None:
+        self.transaction = tercet.Transaction(id=id or None, input=input)
 
     def do_tx_require(self, table: bytes, key: bytes, condition: bytes) -> None:
         self.transaction.require(table.decode(), key, None if condition == b"absent" else int(condition))

@@ -56,7 +56,7 @@
 //! | `output_get TABLE KEY` | `ok VALUE` or `none` | |
 //! | `output_put TABLE KEY VALUE`, `output_delete TABLE KEY` | `ok` | |
 //! | `run_batch TABLE` | `ok` | waits for a batch of two events, puts the body of each under its key, and ends |
-//! | `tx_new ID` | `ok` | begins a transaction; the id can be empty |
+//! | `tx_new ID`, `tx_new ID INPUT` | `ok` | begins a transaction; the id can be empty |
 //! | `tx_require TABLE KEY CONDITION` | `ok` | the condition is `absent`, or an offset |
 //! | `tx_send EVENT…`, `tx_send_later DELAY_MS NAME EVENT…`, `tx_cancel TOPIC NAME` | `ok` | |
 //! | `tx_put TABLE KEY VALUE EXPIRY_MS`, `tx_delete TABLE KEY` | `ok` | the expiry 0: none |
@@ -85,6 +85,7 @@ mod cluster;
 mod cpp;
 mod dependencies;
 mod driver;
+mod duplicates;
 mod failover;
 mod fields;
 #[path = "../files/mod.rs"]

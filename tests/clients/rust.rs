@@ -301,6 +301,10 @@ impl Clients {
         match (command, fields) {
             ("tx_new", [b""]) => {}
             ("tx_new", [id]) => write.id(id),
+            ("tx_new", [id, input]) => {
+                write.id(id);
+                write.input(input);
+            }
             ("tx_require", [table, key, b"absent"]) => write.require(text(table), key, None),
             ("tx_require", [table, key, offset]) => write.require(text(table), key, Some(number(offset))),
             ("tx_send", _) => with_event(event, |event| write.send(event)),

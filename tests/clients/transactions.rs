@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tercet::base::limits::{BATCH_EVENTS_MAX, CONDITIONS_MAX};
+use tercet::base::limits::{CONDITIONS_MAX, WRITES_MAX};
 use tercet::{Cluster, ErrorKind};
 
 use crate::cluster::{LIMIT, TestCluster, added_certificate, spawn_program};
@@ -78,7 +78,7 @@ fn refuse_bad_input(driver: &mut Driver) {
     let many_conditions = [&["require t k absent"; CONDITIONS_MAX + 1][..], &[good]].concat();
     let cases: [(&[&str], &str); 7] = [
         (&["require t k absent"], "transaction"),
-        (&[good; BATCH_EVENTS_MAX + 1], &BATCH_EVENTS_MAX.to_string()),
+        (&[good; WRITES_MAX + 1], &WRITES_MAX.to_string()),
         (&many_conditions, &CONDITIONS_MAX.to_string()),
         (&[good, "send a*b a 0 0"], "topic"),
         (&[good, "put t  v 0"], "key"),

@@ -4,6 +4,8 @@
 
 #![allow(dead_code)] // Each test program uses its own part.
 
+mod http;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,6 +22,9 @@ use tercet::base::clock::NS_PER_S;
 use tercet::base::ids::NodeId;
 use tercet::cli::local::node_process::NodeProcess;
 use tercet::config::{NodeAddresses, Settings, ThreadingMode};
+
+#[allow(unused_imports)]
+pub use self::http::{http_get, http_request};
 
 pub const LIMIT: Duration = Duration::from_secs(60);
 /// A busy machine pauses nodes for longer than the default timeouts, and most tests expect no election. A leader that is
@@ -247,18 +252,6 @@ pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
         assert!(Instant::now() < deadline, "not within {LIMIT:?}: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
-}
-
-/// Status code and body of the answer to an HTTP request.
-pub fn http_get(server: SocketAddr, path: &str) -> std::io::Result<(u16, String)> {
-    let mut stream = std::net::TcpStream::connect(server)?;
-    stream.set_read_timeout(Some(LIMIT))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").expect("the end of the headers");
-    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status code");
-    Ok((status, body.to_owned()))
 }
 
 pub struct TestNode {

@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let id = format!("shop/{customer}/{key}"); // the browser has chosen the key
     let attributes = [("tercet.id", id.as_bytes())];
     let ack = publisher.publish(Event::new("orders", body).with_attributes(&attributes))?;
-    // A known id: nothing is stored, `is_duplicate` is true, and `offset` is that of the first event.
+    // The same order again: nothing is stored, `is_duplicate` is true, and `offset` is that of the first event.
 
     let when = if ack.is_duplicate { "earlier" } else { "now" };
     println!("stored {when}, at offset {}", ack.offset.unwrap_or_default());

@@ -148,6 +148,23 @@ groups:
           summary: "The service on {{ $labels.instance }} does not work; `tercet status` says why"
           playbook: docs/playbooks/service-does-not-work.md
 
+      - alert: TercetIdsAlmostFull
+        expr: max without (instance) (tercet_ids_used_ratio) >= 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The ids of events use {{ $value | humanizePercentage }} of their space"
+          playbook: docs/playbooks/ids-are-full.md
+
+      - alert: TercetIdsLastBriefly
+        # Use the longest time after which your programs repeat an event. The metric is 0 until a node forgets an id.
+        expr: min without (instance) (tercet_ids_remembered_seconds > 0) < 60
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "In a busy topic without a rule, ids last only {{ $value | humanizeDuration }}"
+          playbook: docs/playbooks/ids-are-full.md
+
       - alert: TercetTablesAlmostFull
         expr: tercet_tables_bytes >= 0.8 * (tercet_tables_limit_bytes > 0)
         for: 1m

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! `members/changes.rs` computes the next configuration. This file checks the request, appends the entry, and replies. The cluster
-//! version, the limit of ids and the archive's rules are in the configuration too, so they change in the same way.
+//! version, the rules for ids and the archive's rules are in the configuration too, so they change in the same way.
 //!
 //! The leader also appends a configuration without a request: to raise the cluster version, or to name a standby node's incarnation. Each
 //! change first seals the open batch, and passes the new members to the Raft core.
@@ -18,7 +18,6 @@ use super::publishing::WaitingRequest;
 use crate::agent::rings::commands::ReplyTo;
 use crate::base::clock::Clock;
 use crate::base::ids::{LogIndex, NodeId};
-use crate::base::limits::IDS_MAX;
 use crate::entry::{Configuration, MemberAddresses};
 use crate::protocol::client::{ChangeKind, ChangeOutcome, MemberChange, RequestErrorCode, ServerMessage};
 
@@ -84,18 +83,6 @@ impl<C: Clock> Batcher<C> {
         let next =
             next.and_then(|()| self.members.with_member(node, addresses, is_standby, &self.peers, &self.cx));
         self.change_members(reply_to, format_args!("node {node}"), next);
-    }
-
-    /// An administrator changes the limit of remembered ids.
-    pub(super) fn set_ids_max(&mut self, reply_to: ReplyTo, ids_max: u32) {
-        let newest = self.members.configurations().newest();
-        let ids_max = ids_max.clamp(1, IDS_MAX);
-        let next = (newest.ids_max != ids_max).then(|| ConfigurationChange {
-            next: Configuration { ids_max, ..newest.clone() },
-            description: "is set",
-        });
-        let next = self.check_may_change().map(|()| next);
-        self.change_members(reply_to, format_args!("the limit of {ids_max} ids"), next);
     }
 
     pub(super) fn check_may_change(&self) -> Result<(), ChangeOutcome<'static>> {

@@ -26,6 +26,7 @@ mod commit;
 mod context;
 mod divergence;
 mod election;
+mod id_rules;
 mod log_tail;
 mod member_changes;
 mod members;

@@ -68,7 +68,9 @@ impl<C: Clock> Batcher<C> {
                 }
             }
             BatcherRequest::Advance(frame) => {
-                let obstacle = self.obstacle_to_times(&frame.outputs);
+                let code = RequestErrorCode::NeedsUpgrade;
+                let too_many = self.obstacle_to_writes(&frame.outputs).map(|text| Refusal { code, text });
+                let obstacle = too_many.or_else(|| self.obstacle_to_times(&frame.outputs));
                 self.publishing.advance_consumer(frame, obstacle, &mut self.cx);
             }
             BatcherRequest::ConsumerClosed { connection, consumer } => {
@@ -91,6 +93,7 @@ impl<C: Clock> Batcher<C> {
                     ClientMessage::ListProducers { request_id, .. }
                     | ClientMessage::DescribeConsumers { request_id, .. }
                     | ClientMessage::FindWaiting { request_id, .. }
+                    | ClientMessage::ListIds { request_id }
                         if self.cx.raft.is_leader() && !self.cx.has_applied_own_term() =>
                     {
                         let text = "the new leader has not committed an entry yet";
@@ -134,7 +137,8 @@ impl<C: Clock> Batcher<C> {
             ClientMessage::AddMember { node, client, peer, is_standby, .. } => {
                 self.add_member(to, node, client, peer, is_standby)
             }
-            ClientMessage::SetIdsMax { ids_max, .. } => self.set_ids_max(to, ids_max),
+            ClientMessage::ChangeIds { change, .. } => self.change_ids(to, change),
+            ClientMessage::ListIds { .. } => self.list_ids(to, limited),
             ClientMessage::OffsetAt { unix_ns, .. } => self.start_time_search(to, unix_ns),
             ClientMessage::WindowEnd { unix_ns, .. } => self.await_window_end(to, unix_ns),
             ClientMessage::ChangeArchive { change, .. } => self.change_archive(to, change),

@@ -99,6 +99,9 @@ counter_set!(BatcherCounters {
     refused_producer = "batcher_refused_producer",
     refused_event = "batcher_refused_event",
     refused_rows = names::REFUSED_ROWS,
+    // Events whose new ids had no space, and events whose ids belong to other events.
+    refused_ids = names::REFUSED_IDS,
+    reused_ids = names::REUSED_IDS,
     conflicts = "batcher_conflicts",
     conditions_asked_again = "batcher_conditions_asked_again",
     rows_expired = "batcher_rows_expired",

@@ -308,7 +308,7 @@ impl<N: Net> Delivery<N> {
                     if self.refuse_lost_start(request, format, &mut answers) {
                         None
                     } else {
-                        self.subscribe(subscriptions, request, may_read_all, &mut answers, now_ns)
+                        self.subscribe(subscriptions, request, may_read_all, format, &mut answers, now_ns)
                     }
                 }
                 ClientMessage::Unsubscribe { subscription } => {

@@ -40,6 +40,7 @@ impl<N: Net> Delivery<N> {
         subscriptions: &mut Vec<Subscription>,
         request: Subscribe<'_>,
         may_read_all: bool,
+        client: ClientFormat,
         out: &mut Vec<u8>,
         now_ns: u64,
     ) -> Option<ServerMessage<'static>> {
@@ -99,6 +100,7 @@ impl<N: Net> Delivery<N> {
         subscription.pass_jumps(&self.history);
         // Whole entries also contain the events of other topics and keys.
         subscription.gets_entries = may_read_all && key_prefix.is_none();
+        subscription.entry_events_max = client.protocol.entry_events_max();
         subscription.passing = passing;
         subscription.passes_timers = passes_timers;
         subscription.is_watcher = key_prefix.is_some();

@@ -12,6 +12,7 @@ use super::window::Window;
 use crate::agent::rings::commands::Found;
 use crate::base::clock::{NS_PER_MS, NS_PER_S};
 use crate::base::ids::{GroupId, LogIndex, Offset};
+use crate::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
 use crate::entry::{Entry, EntryError, EntryView, LogHistory, Passing};
 use crate::net::OutQueue;
 use crate::protocol::client::{Entries, EventRun, Events, ServerMessage};
@@ -60,6 +61,8 @@ pub(super) struct Subscription {
     pub passes_timers: bool,
     /// The client gets whole entries. Otherwise it gets only the matching events.
     pub gets_entries: bool,
+    /// From the first entry with more events on, the client gets only the matching events.
+    pub entry_events_max: usize,
     /// Bytes of entries or events that may still be sent. The last frame may take it below zero.
     pub credit_bytes: i64,
     /// The key of the request that the reader has not answered yet. A subscription has at most one such request.
@@ -119,6 +122,7 @@ impl Subscription {
             is_watcher: false,
             passes_timers: false,
             gets_entries: true,
+            entry_events_max: WRITES_MAX,
             credit_bytes,
             cold: None,
             fetched: VecDeque::new(),
@@ -226,6 +230,13 @@ impl Gathered {
         history: &LogHistory,
         frame_limit: usize,
     ) -> bool {
+        if entry.header().event_count as usize > subscription.entry_events_max {
+            // A frame has either entries or events.
+            if !self.entries.is_empty() {
+                return false;
+            }
+            subscription.gets_entries = false;
+        }
         // Decoding cannot fail: the entry was checked before it was appended.
         if !subscription.gets_entries {
             if !self.events.is_empty() && self.events.len() + entry.len_bytes() > frame_limit {
@@ -260,8 +271,10 @@ fn put_matching_events(cursor: &Cursor, entry: &EntryView<'_>, out: &mut Vec<u8>
         left = &left[first.encoded.as_ptr().addr() - left.as_ptr().addr()..];
         let mut bytes = first.encoded.len();
         let mut next_offset = first_offset.next();
-        while let Some((_, event)) = matches
-            .next_if(|(offset, event)| *offset == next_offset && event.producer_slot == first.producer_slot)
+        while next_offset.since(first_offset) < BATCH_EVENTS_MAX as u64
+            && let Some((_, event)) = matches.next_if(|(offset, event)| {
+                *offset == next_offset && event.producer_slot == first.producer_slot
+            })
         {
             bytes += event.encoded.len();
             next_offset = next_offset.next();

@@ -237,7 +237,10 @@ impl<N: Net> Dispatcher<N> {
             BatcherReply::Ack { connection, run } => {
                 self.release(connection, u64::from(run.count));
                 if let Some(client) = self.client(connection) {
-                    push_run(&mut client.state.runs, run);
+                    push_run(
+                        &mut client.state.runs,
+                        AckRun { kind: client.protocol.convert_ack(run.kind), ..run },
+                    );
                 }
             }
             BatcherReply::Measured { times, committed_ns } => {
@@ -248,13 +251,19 @@ impl<N: Net> Dispatcher<N> {
                 let access = self.clients.greeter().access().clone();
                 let text = text.map_or_else(|| publish_error_text(code), String::from);
                 self.release(connection, u64::from(count));
-                if code == PublishErrorCode::NotAllowed
-                    && let Some(client) = self.client(connection)
-                {
+                let Some(client) = self.client(connection) else { return };
+                if code == PublishErrorCode::NotAllowed {
                     access.log_refusal(&client.user, &text);
                 }
+                let code = client.protocol.convert_refusal(code);
                 let error = PublishError { producer_id, sequence, count, code, text: &text };
                 self.send(connection, |group, out| ServerMessage::PublishError(error).encode(group, out));
+            }
+            BatcherReply::ProducerOpened { connection, opened } => {
+                let Some(protocol) = self.client(connection).map(|client| client.protocol) else { return };
+                self.send(connection, |group, out| {
+                    protocol.encode_reply(&ServerMessage::ProducerOpened(*opened), group, out)
+                });
             }
             BatcherReply::Message { connection, frame } => {
                 // If the message answers a request without outputs, some bytes are released a little early.

@@ -23,6 +23,7 @@ pub(super) fn publish_error_text(code: PublishErrorCode) -> String {
         PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => {
             "the tables take no rows now; try again".to_owned()
         }
+        PublishErrorCode::IdsFull => "the cluster has no space for more ids; see `tercet ids`".to_owned(),
         PublishErrorCode::BadTime => "this row can't have a time; leave it out".to_owned(),
         PublishErrorCode::Malformed => "invalid encoding of the event; update the client".to_owned(),
         PublishErrorCode::NotAllowed => {

@@ -24,8 +24,8 @@ use crate::log::{
 use crate::net::SharedBytes;
 use crate::protocol::archive::{ArchiveAnswer, ArchiveReport, Piece, PieceRequest};
 use crate::protocol::client::{
-    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, PublishErrorCode, Purpose, ServerMessage,
-    StatusReply, Waiting,
+    AckRun, COUNTERS_MAX, Condition, Counter, EventTimes, ProducerOpened, PublishErrorCode, Purpose,
+    ServerMessage, StatusReply, Waiting,
 };
 use crate::protocol::frame::{Frame, FrameHeader, Protocol};
 use crate::protocol::peer::{CheckpointChunk, PeerHello, RepairMessage, Report};
@@ -357,6 +357,8 @@ pub enum BatcherReply {
         /// Replaces the usual text of the code.
         text: Option<Box<str>>,
     },
+    /// Its encoding depends on the client's protocol.
+    ProducerOpened { connection: ConnectionId, opened: Box<ProducerOpened> },
     /// Any other answer.
     Message {
         connection: ConnectionId,

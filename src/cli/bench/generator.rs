@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use super::mix::EventSource;
 use super::timeline::Timeline;
+use crate::base::pace::{Pace, SendTimes};
 use crate::cli::local::ack_gaps::AckGaps;
-use crate::cli::local::pace::{Pace, SendTimes};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::metrics::LatencyRecorder;
 use crate::{Error, Publisher};

@@ -1,70 +1,165 @@
-//! `tercet ids` shows how many ids of events the cluster remembers for deduplication. With `--max`, it first changes that limit for the
-//! whole cluster.
+//! `tercet ids` shows how long the ids of events last. With options, it first changes that for the whole cluster.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Args;
-use serde_json::json;
+use clap::{ArgGroup, Args};
+use serde_json::{Value, json};
 
-use crate::base::limits::IDS_MAX;
-use crate::base::units::age_text;
+use crate::Error;
+use crate::base::clock::{NS_PER_MS, NS_PER_S};
+use crate::base::limits::IDS_TOTAL_MAX;
+use crate::base::units::{age_text, days_text};
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::health::{ANSWER_TIMEOUT, counter, no_answer};
-use crate::cli::terminal::exit::Outcome;
+use crate::cli::args::parse_duration;
+use crate::cli::health::{ANSWER_TIMEOUT, counter};
+use crate::cli::terminal::exit::{Failure, Outcome};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
+use crate::client::{IdsChange, IdsReply};
 use crate::metrics::names;
 
 #[derive(Args)]
 #[command(
-    after_help = "The cluster remembers at least the last --max ids, and up to half as many again. That needs about 100 bytes of memory \
-on each node, for each id of --max, and up to 250 during checkpoints.\nA higher limit brings back no forgotten id. With a lower one, each further entry forgets up to 1024 old ids."
+    group = ArgGroup::new("rule").multiple(true),
+    after_help = "By default, an id lasts at least an hour, unless its own topic gets 100,000 newer ids first. A rule promises a time alone:\n\n  \
+  tercet ids --topic transfers --for 7d\n\n\
+If the cluster has no space to keep a promise, it refuses new ids. An id needs about 100 bytes of memory on each node, and up to 250 \
+during checkpoints. A change also applies to the ids that the cluster has, but brings back no forgotten id."
 )]
 pub struct IdsOptions {
-    /// The new limit, up to 1000000
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(IDS_MAX)))]
+    /// Set the rule for this topic, or for a prefix that ends in *. The narrowest rule applies
+    #[arg(long, value_name = "PATTERN", requires = "rule", conflicts_with = "total")]
+    topic: Option<String>,
+    /// How long an id lasts. Without --topic: in the topics without a rule
+    #[arg(long = "for", value_name = "DURATION", group = "rule", value_parser = parse_age)]
+    age_ns: Option<u64>,
+    /// With --topic: the number of ids that the rule reserves (default: 1000000). Otherwise: the most ids of a topic without a rule, up to 1000000
+    #[arg(long, group = "rule", value_parser = clap::value_parser!(u32).range(1..=i64::from(IDS_TOTAL_MAX)))]
     max: Option<u32>,
+    /// Remove the rule of --topic
+    #[arg(long, group = "rule", requires = "topic", conflicts_with_all = ["age_ns", "max"])]
+    remove: bool,
+    /// The most ids of all topics, including the reserves of the rules, up to 10000000 (default: 4000000)
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(IDS_TOTAL_MAX)))]
+    total: Option<u32>,
     #[command(flatten)]
     cluster: ClusterOptions,
 }
 
-pub fn run(IdsOptions { max, cluster: options }: &IdsOptions) -> Outcome {
+fn parse_age(text: &str) -> Result<u64, String> {
+    let age_ns = u64::try_from(parse_duration(text)?.as_nanos()).ok();
+    age_ns.filter(|age_ns| *age_ns >= NS_PER_S).ok_or_else(|| "use 1s to 100 years".to_owned())
+}
+
+impl IdsOptions {
+    fn to_change(&self) -> Option<IdsChange<'_>> {
+        let age_ns = self.age_ns.unwrap_or(0);
+        let max = self.max.unwrap_or(0);
+        let total = self.total.unwrap_or(0);
+        match self.topic.as_deref() {
+            Some(pattern) if self.remove => Some(IdsChange::RemoveRule { pattern }),
+            Some(pattern) => Some(IdsChange::SetRule { pattern, age_ns, reserve: max }),
+            None if (age_ns, max, total) == (0, 0, 0) => None,
+            None => Some(IdsChange::Defaults { age_ns, ids_max: max, total }),
+        }
+    }
+}
+
+pub fn run(ids_options: &IdsOptions) -> Outcome {
+    let options = &ids_options.cluster;
     // A signal ends the command at once, because it has nothing to clean up.
     let _interrupt = Interrupt::install(Duration::ZERO)?;
     let cluster = connect::cluster(&options.servers, &options.tls, "tercet ids", options.timeout)?;
-    if let Some(max) = max {
-        cluster.set_ids_max(*max)?;
+    if let Some(pattern) = ids_options.topic.as_ref().filter(|_| ids_options.remove)
+        && !cluster.list_ids()?.rules.iter().any(|rule| rule.pattern == **pattern)
+    {
+        return Err(Failure::usage(format!(
+            "'{}' has no rule; `tercet ids` shows all",
+            pattern.escape_debug()
+        )));
     }
+    let change = ids_options.to_change();
+    change.map_or(Ok(()), |change| cluster.change_ids(change))?;
 
-    let cluster = cluster.with_timeout(options.timeout.min(ANSWER_TIMEOUT));
-    let rows = cluster.status_by_name()?;
-    let answers = || rows.iter().filter_map(|(_, row)| row.as_ref().ok());
-    let newest = answers().max_by_key(|status| status.commit_index).ok_or_else(|| no_answer(&rows))?;
-    // The leader's numbers are preferred, because a node in `--servers` may have been removed, or run on a copied data directory.
-    // `last_offset` succeeds only if a quorum confirms that leader.
-    let leader = cluster.last_offset().and_then(|_| cluster.leader_status());
-    let newest = leader.as_ref().unwrap_or_else(|error| {
-        output::print_stderr(format_args!(
-            "warning: these numbers of node {} may be outdated: {error}",
-            newest.node_id
-        ));
-        newest
-    });
-
-    let max = max.map_or_else(|| counter(newest, names::IDS_MAX), u64::from);
-    let times = answers().map(|status| counter(status, names::IDS_REMEMBERED_MS));
-    let ids = counter(newest, names::IDS);
+    // `last_offset` succeeds only if a quorum confirms the leader.
+    cluster.last_offset()?;
+    let listed = match cluster.list_ids() {
+        Err(Error::NeedsUpgrade { .. }) => None,
+        listed => Some(listed?).filter(|listed| listed.age_ns > 0),
+    };
+    let leader = cluster.leader_status()?;
+    let ids = counter(&leader, names::IDS);
+    let ids_max = match change {
+        // The status can be older than the change.
+        Some(IdsChange::Defaults { ids_max: max @ 1.., .. }) => max.into(),
+        _ => counter(&leader, names::IDS_MAX),
+    };
+    let rows = cluster.with_timeout(options.timeout.min(ANSWER_TIMEOUT)).status_by_name()?;
+    let times =
+        rows.iter().filter_map(|(_, row)| Some(counter(row.as_ref().ok()?, names::IDS_REMEMBERED_MS)));
     // A node reports zero if it has forgotten no id since its start. So the shortest time of any node counts.
     let remembered_ms = times.filter(|ms| *ms > 0).min();
 
+    let report = Report { ids, ids_max, remembered_ms, listed };
     if options.json {
-        output::print_json(&json!({ "ids": ids, "ids_max": max, "remembered_ms": remembered_ms }))?;
+        output::print_json(&report.to_json())?;
     } else {
-        let time = remembered_ms.map_or_else(String::new, |ms| {
-            format!("; the newest forgotten one is {} old", age_text(Duration::from_millis(ms)))
-        });
-        output::print_stdout(format_args!("ids in the table: {ids}; the last {max} are remembered{time}\n"))?;
+        output::print_stdout(report.to_text())?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+struct Report {
+    ids: u64,
+    ids_max: u64,
+    /// The age of the newest id without a rule that was forgotten.
+    remembered_ms: Option<u64>,
+    /// `None`: the cluster version promises no time.
+    listed: Option<IdsReply<'static>>,
+}
+
+impl Report {
+    fn to_json(&self) -> Value {
+        let mut report =
+            json!({ "ids": self.ids, "ids_max": self.ids_max, "remembered_ms": self.remembered_ms });
+        if let Some(IdsReply { age_ns, total, rules, topics, .. }) = &self.listed {
+            report["for_ms"] = (age_ns / NS_PER_MS).into();
+            report["total"] = (*total).into();
+            let rules = rules.iter().map(|rule| {
+                json!({ "pattern": rule.pattern, "for_ms": rule.age_ns / NS_PER_MS, "ids": rule.count, "ids_max": rule.reserve })
+            });
+            report["rules"] = rules.collect();
+            let topics = topics.iter().map(|row| json!({ "topic": row.topic, "ids": row.count, "oldest_ms": row.oldest_age_ns / NS_PER_MS }));
+            report["topics"] = topics.collect();
+        }
+        report
+    }
+
+    fn to_text(&self) -> String {
+        let Self { ids, ids_max, .. } = *self;
+        let forgotten = self.remembered_ms.map_or_else(String::new, |ms| {
+            format!("; the newest forgotten one is {} old", age_text(Duration::from_millis(ms)))
+        });
+        let Some(IdsReply { age_ns, total, rules, topics, .. }) = &self.listed else {
+            return format!("ids in the table: {ids}; the last {ids_max} are remembered{forgotten}\n");
+        };
+        let mut rows = vec![["TOPIC", "IDS", "MAX", "AN ID LASTS"].map(str::to_owned).to_vec()];
+        for rule in rules {
+            let time = format!("{} (rule)", days_text(rule.age_ns));
+            rows.push(vec![rule.pattern.to_string(), rule.count.to_string(), rule.reserve.to_string(), time]);
+        }
+        for row in topics {
+            let time = match row.count >= ids_max && row.oldest_age_ns < *age_ns {
+                true => format!("{} (at its limit)", age_text(Duration::from_nanos(row.oldest_age_ns))),
+                false => days_text(*age_ns),
+            };
+            rows.push(vec![row.topic.to_string(), row.count.to_string(), ids_max.to_string(), time]);
+        }
+        let table = if rows.len() > 1 { output::table(&rows) } else { String::new() };
+        format!(
+            "{table}ids in the table: {ids} of {total}{forgotten}\nwithout a rule, an id lasts at least {}, unless its topic gets {ids_max} newer ids first\n",
+            days_text(*age_ns)
+        )
+    }
 }

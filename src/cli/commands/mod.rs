@@ -133,7 +133,7 @@ pub enum Command {
         #[command(subcommand)]
         command: ProducerCommand,
     },
-    /// Show how many ids of events the cluster remembers, or change the limit
+    /// Show or change how long the cluster remembers the ids of events
     Ids(IdsOptions),
     /// Show the consumers and how far they are behind, or change one
     Consumer {

@@ -4,7 +4,7 @@
 //! and by default don't continue after the producer's last event. A repeated command with the same `--producer` then sends the same
 //! numbers, and the cluster stores only the missing lines.
 //!
-//! This file checks the options, opens the publisher and prints the result. `cli::events::engine` sends the lines.
+//! This file checks the options, opens the publisher and prints the result. `ops::import::engine` sends the lines.
 
 use std::ffi::OsString;
 use std::io::{Cursor, Read};
@@ -15,25 +15,22 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
 
-use crate::base::clock::NS_PER_S;
-use crate::base::units::duration_text;
+use crate::base::pace::Pace;
 use crate::cli::args::connect::{self, TlsOptions};
 use crate::cli::args::{parse_delay, parse_rate, parse_timeout};
 use crate::cli::events::ack_log::AckLog;
-use crate::cli::events::duplicates::{BodySource, Duplicates};
-use crate::cli::events::engine::{Engine, Job};
-use crate::cli::events::event::{Fields, id_prefix};
-use crate::cli::events::input::{Input, Rules, open_input};
-use crate::cli::events::lost_times::LostTimes;
+use crate::cli::events::import::{Ended, Terminal, open_input};
 use crate::cli::events::place::parse_due_time;
 use crate::cli::events::rows::{explain_instant_expiry, explain_overdue_event};
-use crate::cli::health::{ANSWER_TIMEOUT, counter};
-use crate::cli::local::pace::Pace;
 use crate::cli::terminal::exit::{Failure, Outcome, USAGE};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
 use crate::client::{check_timer_name, later_table};
-use crate::metrics::names;
+use crate::ops::import::engine::{self, Job, Report, Stop};
+use crate::ops::import::event::{Fields, id_prefix};
+use crate::ops::import::input::{Input, Rules};
+use crate::ops::import::lost_times::LostTimes;
+use crate::ops::import::tally::Tally;
 use crate::{Cluster, Due};
 
 /// The sequence number of the first line that `publish` sends.
@@ -63,8 +60,7 @@ The cluster stores each sequence number of a producer only once, over all topics
 - If the file has grown, the same command adds the new lines. While a program writes to it, also use --complete-lines.\n\
 - Other new lines need --first-sequence next. If you repeat such a command, for example after a crash, its lines can be stored \
 twice.\n\
-- A changed line is not stored. To notice changes, the command compares at least the first 1,000 repeated lines, the last one, and all rows \
-with the stored events. The result counts unchecked lines (`uncompared` in JSON)."
+- A changed line is an error, and no line after it is stored."
 )]
 pub struct PublishOptions {
     /// Client addresses of one or more nodes, comma-separated
@@ -91,7 +87,7 @@ pub struct PublishOptions {
     /// Count and skip lines without a valid key. Otherwise such a line is an error
     #[arg(long, requires = "key")]
     pub skip_bad_keys: bool,
-    /// Take the id from this field, as for --key. An event is not stored if a recent one has the same topic and id
+    /// Take the id from this field, as for --key. A recent event with the same topic and id is stored only once
     #[arg(long, value_name = "FIELD")]
     pub id: Option<String>,
     /// Delay each event by this time. Readers get it exactly once, and never early
@@ -109,7 +105,7 @@ pub struct PublishOptions {
     /// Delete each row at this time
     #[arg(long, value_name = "TIME", requires = "rows", conflicts_with = "expire", value_parser = parse_due_time)]
     pub expire_at: Option<SystemTime>,
-    /// If a known id comes with another body, keep the first event, count the line, and continue. Otherwise that is an error
+    /// If a known id comes with another event, keep the first event, count the line, and continue. Otherwise that is an error
     #[arg(long)]
     pub keep_first: bool,
     /// Leave out a last line without a newline, because it may still be written. With --producer, repeat the command to publish it later
@@ -150,11 +146,6 @@ fn parse_first_sequence(text: &str) -> Result<FirstSequence, String> {
         _ => Err("use a number from 1, or next".to_owned()),
     }
 }
-
-/// From this many lines on, the input may be an import that somebody repeats.
-const IMPORT_LINES_MIN: u64 = 1000;
-/// An import with `--id` gets a warning if the cluster remembers ids for a shorter time.
-const REMEMBERED_MS_MIN: u64 = 3_600_000;
 
 /// The checks that need no connection.
 fn check_options(options: &PublishOptions) -> Result<(), Failure> {
@@ -206,44 +197,41 @@ pub fn run(options: &PublishOptions) -> Outcome {
     let input = Input::spawn_for(source, rules, &publisher);
     let topic = options.topic.as_deref().unwrap_or_default();
     let producer = options.producer.as_deref();
-    let name = producer.unwrap_or_default();
-    // The cluster recognizes a duplicate without its contents. `Duplicates` compares such lines with the stored events.
-    let mut duplicates =
-        Duplicates::new(cluster.clone(), name, first_sequence, expected).with_source(options.body_source());
-    duplicates.fields = fields.into();
-    duplicates.keeps_first = options.keep_first;
-    let bar = output::progress_bar("acknowledged");
-    let job =
-        Job { topic, producer, first_sequence, pace: options.rate.map(Pace::new), interrupt: &interrupt };
-    // If the user has chosen no format, the engine prints a note when plain lines look like the output of `subscribe --json`.
-    let notes_format = options.input_format.is_none() && !options.raw;
-    let mut engine = Engine::new(&mut publisher, input, duplicates, job);
-    if options.is_json() && !options.rows {
-        // A copied row can lose its due time. If the input is a regular file, this counts such rows in advance, for the warning.
-        engine.lost_times = LostTimes::count_in(&options.input, rules, topic);
-    }
-    let (tally, mut outcome) = engine.with_reports(&bar, ack_log, notes_format).run();
-    bar.finish_and_clear();
+    // A copied row can lose its due time. If the input is a regular file, this counts such rows in advance, for the warning.
+    let may_lose_times = options.is_json() && !options.rows;
+    let job = Job {
+        topic,
+        is_json: options.is_json(),
+        fields,
+        keeps_first: options.keep_first,
+        pace: options.rate.map(Pace::new),
+        lost_times: if may_lose_times {
+            LostTimes::count_in(&options.input, rules, topic)
+        } else {
+            LostTimes::default()
+        },
+    };
+    let mut terminal = Terminal::new(&interrupt, "acknowledged");
+    terminal.ack_log = ack_log;
+    terminal.notes_format = options.input_format.is_none() && !options.raw;
+    let Report { tally, lines, outcome } = engine::run(&mut publisher, input, job, &mut terminal);
+    let ended = Ended { topic, producer, publisher: &publisher, tally: &tally, lines: &lines };
+    let mut outcome = match (outcome, terminal.finish()) {
+        (Ok(()), logged) => logged,
+        (Err(Stop::Interrupted), Err(failure)) => Err(ended.add_advice(failure)),
+        (Err(stop), logged) => {
+            logged.unwrap_or_else(|failure| output::print_stderr(format_args!("warning: {}", failure.line)));
+            Err(ended.explain(stop))
+        }
+    };
     // This closes the publisher without waiting, because the engine has all acknowledgements, or has given up.
     publisher.abandon();
 
-    if options.id.is_some() && producer.is_none() && outcome.is_ok() && tally.published >= IMPORT_LINES_MIN {
-        warn_of_forgotten_ids(cluster);
-    }
     if !has_warned {
         options.warn_of_past_time();
     }
 
-    // The result is printed also after an error. Only after a usage error, a text that would tell nothing is left out.
-    let is_usage_error = outcome.as_ref().is_err_and(|failure| failure.code == USAGE);
-    if options.json {
-        let mut result = tally.to_json();
-        result["complete"] = (outcome.is_ok() && !tally.is_last_left_out).into();
-        output::print_json(&result)?;
-    } else if !is_usage_error || tally.acknowledged > tally.duplicates || !tally.list_omissions().is_empty() {
-        let end = if outcome.is_err() { "; stopped early" } else { "" };
-        output::print_stdout(format_args!("{}{end}\n", tally.to_line()))?;
-    }
+    print_result(&tally, &outcome, options.json)?;
     if let Err(failure) = &mut outcome
         && options.ack_log.is_some()
         && tally.acknowledged > 0
@@ -253,20 +241,18 @@ pub fn run(options: &PublishOptions) -> Outcome {
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-/// Warns if the cluster drops ids from its deduplication table within an hour. A repeated import would then store events twice.
-fn warn_of_forgotten_ids(cluster: Cluster) {
-    let answers = cluster.with_timeout(ANSWER_TIMEOUT).status_by_name().unwrap_or_default();
-    let times = answers
-        .iter()
-        .filter_map(|(_, answer)| Some(counter(answer.as_ref().ok()?, names::IDS_REMEMBERED_MS)));
-    // A node reports zero if it knows of no forgotten id.
-    if let Some(ms) = times.filter(|ms| (1..REMEMBERED_MS_MIN).contains(ms)).min() {
-        let seconds = if ms < 60_000 { ms.div_ceil(1000) } else { ms / 60_000 * 60 };
-        let time = duration_text(seconds * NS_PER_S);
-        output::print_stderr(format_args!(
-            "warning: ids are remembered for only {time}; for imports, use --producer instead of --id"
-        ));
+/// The result is printed also after an error. Only after a usage error, a text that would tell nothing is left out.
+fn print_result(tally: &Tally, outcome: &Result<(), Failure>, is_json: bool) -> std::io::Result<()> {
+    let is_usage_error = outcome.as_ref().is_err_and(|failure| failure.code == USAGE);
+    if is_json {
+        let mut result = tally.to_json();
+        result["complete"] = (outcome.is_ok() && !tally.is_last_left_out).into();
+        output::print_json(&result)?;
+    } else if !is_usage_error || tally.acknowledged > tally.duplicates || !tally.list_omissions().is_empty() {
+        let end = if outcome.is_err() { "; stopped early" } else { "" };
+        output::print_stdout(format_args!("{}{end}\n", tally.to_line()))?;
     }
+    Ok(())
 }
 
 /// Reads the input for `--name`, and fails unless it has exactly one line. Each further line would replace the timer of the line before.
@@ -326,15 +312,5 @@ impl PublishOptions {
     pub fn is_json(&self) -> bool {
         let is_implied = self.json && self.topic.is_none();
         self.input_format.map_or(is_implied, |format| format == InputFormat::Json)
-    }
-
-    fn body_source(&self) -> BodySource {
-        if self.is_json() {
-            BodySource::JsonEvent
-        } else if self.raw {
-            BodySource::Bytes
-        } else {
-            BodySource::TextLine
-        }
     }
 }

@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use clap::Args;
 
 use crate::cli::args::connect::{self, ClusterOptions};
-use crate::cli::events::event::id_prefix;
-use crate::cli::events::input::open_input;
-use crate::cli::events::transaction::{Answer, JSON_BYTES_MAX, Stored, commit, parse, to_json};
+use crate::cli::events::import::open_input;
+use crate::cli::events::transaction::{JSON_BYTES_MAX, Stored, commit, parse, to_json};
 use crate::cli::terminal::exit::{FAILED, Failure, Outcome, reserve_code_1};
 use crate::cli::terminal::interrupt::{GRACE, Interrupt};
 use crate::cli::terminal::output;
+use crate::ops::import::event::id_prefix;
 
 const INPUT_HELP: &str = r#"The input is one JSON object. Only `events` is required:
   {"id": "o17",
@@ -22,7 +22,7 @@ const INPUT_HELP: &str = r#"The input is one JSON object. Only `events` is requi
               {"put": {"table": "accounts", "key": "alice", "value": "80"}},
               {"delete": {"table": "carts", "key": "alice"}},
               {"cancel": {"topic": "reminders", "name": "alice"}}]}
-With "offset": null, the key must have no row. With an id, the command is safe to repeat.
+With "offset": null, the key must have no row. With an id, the command is safe to repeat; other writes under that id are an error.
 It prints the offset of the first event. docs/TRANSACTIONS.md has all fields."#;
 
 #[derive(Args)]
@@ -48,10 +48,7 @@ fn commit_input(input: &Path, options: &ClusterOptions) -> Outcome {
     let json = read_json(input)?;
     interrupt.check()?;
     let transaction = parse(&json, &id_prefix(&cluster)).map_err(Failure::usage)?;
-    let Stored { committed, warnings, .. } = match commit(&cluster, &transaction)? {
-        Answer::ReusedId(line) => return Err(Failure::usage(line)),
-        Answer::Stored(stored) => stored,
-    };
+    let Stored { committed, warnings, .. } = commit(&cluster, &transaction)?;
 
     for warning in warnings {
         output::print_stderr(format_args!("warning: {warning}"));

@@ -13,6 +13,7 @@ use super::print::attributes_json;
 use crate::base::units::utc_text;
 use crate::cli::terminal::json::write_json_line;
 use crate::entry::parse_event;
+use crate::ops::import::imported_times::is_long_overdue;
 use crate::{Change, DueTime, Row, Timer};
 
 /// A row, or a change of a table, in JSON. A key or a value that is not UTF-8 is in the field whose name ends with `_base64`.
@@ -74,11 +75,6 @@ pub fn explain_instant_expiry(expiry: DueTime) -> Option<String> {
             utc_text(time)
         ),
     })
-}
-
-/// Whether a time of day is over a minute in the past. A program can compute a time that has just passed, but an older time is suspicious.
-pub fn is_long_overdue(due: DueTime) -> bool {
-    matches!(due, DueTime::At(time) if time.elapsed().is_ok_and(|late| late > Duration::from_secs(60)))
 }
 
 pub fn explain_overdue_event(due: DueTime) -> Option<String> {

@@ -7,7 +7,6 @@ pub mod comparison;
 pub mod cores;
 pub(crate) mod machine;
 pub mod node_process;
-pub mod pace;
 pub mod ports;
 pub mod processes;
 pub(crate) mod verify;

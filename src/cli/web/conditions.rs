@@ -92,6 +92,23 @@ impl Tags {
     }
 }
 
+/// Refuses a condition that the route can't check. Only a row or a timer has a version, and nothing has a date of its last change.
+pub fn refuse_unchecked(request: &crate::http::Request, is_row: bool) -> Result<(), WebError> {
+    // Without an entity tag, `If-None-Match` holds. It lets a reader skip an answer, and guards nothing.
+    let is_read = matches!(request.method.as_str(), "GET" | "HEAD");
+    let unchecked =
+        [("If-Unmodified-Since", true), ("If-Match", !is_row), ("If-None-Match", !is_row && !is_read)];
+    match unchecked
+        .iter()
+        .find(|(name, is_unchecked)| *is_unchecked && request.header(&name.to_ascii_lowercase()).is_some())
+    {
+        Some((name, _)) => Err(WebError::bad_input(format!(
+            "this request can't check {name}; use If-Match or If-None-Match with /v1/tables/NAME/KEY, or `require` in a transaction"
+        ))),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::Tags;

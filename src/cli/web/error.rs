@@ -16,6 +16,7 @@ use crate::http::{Exchange, Stream};
 use crate::{Error, ErrorKind};
 
 pub const TOO_LARGE: &str = "413 Content Too Large";
+pub const OTHER_EVENT: &str = "422 Unprocessable Content";
 const GONE: &str = "410 Gone";
 pub const STOPS: &str = "tercet web is stopping";
 
@@ -86,7 +87,9 @@ impl WebError {
 
     /// If the error reports deleted events, replaces its text with the message for a client that watches a table.
     pub fn for_watcher(mut self) -> Self {
-        if let Self::Answer { status: GONE, text, .. } = &mut self {
+        if let Self::Answer { status: GONE, kind, text, .. } = &mut self
+            && kind == "NotFound"
+        {
             *text = Error::ChangesDeleted.to_string();
         }
         self
@@ -157,10 +160,11 @@ impl From<io::Error> for WebError {
 impl From<Error> for WebError {
     fn from(error: Error) -> Self {
         let status = match error {
+            Error::IdReused { .. } => return Self::new(OTHER_EVENT, "Conflict", error),
             Error::Trimmed { .. } | Error::TimeTrimmed { .. } | Error::EventsLost { .. } => GONE,
             Error::EventTooLarge { .. } => TOO_LARGE,
             Error::Conflict { .. } => "412 Precondition Failed",
-            Error::TablesFull { .. } => "507 Insufficient Storage",
+            Error::TablesFull { .. } | Error::IdsFull { .. } => "507 Insufficient Storage",
             // No descriptor or memory is free at the moment.
             Error::System { .. } => "503 Service Unavailable",
             _ => status(error.kind()),

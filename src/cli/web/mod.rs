@@ -221,7 +221,11 @@ impl Web {
 
     fn route(&self, exchange: &mut Exchange) -> Result<(), WebError> {
         self.check_cluster_id(&mut exchange.request)?;
-        if let Some(target) = Target::take(&mut exchange.request)? {
+        let target = Target::take(&mut exchange.request)?;
+        let is_cancel = exchange.request.method == "DELETE" && exchange.request.path == "/v1/timers";
+        let is_row = is_cancel || target.as_ref().is_some_and(|target| target.key.is_some());
+        conditions::refuse_unchecked(&exchange.request, is_row)?;
+        if let Some(target) = target {
             return self.route_table(exchange, &target);
         }
         let method = exchange.request.method.clone();

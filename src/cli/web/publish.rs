@@ -1,9 +1,9 @@
 //! `POST /v1/events`: publishes the body, or each of its lines.
 //!
 //! A client that gets no answer can't know whether its events are stored. It can safely repeat a request that has a producer and a
-//! sequence, or ids. Duplicates are compared with the stored events, so that a reused sequence or id gives an error instead of a loss.
+//! sequence, or ids. Another event under a used sequence or id gets an error.
 //!
-//! A single event goes through [`Publishers`]. Lines go through the [`Engine`] of `tercet publish` while the body still arrives. So a
+//! A single event goes through [`Publishers`]. Lines go through the engine of `tercet publish` while the body still arrives. So a
 //! failed request can have stored some lines, and its error has their number. A request with lines opens its named producer again, which
 //! ends any other publisher with that name.
 
@@ -11,23 +11,22 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use super::error::{STOPS, TOO_LARGE, WebError, add_warning};
+use super::error::{OTHER_EVENT, STOPS, TOO_LARGE, WebError, add_warning};
 use super::parameters::{Parameters, take_time};
-use super::publishers::{NamedPublisher, Published, Publishers};
-use super::source::{OTHER_EVENT, Source, explain_known_key, explain_other_key, explain_other_role};
+use super::publishers::{NamedPublisher, Publishers};
+use super::source::Source;
 use super::upload::{Lines, check_encoding, read_body};
 use crate::base::limits::{EVENT_BODY_BYTES_MAX, ID_BYTES_MAX};
 use crate::base::units::counted;
-use crate::cli::events::duplicates::{BodySource, Duplicates};
-use crate::cli::events::engine::{Engine, Job, Stop};
-use crate::cli::events::event::{Fields, KEY_BYTES_MAX, id_prefix};
-use crate::cli::events::input::{Input, InputEnd, Rules};
 use crate::cli::events::rows::{explain_instant_expiry, explain_overdue_event};
-use crate::cli::events::tally::Tally;
 use crate::client::explain_direct_write;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE, validate_topic};
 use crate::http::{Body, Exchange};
-use crate::{Ack, Due, Error, Event, Publisher, Timing};
+use crate::ops::import::engine::{self, Job, Progress, Report, Stop};
+use crate::ops::import::event::{Fields, KEY_BYTES_MAX, id_prefix};
+use crate::ops::import::input::{Input, InputEnd, Rules};
+use crate::ops::import::tally::Tally;
+use crate::{Due, Error, Event, Publisher, Timing};
 
 /// The longest name of a JSON field. A name can be a path such as `a.b`, and each part costs a recursive call.
 const FIELD_BYTES_MAX: usize = 255;
@@ -141,11 +140,6 @@ pub fn publish(
     let mut answer = tally.to_json();
     answer["complete"] = true.into();
     add_warning(&mut answer, join_warnings(tally, &options));
-    if ["if-match", "if-none-match"].iter().any(|name| exchange.request.header(name).is_some()) {
-        let warning =
-            "If-Match and If-None-Match have no effect on events; for a row, use PUT /v1/tables/NAME/KEY";
-        add_warning(&mut answer, Some(warning.to_owned()));
-    }
     Ok(answer)
 }
 
@@ -171,19 +165,10 @@ fn publish_one(
     let timing = options.due.as_ref().map_or(Timing::Now, Timing::Later);
     let mut tally = Tally::default();
     let started = Instant::now();
-    let Published { ack, warning } = match &options.source {
+    let ack = match &options.source {
         Some(source) => publishers.publish_named(source, event, timing)?,
-        None => Published { ack: publishers.publish(event, timing)?, warning: None },
+        None => publishers.publish(event, timing)?,
     };
-    let warning = match (&options.source, ack.offset) {
-        // Only a duplicate with an id needs another comparison. `publish_named` has compared a duplicate by sequence.
-        _ if !ack.is_duplicate || id.is_none() => warning,
-        // The sequence is used, but no event with this id is found. Nothing shows that this event is stored, so the request fails.
-        (Some(source), None) if warning.is_some() => return Err(source.explain_unknown_key()),
-        _ => compare_by_id(&event, timing, &ack, publishers)?.or(warning),
-    };
-    tally.uncompared = u64::from(ack.is_duplicate && warning.is_some());
-    tally.warnings.extend(warning);
     tally.record_sent(started);
     tally.record_ack(&ack, Instant::now());
     Ok(tally)
@@ -211,35 +196,13 @@ pub fn read_idempotency_key(
     Ok(Some(prefix + key))
 }
 
-/// Fails if the event's id belongs to a different stored event. If that event can't be read, the result is only a warning.
-fn compare_by_id(
-    event: &Event<'_>,
-    timing: Timing<'_>,
-    ack: &Ack,
-    publishers: &Publishers,
-) -> Result<Option<String>, WebError> {
-    // With 1 as the next sequence, each sequence counts as new. So the event is compared as a duplicate by its id.
-    let mut duplicates = Duplicates::new(publishers.cluster.clone(), "", ack.sequence, 1);
-    duplicates.record_sent(ack.sequence, event, timing);
-    duplicates.record_ack(ack);
-    // With `true`, no event is left for a later comparison.
-    duplicates.compare(true).map_err(|difference| {
-        let is_own_id = |id: &String| event.attributes.contains(&(ID_ATTRIBUTE, id.as_bytes()));
-        match difference.id.as_ref().is_some_and(is_own_id) {
-            true => explain_known_key(&difference),
-            false => explain_other_key(&difference),
-        }
-    })
-}
-
 /// Sends the lines while the rest arrives.
 fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Result<Tally, WebError> {
     let Some(source) = &options.source else {
         let mut publisher = publishers.cluster.anonymous_publisher()?;
         // The engine polls all the time, so the publisher needs no thread.
         publisher.end_thread();
-        // A new producer's first sequence is 1.
-        let outcome = run_engine(body, options, 1, &mut publisher, publishers);
+        let outcome = run_engine(body, options, &mut publisher, publishers);
         // This closes the publisher without waiting. After an error, `outcome` already says how many lines are acknowledged.
         publisher.abandon();
         return outcome;
@@ -256,7 +219,7 @@ fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Resu
         *slot = Some(named);
         return Err(error);
     }
-    let outcome = run_engine(body, options, named.next, &mut named.publisher, publishers);
+    let outcome = run_engine(body, options, &mut named.publisher, publishers);
     // A repeated request can end before the producer's last sequence, and must not lower `next`.
     named.next = named.next.max(named.publisher.next_sequence());
     match &outcome {
@@ -267,25 +230,20 @@ fn publish_lines(body: Body, options: &Options, publishers: &Publishers) -> Resu
     outcome
 }
 
-/// Publishes the lines of the body, and waits for their acknowledgements. `next` is the first sequence that the cluster lacks.
+/// Publishes the lines of the body, and waits for their acknowledgements.
 fn run_engine(
     body: Body,
     options: &Options,
-    next: u64,
     publisher: &mut Publisher,
     publishers: &Publishers,
 ) -> Result<Tally, WebError> {
     let topic = options.topic.as_str();
     let source = options.source.as_ref();
-    let producer = source.map(|it| it.name.as_str());
-    let first_sequence = source.map_or(1, |it| it.sequence);
-    publisher.set_next_sequence(first_sequence);
-    let cluster = &publishers.cluster;
-    let name = producer.unwrap_or_default();
+    publisher.set_next_sequence(source.map_or(1, |it| it.sequence));
     let fields = Fields {
         key: options.key.clone(),
         id: options.id.clone(),
-        id_prefix: id_prefix(cluster),
+        id_prefix: id_prefix(&publishers.cluster),
         are_rows: options.are_rows,
         are_exported: false,
         repeats_timers: false,
@@ -297,34 +255,31 @@ fn run_engine(
     let rules = Rules { is_json, needs_objects: is_json || fields.are_used(), ..Rules::default() };
     let (lines, mut shares) = Lines::new(body, &publishers.budget, rules);
     let input = Input::spawn_for(lines, rules, publisher);
-    let source = if is_json { BodySource::JsonEvent } else { BodySource::TextLine };
-    let mut duplicates = Duplicates::new(cluster.clone(), name, first_sequence, next).with_source(source);
-    duplicates.fields = fields.into();
-    duplicates.keeps_first = options.keeps_first;
-
-    let job = Job { topic, producer, first_sequence, pace: None, interrupt: &publishers.interrupt };
-    let engine = Engine::new(publisher, input, duplicates, job);
-    // The number of lines that are acknowledged or skipped. Their memory returns to the budget while the upload continues.
-    let mut stored = 0;
-    let (mut tally, outcome) = engine.run_for_program(&mut |done| {
-        stored = done;
-        shares.release(done);
-    });
+    let job = Job { topic, is_json, fields, keeps_first: options.keeps_first, ..Job::default() };
+    // The memory of answered lines returns to the budget while the upload continues.
+    let mut release_memory = |progress: Progress, publisher: &Publisher| {
+        publisher.free_memory();
+        shares.release(progress.answered_line);
+        publishers.interrupt.is_set()
+    };
+    let Report { mut tally, lines, outcome } = engine::run(publisher, input, job, &mut release_memory);
     tally.warnings.extend(publisher.owner_warnings());
 
     let Err(stop) = outcome else { return Ok(tally) };
-    if let Stop::Different(difference) = &stop {
-        // The cluster has acknowledged this line as a duplicate, but has stored a different event. Only the lines before it count.
-        stored = difference.line - 1;
-    }
+    // Only the lines before the first one that is not stored count.
+    let stored = match &stop {
+        Stop::ReusedIds(reused) => reused.lines[0] - 1,
+        _ => lines.after_events(tally.acknowledged) - 1,
+    };
     // The refusal of one event can overtake the acknowledgements of earlier events.
     let unacknowledged = tally.published - tally.acknowledged;
-    let is_nothing_stored = !is_json && publisher.has_written_nothing();
+    let is_repetition = matches!(stop, Stop::Client(Error::SequenceReused { .. }));
+    let is_nothing_stored = is_repetition || (!is_json && publisher.has_written_nothing());
     if unacknowledged > 0 && !is_nothing_stored {
         let events = counted(unacknowledged, "further event was", "further events were");
         tally.warnings.push(format!("{events} sent, and may be stored or not"));
     }
-    let mut error = explain(stop, &tally, options, next).with_field("acknowledged", stored);
+    let mut error = explain(stop, &tally, options).with_field("acknowledged", stored);
     for (name, count) in tally.list_omissions() {
         error = error.with_field(name, count);
     }
@@ -335,13 +290,10 @@ fn run_engine(
 }
 
 /// Turns the reason for an early end into an answer. `unconfirmed` tells the client that sent events may be stored or not.
-fn explain(stop: Stop, tally: &Tally, options: &Options, next: u64) -> WebError {
+fn explain(stop: Stop, tally: &Tally, options: &Options) -> WebError {
     match (stop, &options.source) {
-        (Stop::Different(difference), _) if difference.has_other_role => explain_other_role(&difference),
-        (Stop::Different(difference), _) if difference.id.is_some() => {
-            WebError::new(OTHER_EVENT, "Conflict", difference.describe_id())
-        }
-        (Stop::Different(difference), Some(source)) => source.explain_difference(&difference, next),
+        (Stop::ReusedIds(reused), _) => WebError::new(OTHER_EVENT, "Conflict", reused),
+        (Stop::Client(error @ Error::SequenceReused { .. }), Some(source)) => source.explain(error),
         (Stop::Client(error), _) if error.is_temporary() && tally.published > 0 => {
             WebError::unconfirmed(&error)
         }
@@ -362,8 +314,7 @@ fn explain(stop: Stop, tally: &Tally, options: &Options, next: u64) -> WebError 
         (Stop::Input(ending @ InputEnd::TooLong { .. }), _) => WebError::new(TOO_LARGE, "BadInput", ending),
         (Stop::Input(ending @ InputEnd::NoMemory(_)), _) => WebError::limit_reached(ending),
         (Stop::Input(ending), _) => WebError::bad_input(ending),
-        (Stop::AckLog(failure), _) => failure.into(),
-        (Stop::Interrupted | Stop::Different(_), _) if tally.published > 0 => WebError::unconfirmed(&STOPS),
-        (Stop::Interrupted | Stop::Different(_), _) => WebError::unavailable(STOPS),
+        (Stop::Interrupted, _) if tally.published > 0 => WebError::unconfirmed(&STOPS),
+        (Stop::Interrupted, _) => WebError::unavailable(STOPS),
     }
 }

@@ -20,7 +20,6 @@ use super::error::WebError;
 use super::source::Source;
 use super::upload::Budgets;
 use crate::base::limits::ABANDONED_AFTER_NS;
-use crate::cli::events::duplicates::Duplicates;
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::client::{Lease, Pool};
 use crate::entry::ID_ATTRIBUTE;
@@ -52,13 +51,6 @@ struct SharedHandle {
 struct EventKind {
     topic: String,
     has_id: bool,
-}
-
-/// The result for a single event.
-pub struct Published {
-    pub ack: Ack,
-    /// Set if the event is a duplicate that can't be compared.
-    pub warning: Option<String>,
 }
 
 pub struct Publishers {
@@ -123,7 +115,7 @@ impl Publishers {
         source: &Source,
         event: Event<'_>,
         timing: Timing<'_>,
-    ) -> Result<Published, WebError> {
+    ) -> Result<Ack, WebError> {
         let mut lease = self.lease(&source.name)?;
         let slot = &mut lease.client;
         // A publisher from an earlier request can be outdated. Then the loop runs a second time, with a new publisher.
@@ -133,15 +125,16 @@ impl Publishers {
                 Some(named) => named,
                 None => NamedPublisher::open(&self.cluster, &source.name)?,
             };
-            // The request seems to skip sequences. Only a new publisher proves that: another program may have used them meanwhile.
-            if source.sequence > named.next {
-                if is_new {
-                    let error = source.explain_gap(named.next);
-                    *slot = Some(named);
-                    return Err(error);
-                }
+            // Only a new publisher proves a gap, because another program may have used the sequences meanwhile. And only a new publisher
+            // has the checksums that verify a repetition.
+            if source.sequence != named.next && !is_new {
                 named.abandon();
                 continue;
+            }
+            if source.sequence > named.next {
+                let error = source.explain_gap(named.next);
+                *slot = Some(named);
+                return Err(error);
             }
 
             named.publisher.set_next_sequence(source.sequence);
@@ -149,13 +142,10 @@ impl Publishers {
             // The publisher stays in the pool, where it should not keep the buffers of a large event.
             named.publisher.free_memory();
             match published {
-                Ok(ack) => {
-                    let is_known = source.sequence < named.next;
-                    let compared =
-                        if is_known { compare(&named, source, &event, timing, &ack, self) } else { Ok(None) };
+                Ok(_) | Err(Error::IdReused { .. } | Error::SequenceReused { .. }) => {
                     named.next = named.next.max(source.sequence + 1);
                     *slot = Some(named);
-                    return compared.map(|warning| Published { ack, warning });
+                    return published.map_err(|error| source.explain(error));
                 }
                 Err(error) if is_refused_here(&error) => {
                     *slot = Some(named);
@@ -188,7 +178,11 @@ impl Publishers {
                 Err(error) => error,
             };
 
-            let is_usable = is_refused_here(&error) || is_temporary(&error);
+            // An event that waits for space in the table of ids would hold up the events of all other topics.
+            let is_blocked = matches!(reason(&error), Error::IdsFull { .. });
+            let is_usable = is_refused_here(&error)
+                || matches!(error, Error::IdReused { .. })
+                || (is_temporary(&error) && !is_blocked);
             if !is_usable {
                 // The permission may be revoked. Then each further event of this kind would end the shared publisher again.
                 self.accepted.lock().remove(&kind_of(&event));
@@ -277,26 +271,4 @@ fn to_web_error(error: Error) -> WebError {
         Error::NotAcknowledged { reason, .. } => WebError::unconfirmed(&reason),
         error => error.into(),
     }
-}
-
-/// Fails if the event differs from the event that is stored under its sequence. Returns a warning if the stored event can't be read,
-/// or lacks the event's id.
-pub fn compare(
-    named: &NamedPublisher,
-    source: &Source,
-    event: &Event<'_>,
-    timing: Timing<'_>,
-    ack: &Ack,
-    publishers: &Publishers,
-) -> Result<Option<String>, WebError> {
-    let mut duplicates =
-        Duplicates::new(publishers.cluster.clone(), &source.name, source.sequence, named.next);
-    duplicates.creation_index = named.publisher.creation_index();
-    duplicates.record_sent(source.sequence, event, timing);
-    duplicates.record_ack(ack);
-    duplicates.record_not_stored(named.publisher.take_not_stored());
-    // If the stored event can't be read, for example because retention has deleted it, the sequence alone decides.
-    let compared = duplicates.compare(true);
-    let warning = compared.map_err(|difference| source.explain_difference(&difference, named.next))?;
-    Ok(warning.or_else(|| duplicates.warn_of_unstored_ids()))
 }

@@ -1,7 +1,6 @@
 //! `POST /v1/transactions`: the body is the input of `tercet transaction`.
 //!
-//! A transaction uses the connections of the tables, so it counts against the limits of [`Tables`]. A header that looks like a condition
-//! or an id is used or refused, but never ignored.
+//! A transaction uses the connections of the tables, so it counts against the limits of [`Tables`].
 
 use serde_json::Value;
 
@@ -9,12 +8,11 @@ use super::error::{WebError, add_warning};
 use super::parameters::Parameters;
 use super::publish::read_idempotency_key;
 use super::publishers::Publishers;
-use super::source::OTHER_EVENT;
 use super::tables::Tables;
 use super::upload::read_body;
-use crate::cli::events::event::id_prefix;
-use crate::cli::events::transaction::{self, Answer, JSON_BYTES_MAX, Stored, has_puts, parse, to_json};
+use crate::cli::events::transaction::{self, JSON_BYTES_MAX, Stored, has_puts, parse, to_json};
 use crate::http::Exchange;
+use crate::ops::import::event::id_prefix;
 
 pub fn commit(
     exchange: &mut Exchange,
@@ -23,14 +21,6 @@ pub fn commit(
     publishers: &Publishers,
 ) -> Result<Value, WebError> {
     parameters.finish()?;
-    if ["if-match", "if-none-match", "if-unmodified-since"]
-        .iter()
-        .any(|name| exchange.request.header(name).is_some())
-    {
-        return Err(WebError::bad_input(
-            "If-Match and similar headers can't name a row; use `require` in the body",
-        ));
-    }
     let header_id = read_idempotency_key(exchange, publishers)?.map(String::into_bytes);
     // `_share` reserves the transaction's memory in the budget until the cluster has answered.
     let (json, _share) = read_body(exchange, &publishers.budget, "body", JSON_BYTES_MAX)?;
@@ -41,14 +31,11 @@ pub fn commit(
     }
     request.id = request.id.or(header_id);
 
-    match tables.take_turn(has_puts(&request), || transaction::commit(&tables.cluster, &request))? {
-        Answer::ReusedId(text) => Err(WebError::new(OTHER_EVENT, "Conflict", text)),
-        Answer::Stored(Stored { committed, warnings, logged_warnings }) => {
-            let mut answer = to_json(&committed);
-            for warning in warnings.into_iter().chain(logged_warnings) {
-                add_warning(&mut answer, Some(warning));
-            }
-            Ok(answer)
-        }
+    let Stored { committed, warnings, logged_warnings } =
+        tables.take_turn(has_puts(&request), || transaction::commit(&tables.cluster, &request))?;
+    let mut answer = to_json(&committed);
+    for warning in warnings.into_iter().chain(logged_warnings) {
+        add_warning(&mut answer, Some(warning));
     }
+    Ok(answer)
 }

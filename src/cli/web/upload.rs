@@ -14,8 +14,8 @@ use tempfile::SpooledTempFile;
 use super::error::{TOO_LARGE, WebError};
 use crate::base::budget::{Budget, Share};
 use crate::base::foreign_formats::BYTE_ORDER_MARK;
-use crate::cli::events::input::Rules;
 use crate::http::{Body, Exchange};
+use crate::ops::import::input::Rules;
 
 /// The size of each budget. Copies and buffers need about twice as much again.
 const BUDGET_BYTES: usize = 24 << 20;

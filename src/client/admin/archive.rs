@@ -7,17 +7,17 @@
 //!
 //! Only `change_archive` changes the cluster. The other calls only read; they need `&mut` for the connections.
 
-use super::members::judge_answer;
+use super::members::judge_rule_change;
 use super::{Admin, Pending, Verdict};
 use crate::base::bytes::ByteReader;
-use crate::base::ids::{Incarnation, NodeId, Offset};
+use crate::base::ids::Offset;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::entry::{ArchiveRules, ArchivedTopics, FOREVER_NS, Passing, Span};
 use crate::protocol::archive::{
     ArchiveAnswer, ArchiveChange, ArchiveQuestion, MemberArchive, StoredAnswer, TopicPermissions,
 };
-use crate::protocol::client::{ChangeOutcome, ClientMessage, RequestErrorCode, ServerMessage};
+use crate::protocol::client::{ClientMessage, RequestErrorCode, ServerMessage};
 
 /// The archive as the leader knows it.
 #[derive(Clone, Debug, Default)]
@@ -235,18 +235,7 @@ impl Cluster {
 
     /// Returns when the change is committed. [`Error::BadName`]: the leader has refused it.
     pub fn change_archive(&self, change: ArchiveChange<'_>) -> Result<(), Error> {
-        Admin::new(self)?.ask(
-            |request_id, _| ClientMessage::ChangeArchive { request_id, change },
-            |answer| match *answer {
-                ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
-                    Some(Verdict::Retry(None))
-                }
-                ServerMessage::RequestError { code: RequestErrorCode::BadFilter, text, .. } => {
-                    Some(Verdict::Failed(Error::BadName(text.to_owned())))
-                }
-                // This change concerns no member, so the node and the incarnation are placeholders.
-                _ => judge_answer(NodeId(0), Incarnation(0), answer),
-            },
-        )
+        Admin::new(self)?
+            .ask(|request_id, _| ClientMessage::ChangeArchive { request_id, change }, judge_rule_change)
     }
 }

@@ -12,13 +12,12 @@ use std::time::{Duration, Instant};
 
 use crate::base::address::{Address, AddressError};
 use crate::base::ids::{ClusterId, Incarnation, NodeId};
-use crate::base::limits::IDS_MAX;
 use crate::client::admin::status::{NodeStatus, StandbyProgress};
 use crate::client::admin::{Admin, Verdict};
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
 use crate::client::error::warn::GivenWarnings;
-use crate::client::publisher::check_name;
+use crate::client::producer_name::check_name;
 use crate::protocol::client::{
     ChangeKind, ChangeOutcome, ClientMessage, LeaderMembers, MemberChange, MemberRow, MembersAnswer,
     NodeRole, ProducerRow, RequestErrorCode, ServerMessage,
@@ -604,33 +603,23 @@ impl Admin {
     }
 }
 
-impl Cluster {
-    /// Lets the cluster remember the last `max` ids of events, from 1 to 1,000,000. Each needs 100 to 250 bytes on every node.
-    ///
-    /// # Errors
-    /// The number is out of range, or there is no leader in time.
-    pub fn set_ids_max(&self, max: u32) -> Result<(), Error> {
-        if !(1..=IDS_MAX).contains(&max) {
-            return Err(Error::BadName(format!("bad limit of ids {max}: use 1 to {IDS_MAX}")));
+/// Judges the answer to a change of the configuration that concerns no member.
+pub(super) fn judge_rule_change(answer: &ServerMessage<'_>) -> Option<Verdict<()>> {
+    match *answer {
+        ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
+            Some(Verdict::Retry(None))
         }
-        Admin::new(self)?.ask(
-            |request_id, _| ClientMessage::SetIdsMax { request_id, ids_max: max },
-            |answer| match *answer {
-                ServerMessage::ChangeMemberReply { outcome: ChangeOutcome::NoQuorum, .. } => {
-                    Some(Verdict::Retry(None))
-                }
-                // This change concerns no member, so the node and the incarnation are placeholders.
-                _ => judge_answer(NodeId(0), Incarnation(0), answer),
-            },
-        )
+        ServerMessage::RequestError {
+            code: crate::protocol::client::RequestErrorCode::BadFilter,
+            text,
+            ..
+        } => Some(Verdict::Failed(Error::BadName(text.to_owned()))),
+        // The node and the incarnation are placeholders.
+        _ => judge_answer(NodeId(0), Incarnation(0), answer),
     }
 }
 
-pub(super) fn judge_answer(
-    node: NodeId,
-    incarnation: Incarnation,
-    answer: &ServerMessage<'_>,
-) -> Option<Verdict<()>> {
+fn judge_answer(node: NodeId, incarnation: Incarnation, answer: &ServerMessage<'_>) -> Option<Verdict<()>> {
     match answer {
         ServerMessage::ChangeMemberReply { outcome, .. } => Some(judge_change(node, incarnation, outcome)),
         ServerMessage::RequestError { code: RequestErrorCode::NotReady, text, .. } => {

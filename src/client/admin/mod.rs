@@ -12,6 +12,7 @@ pub(super) mod backup;
 pub(super) mod consumers;
 #[cfg(feature = "cli")]
 pub(super) mod erasures;
+mod ids;
 #[cfg(feature = "cli")]
 pub(super) mod latency;
 pub(super) mod members;
@@ -227,6 +228,10 @@ where
         let request_id = links.next_request_id();
         let message = (self.request)(request_id, leader);
         let Some(link) = self.choose_link(links, &message) else { return };
+        if let Err(error) = links.check_known(link, &message) {
+            self.result = Some(Err(error));
+            return;
+        }
         links.send(link, &message);
         links.flush(link);
         self.sent = Some(SentRequest { link, request_id });
@@ -430,6 +435,7 @@ const fn request_id_of(message: &ServerMessage<'_>) -> Option<u64> {
         | ServerMessage::RequestError { request_id, .. } => Some(*request_id),
         ServerMessage::ConsumerOpened(opened) => Some(opened.request_id),
         ServerMessage::Status(status) => Some(status.request_id),
+        ServerMessage::Ids(ids) => Some(ids.request_id),
         ServerMessage::Latency(latency) => Some(latency.request_id),
         ServerMessage::HelloReply(_)
         | ServerMessage::Pong { .. }

@@ -211,8 +211,14 @@ impl Advances {
         self.list.extend(added);
     }
 
-    /// `may_retry`: the pause after a refusal is over.
-    pub fn send(&mut self, partition: usize, may_retry: bool, links: &mut Links, link: LinkRef) {
+    /// `may_retry`: the pause after a refusal is over. After an error, the node doesn't know the next request, which must wait.
+    pub fn send(
+        &mut self,
+        partition: usize,
+        may_retry: bool,
+        links: &mut Links,
+        link: LinkRef,
+    ) -> Result<(), Error> {
         let end = match self.refused {
             Some(refused) => (refused - self.first_number) as usize + usize::from(may_retry),
             None => self.list.len(),
@@ -228,10 +234,13 @@ impl Advances {
                 event_count: request.output_count,
                 bytes: &request.outputs,
             };
-            links.send(link, &ClientMessage::Advance(advance));
+            let message = ClientMessage::Advance(advance);
+            links.check_known(link, &message)?;
+            links.send(link, &message);
+            self.sent += 1;
+            self.first_new_number = self.first_new_number.max(number + 1);
         }
-        self.sent = self.sent.max(end);
-        self.first_new_number = self.first_new_number.max(self.first_number + self.sent as u64);
+        Ok(())
     }
 
     /// The request is sent again later. The answers to those behind it mean nothing.

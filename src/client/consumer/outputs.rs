@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::partitions::Progress;
 use crate::base::ids::{Offset, Sequence};
-use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
+use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX, WRITES_MAX};
 use crate::client::due_time::{Due, DueTime, Timing, disarm_copy, warn_of_direct_write};
 use crate::client::error::Error;
 use crate::client::publisher::Event;
@@ -262,7 +262,9 @@ impl Outputs {
 
     fn add(&mut self, event: Event<'_>, has_time: bool) -> Result<(), Error> {
         let exceeded = Error::TooManyOutputs { offset: self.event.0, is_of_service: self.position.is_none() };
-        if usize::from(self.count) == BATCH_EVENTS_MAX {
+        // A service that could publish more would replay its old events differently.
+        let count_max = if self.position.is_none() { BATCH_EVENTS_MAX } else { WRITES_MAX };
+        if usize::from(self.count) == count_max {
             return Err(exceeded);
         }
 

@@ -119,8 +119,11 @@ impl Requests for ConsumerRequests {
         }
 
         if self.storing != 0 && self.has_checked_log(links, link) {
-            partitions_in(self.storing)
-                .for_each(|partition| self.advances[partition].send(partition, may_retry, links, link));
+            for partition in partitions_in(self.storing) {
+                if let Err(error) = self.advances[partition].send(partition, may_retry, links, link) {
+                    self.obstacle = Some(error);
+                }
+            }
         }
         links.flush(link);
     }

@@ -33,7 +33,7 @@ pub enum ErrorKind {
     /// [`ConsumerFenced`](Error::ConsumerFenced)), don't open it again while that copy runs, because the two would end each other
     /// again and again. Otherwise the cluster lacks events, or it was closed too early or reset: open it again to see what is written.
     PublisherEnded = 5,
-    /// There are too many producers, members, or acknowledgements that nobody has taken.
+    /// There are too many producers, members, rows, ids, or acknowledgements that nobody has taken.
     LimitReached = 6,
     /// There is no such producer or member, or the events are deleted.
     NotFound = 7,
@@ -45,6 +45,10 @@ pub enum ErrorKind {
     Interrupted = 10,
     /// The operating system refused a resource, or the client belongs to the parent process.
     System = 11,
+    /// The id belongs to another event or transaction. Nothing was stored.
+    IdReused = 12,
+    /// The sequences belong to other events, or that can't be ruled out. Nothing was stored.
+    SequenceReused = 13,
 }
 
 impl Error {
@@ -84,6 +88,7 @@ impl Error {
             Self::TooManyProducers { .. }
             | Self::TooManyMembers
             | Self::TablesFull { .. }
+            | Self::IdsFull { .. }
             | Self::AcksNotTaken { .. } => ErrorKind::LimitReached,
             Self::UnknownProducer { .. }
             | Self::UnknownConsumer { .. }
@@ -114,6 +119,8 @@ impl Error {
             | Self::Conflict { .. }
             | Self::LockLost { .. }
             | Self::ChangeInProgress => ErrorKind::Conflict,
+            Self::IdReused { .. } => ErrorKind::IdReused,
+            Self::SequenceReused { .. } => ErrorKind::SequenceReused,
             Self::Interrupted => ErrorKind::Interrupted,
             Self::Forked | Self::System { .. } => ErrorKind::System,
         }

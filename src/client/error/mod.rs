@@ -1,19 +1,23 @@
 //! Errors of the client library. Each is one line that says what to do.
 
 pub(super) mod kind;
+pub(super) mod texts;
 pub(super) mod warn;
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use crate::base::document::Document;
+pub(super) use self::texts::{ROW_VALUE, TRANSACTION};
+use self::texts::{
+    advise_to_split, describe_deleted, describe_loss, describe_reused_id, describe_reused_sequences, events,
+    explain_unknown_consumer,
+};
 use crate::base::ids::Incarnation;
-use crate::base::ids::Offset;
+use crate::base::limits::{BATCH_EVENTS_MAX, WRITES_MAX};
 use crate::base::shell::reset_command;
 use crate::base::units::{counted, utc_text};
 use crate::client::subscriber::position::Position;
 use crate::entry::EntryError;
-use crate::entry::{Span, explain_loss};
 
 /// Why a client's call failed.
 ///
@@ -55,6 +59,39 @@ pub enum Error {
     TablesFull {
         /// The leader's reason.
         text: String,
+    },
+    /// The cluster has no space to remember a new id for the promised time, and has refused its event until the time was over.
+    #[error("no space for more ids: {text}")]
+    #[non_exhaustive]
+    IdsFull {
+        /// The leader's reason, with the rule to add.
+        text: String,
+    },
+    /// An event or a transaction has the id of a recent one, but another content. Nothing was stored, and the publisher remains usable.
+    #[error("{}; nothing was stored, so use a new id", describe_reused_id(id, *offset))]
+    #[non_exhaustive]
+    IdReused {
+        /// The id.
+        id: Vec<u8>,
+        /// The sequence of the refused event.
+        sequence: u64,
+        /// The offset of the event that has the id, if the cluster still knows it.
+        offset: Option<u64>,
+    },
+    /// Events were sent under [used sequences](crate::Publisher::set_next_sequence), and they are not the stored ones, or can't be
+    /// compared with them. They are not stored, and no event since the start of the repetition gets an acknowledgement any more. The
+    /// publisher remains usable.
+    #[error("{}; nothing was stored, so send new events from sequence {next_sequence} on", describe_reused_sequences(*first, *last, obstacle.as_deref()))]
+    #[non_exhaustive]
+    SequenceReused {
+        /// The first event that differs has a sequence from `first` to `last`.
+        first: u64,
+        /// See `first`.
+        last: u64,
+        /// The first sequence that the producer has not used.
+        next_sequence: u64,
+        /// Why the events can't be compared. `None`: they differ.
+        obstacle: Option<String>,
     },
     /// A write to a [table](crate::Table), or a [transaction](crate::Transaction), may be stored or not. It isn't sent again.
     #[error(
@@ -347,7 +384,8 @@ pub enum Error {
     },
     /// A handler has published too much for one event. Rows and timers count too.
     #[error(
-        "the outputs for the event at offset {offset} exceed 64 events or 1 MiB{}; publish fewer or smaller events",
+        "the outputs for the event at offset {offset} exceed {} events or 1 MiB{}; publish fewer or smaller events",
+        if *is_of_service { BATCH_EVENTS_MAX } else { WRITES_MAX },
         if *is_of_service { "" } else { " (each put, delete, timer and cancel counts as an event)" }
     )]
     #[non_exhaustive]
@@ -655,6 +693,7 @@ impl Error {
             | Self::ChangeInProgress
             | Self::NotReady { .. }
             | Self::TablesFull { .. }
+            | Self::IdsFull { .. }
             | Self::NoAnswer { .. } => 3,
             Self::BadServers { .. }
             | Self::WrongCluster { .. }
@@ -669,6 +708,7 @@ impl Error {
             | Self::BadName(_)
             | Self::BadAddress { .. }
             | Self::SequenceGap { .. } => 2,
+            Self::IdReused { .. } | Self::SequenceReused { .. } => 2,
             Self::Corrupt { .. }
             | Self::OffsetGap { .. }
             | Self::BadCopy { .. }
@@ -712,35 +752,6 @@ impl Error {
     }
 }
 
-fn describe_loss(offset: u64, skipped: Option<&std::ops::Range<u64>>) -> String {
-    match skipped {
-        Some(skipped) => explain_loss(Offset(offset), Span::new(Offset(skipped.start), Offset(skipped.end))),
-        None => format!(
-            "the cluster has lost events that this reader had passed (it was at offset {offset}); open it again, as in {}",
-            Document("playbooks/power-failed-in-a-memory-cluster.md")
-        ),
-    }
-}
-
-/// The middle of the message. Without topic lists, another node may know more.
-fn describe_deleted(events: u64, filter: &str, matching: Option<u64>) -> String {
-    let all = counted(events, "event was", "events were");
-    match matching {
-        _ if matches!(filter, "" | "*") => {
-            format!("{} deleted unread;", counted(matching.unwrap_or(events), "event was", "events were"))
-        }
-        Some(1) => format!("1 event of '{filter}' was deleted unread;"),
-        Some(events) => format!("up to {events} events of '{filter}' were deleted unread;"),
-        None => {
-            format!("{all} deleted unread, perhaps some of '{filter}'; use the addresses of all nodes, or")
-        }
-    }
-}
-
-fn events(count: usize) -> String {
-    counted(count as u64, "event", "events")
-}
-
 fn explain_not_acknowledged(sequence: u64, reason: &Error) -> String {
     if matches!(reason, Error::Interrupted | Error::System { .. }) || reason.is_temporary() {
         format!(
@@ -749,27 +760,6 @@ fn explain_not_acknowledged(sequence: u64, reason: &Error) -> String {
         )
     } else {
         format!("event {sequence} is not acknowledged, and may be written or not: {reason}")
-    }
-}
-
-/// The part of a table's call that can be too large.
-pub(super) const ROW_VALUE: &str = "the value";
-
-pub(super) const TRANSACTION: &str = "the transaction";
-
-fn advise_to_split(what: &str) -> &'static str {
-    match what {
-        ROW_VALUE => "split it into several rows",
-        TRANSACTION => "use fewer or smaller writes",
-        _ => "split the event",
-    }
-}
-
-fn explain_unknown_consumer(name: &str, is_deleted: bool) -> String {
-    if is_deleted {
-        format!("consumer '{name}' was deleted; open it again to begin a new one")
-    } else {
-        format!("no consumer is called '{name}'; `tercet consumer list` shows all that this client may use")
     }
 }
 

@@ -398,6 +398,12 @@ impl Links {
         self.links.get(slot).map_or(0, |link| link.generation)
     }
 
+    /// Fails if the node would close the connection, because its release doesn't know this message.
+    pub fn check_known(&self, link: LinkRef, message: &ClientMessage<'_>) -> Result<(), Error> {
+        let unknown = self.links[link.slot].protocol.explain_unknown_request(message);
+        unknown.map_or(Ok(()), |text| Err(Error::NeedsUpgrade { text }))
+    }
+
     /// Queues a message for the next [`Links::flush`] or [`Links::run_once`].
     pub(super) fn send(&mut self, link: LinkRef, message: &ClientMessage<'_>) {
         if let Some(found) = self.get_mut(link) {

@@ -14,7 +14,9 @@ use crate::client::cluster::addresses::Starts;
 use crate::client::error::Error;
 use crate::net::InBuffer;
 use crate::protocol::client::ServerMessage;
-use crate::protocol::frame::{FrameHeader, HELLO_FRAME_BYTES_MAX, ProtocolError, split_frame_within};
+use crate::protocol::frame::{
+    FrameHeader, HELLO_FRAME_BYTES_MAX, Protocol, ProtocolError, split_frame_within,
+};
 
 /// Bytes that are read from one connection before the others get a turn.
 const READ_BUDGET: usize = 1 << 20;
@@ -109,19 +111,20 @@ impl Links {
         loop {
             let ready = self.links[slot].is_ready();
             let limit = if ready { FRAME_BYTES_MAX } else { HELLO_FRAME_BYTES_MAX };
-            let (message, consumed) = match Self::decode_message(inbox.unread(), limit) {
-                Ok(Some(decoded)) => decoded,
-                Ok(None) => {
-                    // The inbox grows for the incomplete frame. `decode_within` has checked the length, so the result of `reserve` is not
-                    // needed.
-                    if let Ok(Some(header)) = FrameHeader::decode_within(inbox.unread(), limit) {
-                        let _ = inbox.reserve(header.length_bytes as usize);
+            let (message, consumed) =
+                match Self::decode_message(inbox.unread(), limit, self.links[slot].protocol) {
+                    Ok(Some(decoded)) => decoded,
+                    Ok(None) => {
+                        // The inbox grows for the incomplete frame. `decode_within` has checked the length, so the result of `reserve` is not
+                        // needed.
+                        if let Ok(Some(header)) = FrameHeader::decode_within(inbox.unread(), limit) {
+                            let _ = inbox.reserve(header.length_bytes as usize);
+                        }
+                        return Ok(None);
                     }
-                    return Ok(None);
-                }
-                Err(error) if ready => return Ok(Some(error.to_string())),
-                Err(error) => return self.on_bad_hello_reply(slot, inbox.unread(), &error),
-            };
+                    Err(error) if ready => return Ok(Some(error.to_string())),
+                    Err(error) => return self.on_bad_hello_reply(slot, inbox.unread(), &error),
+                };
 
             let link = LinkRef { slot, generation };
             let flow = match message {
@@ -172,9 +175,10 @@ impl Links {
     fn decode_message(
         bytes: &[u8],
         limit: usize,
+        protocol: Protocol,
     ) -> Result<Option<(ServerMessage<'_>, usize)>, ProtocolError> {
         let Some((frame, consumed)) = split_frame_within(bytes, limit)? else { return Ok(None) };
         frame.check_group(GROUP)?;
-        Ok(Some((ServerMessage::decode(frame)?, consumed)))
+        Ok(Some((protocol.decode_reply(frame)?, consumed)))
     }
 }

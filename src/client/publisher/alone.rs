@@ -10,6 +10,7 @@ use super::event::{Committed, Event};
 use crate::base::ids::{Offset, Sequence};
 use crate::client::due_time::Timing;
 use crate::client::error::Error;
+use crate::client::table::transaction::with_sum;
 use crate::protocol::client::Condition;
 
 impl Publisher {
@@ -27,16 +28,26 @@ impl Publisher {
         Ok(stored.map(|stored| stored.offset))
     }
 
-    /// Publishes a transaction, whose limits the caller has checked. `None`: a condition doesn't hold.
+    /// Publishes a transaction, whose limits the caller has checked. `sum` is set if it has an id. After the inner error, which is a
+    /// conflict or a reused id, the publisher remains usable.
     pub(in super::super) fn publish_together(
         &self,
         events: &[(Event<'_>, Timing<'_>)],
         conditions: &[Condition],
-    ) -> Result<Option<Committed>, Error> {
+        sum: Option<u64>,
+    ) -> Result<Result<Committed, Error>, Error> {
         let mut engine = self.handle.lock()?;
         let first = engine.begin_request(Mode::Transaction(conditions.into()));
-        let result = engine.add_transaction(events).and_then(|()| engine.await_result(first));
-        result.map_err(|error| engine.give_up(error))
+        let producer = engine.queue.requests.name.clone();
+        let added = with_sum(events, sum, &producer, |events| engine.add_transaction(events));
+        let conflict = || Error::Conflict {
+            text: "a row does not have the version that the transaction requires".to_owned(),
+        };
+        match added.and_then(|()| engine.await_result(first)) {
+            Ok(committed) => Ok(committed.ok_or_else(conflict)),
+            Err(error @ Error::IdReused { .. }) if engine.outbox().is_empty() => Ok(Err(error)),
+            Err(error) => Err(engine.give_up(error)),
+        }
     }
 }
 
@@ -63,9 +74,11 @@ impl Engine {
         let core = &mut self.queue.requests;
         let ack = core.acks.front().map(|run| run.ack(0));
         core.acks.clear();
+        let not_stored = core.outbox.not_stored.take();
+        core.report_refusal(|_| true)?;
         let stored =
             ack.and_then(|ack| Some(Committed { offset: ack.offset?, is_duplicate: ack.is_duplicate }));
-        let is_conflict = core.outbox.not_stored.take() == Some(first.0);
+        let is_conflict = not_stored == Some(first.0);
         let forgotten =
             |what| Error::NotReady { text: format!("the cluster has forgotten {what} during the call") };
         let reason = match waited {

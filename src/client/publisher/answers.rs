@@ -33,6 +33,7 @@ impl Core {
         let is_first_time = self.first_new_sequence == Sequence::ZERO;
         if is_first_time {
             self.first_id = opened.producer_id;
+            self.marks.clone_from(&opened.marks);
             self.first_new_sequence = next_sequence;
             self.outbox.start_at(next_sequence);
             self.first_sequence = next_sequence;
@@ -96,7 +97,12 @@ impl Core {
             }
         }
         let first = self.outbox.first();
-        self.outbox.take_acknowledged(&mut self.acks);
+        if self.repetition.is_some() || self.outbox.may_have_refusals() {
+            self.repeated_ns = links.now_ns();
+            self.take_unusual_answers();
+        } else {
+            self.outbox.take_acknowledged(&mut self.acks);
+        }
         self.note_pending();
         if self.outbox.first() > first { self.note_progress() } else { Answer::Nothing }
     }
@@ -113,11 +119,15 @@ impl Core {
         self.was_refused = true;
         let waiting = self.outbox.len();
         let error = match refusal.code {
-            PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => {
+            code @ (PublishErrorCode::TablesFull
+            | PublishErrorCode::IdsFull
+            | PublishErrorCode::TablesBehind) => {
                 let text = refusal.text.to_owned();
-                let is_full = refusal.code == PublishErrorCode::TablesFull;
-                self.refusal =
-                    Some(if is_full { Error::TablesFull { text } } else { Error::NotReady { text } });
+                self.refusal = Some(match code {
+                    PublishErrorCode::TablesFull => Error::TablesFull { text },
+                    PublishErrorCode::IdsFull => Error::IdsFull { text },
+                    _ => Error::NotReady { text },
+                });
                 return Ok(Answer::NotReady(refusal.text));
             }
             PublishErrorCode::SequenceGap { expected } => {

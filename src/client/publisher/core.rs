@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::event::{AckRange, Event};
 use super::outbox::{Frame, Outbox};
 use super::pending::Pending;
+use super::repetition::Repetition;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::client::cluster::Cluster;
 use crate::client::cluster::notice::Notice;
@@ -24,7 +25,7 @@ use crate::client::links::{Credit, LinkRef, Links, PUBLISHES_MAX, SentRequest};
 use crate::client::requests::queue::{Answer, Requests};
 use crate::client::system::System;
 use crate::client::table::owners::OwnerCheck;
-use crate::entry::{ID_ATTRIBUTE, RowChange, check_id, check_key};
+use crate::entry::{ID_ATTRIBUTE, RowChange, SumMark, check_id, check_key};
 use crate::protocol::client::{ClientMessage, Condition, Conditions, Publish, ServerMessage};
 
 /// A write takes no more frames after this many bytes. Those that the socket doesn't accept are copied.
@@ -47,6 +48,12 @@ pub(super) enum Mode {
     Transaction(Arc<[Condition]>),
 }
 
+/// An error that the program has not got yet.
+pub(super) struct Refusal {
+    pub(super) sequence: Sequence,
+    pub(super) error: Error,
+}
+
 /// The publisher without its connections.
 pub(super) struct Core {
     pub(super) name: String,
@@ -66,11 +73,25 @@ pub(super) struct Core {
     /// The frames of the current write.
     frames: Vec<Frame>,
     /// The count of unacknowledged events, for the warning at the end of the process.
-    pending: Pending,
+    pub(super) pending: Pending,
     /// The request that opens the producer, until it is answered.
     pub(super) open_request: Option<SentRequest>,
     /// Acknowledgements for the caller, in order of sequence.
     pub(super) acks: VecDeque<AckRange>,
+    /// In order of sequence.
+    pub(super) refusals: VecDeque<Refusal>,
+    /// The events for which a thread waits in `publish`, which then gets their refusals.
+    pub(super) awaited: Vec<Sequence>,
+    /// The producer's running sum, as of the opening.
+    pub(super) marks: Vec<SumMark>,
+    /// Set while the program sends used sequences, and until those are verified.
+    pub(super) repetition: Option<Box<Repetition>>,
+    /// When the last repeated event was answered.
+    pub(super) repeated_ns: u64,
+    /// The last error of a repetition. Several threads can wait for its events.
+    pub(super) last_difference: Option<Error>,
+    /// The refusals, and the events whose acknowledgements the repetition holds back.
+    pub(super) unreported: usize,
     /// First sequence that this publisher has sent.
     pub(super) first_sequence: Sequence,
     /// The largest encoded event that all nodes accept.
@@ -106,6 +127,13 @@ impl Core {
             pending: Pending::new(name),
             open_request: None,
             acks: VecDeque::new(),
+            refusals: VecDeque::new(),
+            awaited: Vec::new(),
+            marks: Vec::new(),
+            repetition: None,
+            repeated_ns: 0,
+            last_difference: None,
+            unreported: 0,
             first_sequence: Sequence(1),
             event_bytes_max: usize::MAX,
             first_id: ProducerId(0),
@@ -283,6 +311,7 @@ impl Core {
     /// The program ends with these events on purpose.
     pub(super) fn forget_pending(&self) {
         self.pending.set(0, self.outbox.first());
+        self.pending.set_unreported(0);
     }
 
     /// What to say if the publisher is dropped now. `None`: every event is acknowledged.

@@ -48,6 +48,8 @@ pub(super) struct Engine {
     pub(super) unnoticed: usize,
     /// The caller takes acknowledgements.
     pub(super) is_polled: bool,
+    /// The caller sends on without waiting for acknowledgements, so `poll` compares repeated events only in a pause.
+    pub(super) defers_comparison: bool,
     /// `close` has reported the unacknowledged events, so dropping the publisher neither waits nor warns.
     is_closed: bool,
     /// Threads that share this publisher and wait.
@@ -66,6 +68,7 @@ impl Engine {
             last_work: LastWork::new(),
             unnoticed: 0,
             is_polled: false,
+            defers_comparison: false,
             is_closed: false,
             waiters: Waiters::default(),
         };
@@ -100,14 +103,16 @@ impl Engine {
     ) -> Result<Option<Sequence>, Error> {
         self.receive_if_overdue()?;
         self.queue.check()?;
-        if self.is_window_full() {
+        if self.is_window_full()
+            || (self.queue.requests.repetition.is_some() && !self.is_ready_during_repetition()?)
+        {
             return Ok(None);
         }
 
         let core = self.queue.for_adding();
-        let held = held + core.acks.len();
+        let held = held + core.acks.len() + core.refusals.len();
         if held >= ACKS_HELD_MAX {
-            if self.is_polled {
+            if self.is_polled || core.refusals.len() >= ACKS_HELD_MAX / 2 {
                 return Err(Error::AcksNotTaken { held });
             }
             // A program that never polls must not get that error, so its acknowledgements are merged.
@@ -184,6 +189,35 @@ impl Engine {
         Ok(())
     }
 
+    /// The result of `close`, after this result of `flush`.
+    pub(super) fn close_after(&mut self, flushed: Result<(), Error>) -> Result<(), Error> {
+        let waiting = self.close();
+        match flushed {
+            Err(Error::IdReused { .. } | Error::SequenceReused { .. }) if waiting == 0 => flushed,
+            Err(reason @ (Error::IdReused { .. } | Error::SequenceReused { .. })) => {
+                warn(format_args!(
+                    "{} has {waiting} more events with such an error",
+                    self.queue.requests.describe()
+                ));
+                Err(reason)
+            }
+            _ => flushed.map_err(|reason| Error::NotFlushed { waiting, reason: Box::new(reason) }),
+        }
+    }
+
+    /// After the wait of `publish`: the error for this event, if it is another event than the stored one.
+    pub(super) fn check_published(&mut self, sequence: Sequence) -> Result<(), Error> {
+        let verified = self.verify_repetition();
+        let refused = self.queue.requests.report_refusal(|refused| refused == sequence);
+        match verified {
+            Ok(()) => refused,
+            Err(Error::SequenceReused { .. }) => verified,
+            Err(reason) => {
+                refused.and(Err(Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) }))
+            }
+        }
+    }
+
     /// Whether the thread has nothing to wait for.
     pub(super) fn is_idle(&self) -> bool {
         !self.queue.has_work() && (self.queue.fatal().is_some() || !self.queue.links.is_connecting())
@@ -249,13 +283,18 @@ impl Engine {
     pub(super) fn close(&mut self) -> usize {
         self.is_closed = true;
         self.queue.requests.forget_pending();
-        self.outbox().len()
+        self.outbox().len() + self.queue.requests.unreported
     }
 
     /// Waits a little for the last acknowledgements, and logs what is left.
     pub(super) fn finish(&mut self) {
         if !self.is_closed && !std::thread::panicking() {
             self.queue.finish();
+            if let Err(error) =
+                self.verify_repetition().and_then(|()| self.queue.requests.report_refusal(|_| true))
+            {
+                warn(format_args!("{} has ended with an error: {error}", self.queue.requests.describe()));
+            }
         }
         if let Some(text) = self.queue.requests.describe_loss(self.queue.fatal()).filter(|_| !self.is_closed)
         {

@@ -26,7 +26,9 @@ pub struct Event<'a> {
     /// repeat.
     ///
     /// The attribute `tercet.id` is the event's id, with 1 to 255 bytes. If a recent event of any producer has the same topic and id,
-    /// this one is not stored, and its [`Ack`] says so.
+    /// this one is not stored. It is a [duplicate](Ack::is_duplicate) if it has the same body, priority and attributes, apart from
+    /// `traceparent` and `tracestate`. Otherwise it gets [`IdReused`](crate::Error::IdReused). If the event has the attribute
+    /// `tercet.input`, a duplicate must share only that.
     pub attributes: &'a [(&'a str, &'a [u8])],
     /// Passed on to subscribers; Tercet doesn't use it.
     pub priority: u8,
@@ -90,7 +92,7 @@ pub struct Ack {
     /// Its offset in the log; for a duplicate, that of the first event. `None` for a duplicate whose offset the cluster has forgotten, and for old
     /// events if you call [`poll`](crate::Publisher::poll) for the first time after hundreds of thousands.
     pub offset: Option<u64>,
-    /// An earlier event has this sequence or this id, so this one wasn't written. Events that the publisher itself sends again, after a
+    /// The same event was stored earlier under this sequence or this id. Events that the publisher itself sends again, after a
     /// lost connection, are no duplicates. Those old events without an offset don't show that their id was known.
     pub is_duplicate: bool,
 }
@@ -101,7 +103,7 @@ pub struct Ack {
 pub struct Committed {
     /// The offset of the first write. The others follow it without a gap. For a duplicate, it is the offset of the event with its id.
     pub offset: u64,
-    /// An earlier transaction or event has this id, so this call has stored nothing.
+    /// The same transaction was stored earlier under this id, so this call has stored nothing.
     pub is_duplicate: bool,
 }
 

@@ -15,9 +15,12 @@ mod engine;
 pub(super) mod event;
 mod outbox;
 mod pending;
+mod refusals;
 #[cfg(feature = "cli")]
 mod relay;
+mod repetition;
 mod shared;
+mod stored;
 #[cfg(test)]
 mod tests_outbox;
 mod waiters;
@@ -36,17 +39,9 @@ use super::cluster::Cluster;
 use super::due_time::{Due, Timing};
 use super::error::Error;
 use super::links::Waker;
+use super::producer_name::check_name;
 use super::wait::{Client, sealed::Wait};
 use crate::base::ids::Sequence;
-use crate::entry::validate_name;
-
-pub(super) fn check_name(name: &str) -> Result<(), Error> {
-    validate_name(name).map_err(|error| {
-        Error::BadName(format!(
-            "bad producer name: '{name}': {error}; use 1 to 255 bytes without control characters"
-        ))
-    })
-}
 
 /// Publishes events under the name of one producer.
 ///
@@ -103,6 +98,8 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
 ///   the events that it has taken; `flush` waits for them. With [`Cluster::with_retry_forever`], there are no such errors.
 /// * After [`EventTooLarge`](Error::EventTooLarge) or [`BadName`](Error::BadName), continue with the next event; after
 ///   [`AcksNotTaken`](Error::AcksNotTaken), call `poll`. [`Interrupted`](Error::Interrupted) is your own decision.
+/// * [`IdReused`](Error::IdReused) and [`SequenceReused`](Error::SequenceReused) name events that are not stored, because their id or
+///   sequence belongs to another event. After `send`, the next `poll`, `flush` or `close` reports them. Continue with the next event.
 /// * All others end the publisher. `poll` still returns the acknowledgements that have arrived; then each call returns the
 ///   error. Events in flight may be written or not. Open the producer again to find out: those before its
 ///   [`next_sequence`](Self::next_sequence) are written. (Not after [`IdentityExpired`](Error::IdentityExpired).)
@@ -155,6 +152,7 @@ impl Publisher {
             self.handle.leave_to_thread(&mut engine);
             return Err(Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) });
         }
+        engine.check_published(sequence)?;
 
         // This acknowledgement is returned here, so `poll` must not return it again.
         let run = engine.queue.requests.acks.back_mut().expect("the newest event was acknowledged last");
@@ -228,7 +226,8 @@ impl Publisher {
     /// slower.
     ///
     /// # Errors
-    /// Events are in flight, and nothing was acknowledged for the cluster's timeout. Or an error that ends this publisher.
+    /// Events are in flight, and nothing was acknowledged for the cluster's timeout. Or an error that ends this publisher. Or
+    /// [`IdReused`](Error::IdReused) or [`SequenceReused`](Error::SequenceReused) in place of acknowledgements; then call this again.
     pub fn poll(&mut self, timeout: Duration) -> Result<impl Iterator<Item = Ack> + '_, Error> {
         let mut engine = self.handle.lock()?;
         let started_ns = (!timeout.is_zero()).then(|| engine.queue.links.now_ns());
@@ -239,8 +238,12 @@ impl Publisher {
         // Acknowledgements that the caller has ignored don't end the wait. Otherwise a loop that takes none would spin.
         let first = self.acks.front().map(|run| run.first_sequence);
         let offered = self.offered.take();
+        let was_unanswered = engine.outbox().len();
         let are_ignored = offered == first && !engine.outbox().is_empty();
         loop {
+            if engine.queue.requests.unreported > 0 {
+                engine.report_to_poll(!timeout.is_zero() && self.acks.is_empty())?;
+            }
             // Another call may have noticed a wake.
             let limit = if engine.queue.links.is_woken() { Duration::ZERO } else { timeout };
             let left = limit.saturating_sub(waited(&engine));
@@ -257,7 +260,11 @@ impl Publisher {
             if !has_acks {
                 turned?;
             }
-            if engine.queue.links.take_woken() || has_acks || waited(&engine) >= timeout {
+            // The caller of `defer_comparison` continues when all events are answered.
+            let is_answered = engine.queue.requests.unreported > 0
+                && engine.defers_comparison
+                && was_unanswered > engine.outbox().len();
+            if engine.queue.links.take_woken() || has_acks || is_answered || waited(&engine) >= timeout {
                 break;
             }
         }
@@ -286,7 +293,8 @@ impl Publisher {
         let end = engine.outbox().next_sequence();
         engine.wait_for_acks_before(end)?;
         engine.unnoticed = 0;
-        Ok(())
+        engine.verify_repetition()?;
+        engine.queue.requests.report_refusal(|_| true)
     }
 
     /// Waits until every event is acknowledged, and closes the publisher, also after an error. To try again instead, call
@@ -294,11 +302,11 @@ impl Publisher {
     ///
     /// # Errors
     /// [`NotFlushed`](Error::NotFlushed) with the number of events that are left, and the reason, which is one of
-    /// [`flush`](Self::flush). These events are lost unless they were already written.
+    /// [`flush`](Self::flush). These events are lost unless they were already written. Or the first [`IdReused`](Error::IdReused) or
+    /// [`SequenceReused`](Error::SequenceReused).
     pub fn close(mut self) -> Result<(), Error> {
         let flushed = self.flush();
-        let waiting = self.handle.lock()?.close();
-        flushed.map_err(|reason| Error::NotFlushed { waiting, reason: Box::new(reason) })
+        self.handle.lock()?.close_after(flushed)
     }
 
     /// Closes the publisher without waiting, for callers that report by themselves what is left.
@@ -350,12 +358,6 @@ impl Publisher {
         self.handle.lock().map(|core| core.queue.requests.owners.all_warnings()).unwrap_or_default()
     }
 
-    /// The first sequence since the last call that counts as a duplicate, although the node knows that its event is not stored.
-    #[cfg(feature = "cli")]
-    pub(crate) fn take_not_stored(&self) -> Option<u64> {
-        self.handle.lock().ok()?.queue.requests.outbox.not_stored.take()
-    }
-
     /// Makes this publisher usable by several threads at the same time. Acknowledgements that you haven't polled are dropped.
     ///
     /// ```no_run
@@ -377,7 +379,7 @@ impl Publisher {
     pub fn in_flight(&self) -> usize {
         let Ok(mut engine) = self.handle.lock() else { return 0 };
         let unnoticed = std::mem::take(&mut engine.unnoticed);
-        engine.outbox().len() + unnoticed
+        engine.outbox().len() + engine.queue.requests.unreported + unnoticed
     }
 
     /// The sequence of the next event. After opening, this is the next one that the cluster expects: 1 for a new
@@ -387,24 +389,29 @@ impl Publisher {
         self.handle.next_sequence()
     }
 
-    /// Sets the sequence of the next event, from 1. A lower one than the cluster expects repeats events: they are
-    /// acknowledged as duplicates. A higher one leaves a gap, which the cluster refuses.
+    /// Sets the sequence of the next event, from 1. A higher one than the cluster expects leaves a gap, which the cluster refuses.
+    ///
+    /// A lower one repeats events. The same events are acknowledged as duplicates, and others get
+    /// [`SequenceReused`](Error::SequenceReused). If you [`send`](Self::send) all events of the producer again, a checksum decides. A part
+    /// of them, such as the one event of [`publish`](Self::publish), is compared with the log. That needs the permission to read, and
+    /// retention must not have deleted the events. Even `try_send` of the first new event waits for this comparison.
     ///
     /// # Panics
     /// Events are in flight.
     #[track_caller]
     pub fn set_next_sequence(&mut self, sequence: u64) {
+        self.continue_at(sequence, true);
+    }
+
+    #[track_caller]
+    fn continue_at(&mut self, sequence: u64, is_checked: bool) {
         let Ok(mut engine) = self.handle.lock() else { return };
-        let core = &mut engine.queue.requests;
-        assert!(core.outbox.is_empty(), "events are in flight: call `flush` before `set_next_sequence`");
-        let sequence = Sequence(sequence.max(1));
-        let next = core.outbox.next_sequence();
-        // This publisher has written the sequences before `next`, so a repetition of them must be reported as a duplicate.
-        if next > core.first_sequence {
-            core.first_new_sequence = core.first_new_sequence.max(next);
+        assert!(engine.outbox().is_empty(), "events are in flight: call `flush` before `set_next_sequence`");
+        if let Err(error) = engine.verify_repetition() {
+            let sequence = engine.outbox().next_sequence().prev();
+            engine.queue.requests.refusals.push_back(core::Refusal { sequence, error });
         }
-        core.outbox.start_at(sequence);
-        core.first_sequence = sequence;
+        engine.queue.requests.continue_at(Sequence(sequence.max(1)), is_checked);
     }
 
     /// Limits the number of events in flight: 16,384 by default. The nodes have limits of their own.
@@ -499,12 +506,15 @@ impl Wait for Publisher {
         self.handle.leave_to_event_loop();
         let Ok(mut engine) = self.handle.lock() else { return Duration::ZERO };
         engine.queue.step();
-        let has_acks = !self.acks.is_empty() || !engine.queue.requests.acks.is_empty();
+        let core = &engine.queue.requests;
+        let has_acks = !self.acks.is_empty() || !core.acks.is_empty() || !core.refusals.is_empty();
         if has_acks || engine.queue.fatal().is_some() || engine.queue.links.is_woken() {
             return Duration::ZERO;
         }
         let idle = engine.outbox().is_empty();
-        let limit = if idle { Duration::MAX } else { engine.queue.until_no_progress(0) };
+        // A later `poll` compares the repeated events.
+        let idle_limit = if engine.queue.requests.unreported > 0 { refusals::QUIET } else { Duration::MAX };
+        let limit = if idle { idle_limit } else { engine.queue.until_no_progress(0) };
         engine.queue.links.prepare_wait().min(limit)
     }
 

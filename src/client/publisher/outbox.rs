@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use super::event::AckRange;
 use crate::base::ids::{Offset, Sequence};
 use crate::client::links::Credit;
-use crate::entry::{EntryError, EventParts, checked_events, encode_event};
+use crate::entry::{EntryError, EventParts, EventView, checked_events, encode_event};
 use crate::protocol::client::{self, AckKind};
 
 /// Most events in one publish frame, like in a batch of the leader.
@@ -38,10 +38,22 @@ struct Slot {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Acked {
+pub(super) struct Acked {
     /// Zero: not known.
-    offset: Offset,
+    pub(super) offset: Offset,
+    pub(super) kind: AckKind,
     is_duplicate: bool,
+}
+
+impl Acked {
+    pub(super) const fn to_range(self, sequence: Sequence) -> AckRange {
+        AckRange {
+            first_sequence: sequence,
+            count: 1,
+            first_offset: self.offset,
+            is_duplicate: self.is_duplicate,
+        }
+    }
 }
 
 /// A byte in one of the chunks.
@@ -86,12 +98,15 @@ pub(super) struct Outbox {
     awaiting_bytes: usize,
     /// The first event that a node has answered with [`AckKind::NotStored`].
     pub(super) not_stored: Option<u64>,
+    /// No event from this sequence on is refused for its id.
+    refused_end: Sequence,
 }
 
 impl Outbox {
     pub(super) const fn new(first: Sequence) -> Self {
         Self {
             not_stored: None,
+            refused_end: Sequence::ZERO,
             chunks: VecDeque::new(),
             spare: Vec::new(),
             head: 0,
@@ -241,8 +256,12 @@ impl Outbox {
             return Err(NeverSent);
         }
         let from = self.first.0.max(run.first_sequence.0);
-        if run.kind == AckKind::NotStored && from < end {
-            self.not_stored = Some(self.not_stored.map_or(from, |first| first.min(from)));
+        match run.kind {
+            AckKind::NotStored if from < end => {
+                self.not_stored = Some(self.not_stored.map_or(from, |first| first.min(from)))
+            }
+            AckKind::IdReused => self.refused_end = self.refused_end.max(Sequence(end)),
+            _ => {}
         }
         for sequence in from..end {
             let at = (sequence - self.first.0) as usize;
@@ -260,7 +279,7 @@ impl Outbox {
             // From `first_new` on, a repeated sequence comes from the publisher's own retry, so the caller sees no duplicate.
             let is_duplicate = matches!(run.kind, AckKind::DuplicateId | AckKind::NotStored)
                 || (run.kind != AckKind::Written && sequence < first_new.0);
-            slot.acked = Some(Acked { offset, is_duplicate });
+            slot.acked = Some(Acked { offset, kind: run.kind, is_duplicate });
             if at < self.cursor {
                 self.awaiting_events -= 1;
                 self.awaiting_bytes -= slot.bytes as usize;
@@ -269,18 +288,24 @@ impl Outbox {
         Ok(())
     }
 
+    pub(super) fn may_have_refusals(&self) -> bool {
+        self.first < self.refused_end
+    }
+
+    /// The oldest event. The outbox must not be empty.
+    pub(super) fn first_event(&self) -> EventView<'_> {
+        checked_events(&self.chunks[0][self.head..]).next().expect("the outbox has an event")
+    }
+
     /// Moves the acknowledged events at the front to `out`.
     pub(super) fn take_acknowledged(&mut self, out: &mut VecDeque<AckRange>) {
+        self.take_answered(|outbox, acked| append(out, acked.to_range(outbox.first)));
+    }
+
+    /// Removes the answered events at the front. `take` gets the answer to the oldest event, before that is removed.
+    pub(super) fn take_answered(&mut self, mut take: impl FnMut(&Self, Acked)) {
         while let Some((slot, acked)) = self.slots.front().and_then(|slot| Some((*slot, slot.acked?))) {
-            append(
-                out,
-                AckRange {
-                    first_sequence: self.first,
-                    count: 1,
-                    first_offset: acked.offset,
-                    is_duplicate: acked.is_duplicate,
-                },
-            );
+            take(self, acked);
             self.slots.pop_front();
             self.first = self.first.next();
             self.head += slot.bytes as usize;
@@ -320,7 +345,7 @@ pub(super) fn forget_offsets(acks: &mut VecDeque<AckRange>) {
 }
 
 /// Appends acknowledgements, or extends the last run.
-fn append(out: &mut VecDeque<AckRange>, ack: AckRange) {
+pub(super) fn append(out: &mut VecDeque<AckRange>, ack: AckRange) {
     if let Some(last) = out.back_mut() {
         let count = u64::from(last.count);
         let offset_continues = match last.first_offset {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::base::ids::Sequence;
+use crate::base::units::counted;
 use crate::client::exit::{self, Unacknowledged};
 
 /// The unacknowledged events of a publisher.
@@ -15,12 +16,18 @@ struct Counts {
     name: String,
     count: AtomicUsize,
     first: AtomicU64,
+    /// Events that the cluster has answered, but that may be other events than the stored ones.
+    unreported: AtomicUsize,
 }
 
 impl Pending {
     pub(super) fn new(name: &str) -> Self {
-        let counts =
-            Arc::new(Counts { name: name.to_owned(), count: AtomicUsize::new(0), first: AtomicU64::new(0) });
+        let counts = Arc::new(Counts {
+            name: name.to_owned(),
+            count: AtomicUsize::new(0),
+            first: AtomicU64::new(0),
+            unreported: AtomicUsize::new(0),
+        });
         exit::register(&counts);
         Self(counts)
     }
@@ -29,6 +36,10 @@ impl Pending {
     pub(super) fn set(&self, count: usize, first: Sequence) {
         self.0.first.store(first.0, Ordering::Relaxed);
         self.0.count.store(count, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_unreported(&self, count: usize) {
+        self.0.unreported.store(count, Ordering::Relaxed);
     }
 
     /// What to say if the publisher ends now. `None`: every event is acknowledged.
@@ -42,7 +53,13 @@ impl Unacknowledged for Counts {
         let count = self.count.load(Ordering::Relaxed);
         let first = self.first.load(Ordering::Relaxed);
         let events = match count {
-            0 => return None,
+            0 => match self.unreported.load(Ordering::Relaxed) {
+                0 => return None,
+                count => format!(
+                    "{} not stored, and may differ from the events with their ids or sequences",
+                    counted(count as u64, "event was", "events were")
+                ),
+            },
             1 => format!("event {first} was not acknowledged, and is lost unless it was already written"),
             _ => format!(
                 "{count} events from sequence {first} on were not acknowledged, and are lost unless they were already written"

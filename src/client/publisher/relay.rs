@@ -26,6 +26,30 @@ impl Publisher {
         self.handle.leave_to_event_loop();
     }
 
+    /// Like [`set_next_sequence`](Self::set_next_sequence), for a caller that compares repeated events itself.
+    pub(crate) fn resend_from(&mut self, sequence: u64) {
+        self.continue_at(sequence, false);
+    }
+
+    /// From now on, `poll` compares repeated events with the log only if the caller pauses.
+    pub(crate) fn defer_comparison(&self) {
+        if let Ok(mut engine) = self.handle.lock() {
+            engine.defers_comparison = true;
+        }
+    }
+
+    /// The events that the cluster has not answered. Unlike `in_flight`, this leaves out those that wait for their comparison.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.handle.lock().map_or(0, |engine| engine.outbox().len())
+    }
+
+    /// Whether the next event has a used sequence.
+    pub(crate) fn is_repeating(&self) -> bool {
+        self.handle
+            .lock()
+            .is_ok_and(|engine| engine.outbox().next_sequence() < engine.queue.requests.first_new_sequence)
+    }
+
     /// Like [`send`](Self::send), but the first event waits for others, so that a small batch needs only one entry. The publisher
     /// gets no thread: call [`poll`](Self::poll) afterwards.
     pub(crate) fn add(&mut self, event: Event<'_>) -> Result<u64, Error> {

@@ -73,13 +73,20 @@ impl SharedPublisher {
 
     #[doc(hidden)]
     pub fn publish_timed(&self, event: Event<'_>, timing: Timing<'_>) -> Result<Ack, Error> {
-        let (engine, sequence) = self.enqueue(&event, timing)?;
-        let (engine, acked) = self.wait_for_acks_before(engine, sequence.next());
+        let (mut engine, sequence) = self.enqueue(&event, timing)?;
+        engine.queue.requests.awaited.push(sequence);
+        let (mut engine, acked) = self.wait_for_acks_before(engine, sequence.next());
+        engine.queue.requests.awaited.retain(|awaited| *awaited != sequence);
         acked.map_err(|reason| Error::NotAcknowledged { sequence: sequence.0, reason: Box::new(reason) })?;
-        // The acknowledgement is still there: this thread has held the lock since it was removed from the waiters.
-        let acks = &engine.queue.requests.acks;
-        let run = &acks[acks.partition_point(|run| run.last_sequence() < sequence)];
-        Ok(run.ack((sequence.0 - run.first_sequence.0) as u32))
+        engine.check_published(sequence)?;
+        // An acknowledgement is still there: this thread has held the lock since it was removed from the waiters.
+        let core = &engine.queue.requests;
+        match core.acks.get(core.acks.partition_point(|run| run.last_sequence() < sequence)) {
+            Some(run) if run.first_sequence <= sequence => {
+                Ok(run.ack(sequence.since(run.first_sequence) as u32))
+            }
+            _ => Err(core.last_difference.clone().expect("another thread has compared this event")),
+        }
     }
 
     /// Sends an event without waiting for its acknowledgement, and returns its sequence. Waits while the window is full. The event is
@@ -137,8 +144,11 @@ impl SharedPublisher {
     pub fn flush(&self) -> Result<(), Error> {
         let engine = self.0.lock()?;
         let end = engine.outbox().next_sequence();
-        let (_engine, acked) = self.wait_for_acks_before(engine, end);
-        acked
+        let (mut engine, acked) = self.wait_for_acks_before(engine, end);
+        acked?;
+        engine.verify_repetition()?;
+        let awaited = engine.queue.requests.awaited.clone();
+        engine.queue.requests.report_refusal(|sequence| sequence < end && !awaited.contains(&sequence))
     }
 
     /// Waits until every event is acknowledged, and drops this clone, also after an error. The last clone closes the publisher, as
@@ -151,8 +161,7 @@ impl SharedPublisher {
         if Arc::strong_count(&self.0) > 1 {
             return flushed;
         }
-        let waiting = self.0.lock()?.close();
-        flushed.map_err(|reason| Error::NotFlushed { waiting, reason: Box::new(reason) })
+        self.0.lock()?.close_after(flushed)
     }
 
     /// The sequence of the next event, as [`Publisher::next_sequence`](super::Publisher::next_sequence) describes it.

@@ -298,22 +298,6 @@ impl Feed {
         links.set_silence_limit(link, Some(SILENCE_LIMIT_NS));
     }
 
-    /// Continues at another offset, on the same connection. False: there is none.
-    #[cfg(feature = "cli")]
-    pub(super) fn jump(&mut self, links: &mut Links, offset: Offset) -> bool {
-        let Some(link) = self.link else {
-            return false;
-        };
-        links.send(link, &ClientMessage::Unsubscribe { subscription: self.subscription });
-        // The credit is small, because the next jump drops what the node has sent ahead.
-        self.position = Some(offset);
-        self.last = None;
-        self.credit_bytes = CREDIT_BYTES / 16;
-        self.subscribe(links, link);
-        links.flush(link);
-        true
-    }
-
     /// The connection is closed, and the next one may begin anywhere.
     pub(super) fn unsubscribe(&mut self) {
         self.drop_frame();

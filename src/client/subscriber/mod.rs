@@ -12,8 +12,6 @@ mod excluded;
 mod feed;
 pub(super) mod filter;
 mod leaderless;
-#[cfg(feature = "cli")]
-mod lookup;
 pub(super) mod parse;
 mod passed;
 pub(super) mod position;

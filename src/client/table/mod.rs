@@ -15,7 +15,7 @@ mod pool;
 mod read;
 mod state;
 mod timers;
-mod transaction;
+pub(super) mod transaction;
 mod watch;
 
 use std::fmt;

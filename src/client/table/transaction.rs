@@ -10,15 +10,16 @@ use std::sync::Arc;
 use super::pool::TablePool;
 use super::{check_key, check_table_name, version_of};
 use crate::base::ids::{Offset, Sequence};
-use crate::base::limits::{
-    ATTRIBUTES_COUNT_MAX, BATCH_EVENTS_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX,
-};
+use crate::base::limits::{ATTRIBUTES_COUNT_MAX, CONDITIONS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, WRITES_MAX};
 use crate::client::cluster::Cluster;
 use crate::client::due_time::{Due, DueTime, Timing};
 use crate::client::error::{Error, TRANSACTION};
 use crate::client::publisher::{Committed, Event};
-use crate::entry::{ID_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE, encode_event};
-use crate::protocol::client::Condition;
+use crate::entry::{
+    ID_ATTRIBUTE, RowChange, SUM_ATTRIBUTE, Signature, WRITES_ATTRIBUTE, checked_events, encode_event,
+    sum_input,
+};
+use crate::protocol::client::{Condition, check_guarded};
 
 /// Events, rows and timers that are stored together or not at all, and only if all conditions hold.
 ///
@@ -41,11 +42,13 @@ use crate::protocol::client::Condition;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// It has up to 16 conditions, and 1 to 64 writes with about 1 MiB in total. It writes each row or timer at most once.
+/// It has up to 16 conditions, and 1 to 1,024 writes with about 1 MiB in total. It writes each row or timer at most once.
 /// Building it never fails: [`Transactions::commit`] reports bad input.
 #[derive(Clone, Debug, Default)]
 pub struct Transaction {
     pub(crate) id: Option<Vec<u8>>,
+    /// The sum of [`input`](Self::input).
+    input_sum: Option<u64>,
     pub(crate) conditions: Vec<Condition>,
     writes: Vec<Write>,
     /// The first mistake that was found while the transaction was built.
@@ -97,10 +100,17 @@ impl Transaction {
 
     /// Makes the transaction safe to repeat, also from another program. The id has 1 to 255 bytes.
     ///
-    /// It becomes the [id](Event::attributes) of the first write, so a repetition must begin with the same topic or table. If a recent
-    /// event there has this id, nothing is stored, and the result [says so](Committed::is_duplicate). A conflict leaves the id unused.
+    /// If a recent transaction has this id, or a recent event in the topic of a write, nothing is stored. With the same writes, in any
+    /// order, the result is a [duplicate](Committed::is_duplicate). Other writes get [`IdReused`](Error::IdReused). The conditions don't
+    /// count, and a conflict leaves the id unused.
     pub fn id(&mut self, id: impl AsRef<[u8]>) {
         self.id = Some(id.as_ref().to_vec());
+    }
+
+    /// Names what the writes were computed from, such as the customer's request. A repetition of the [id](Self::id) must then have the same
+    /// input, and can have other writes. Use this if the writes depend on rows that the first transaction has changed.
+    pub fn input(&mut self, input: impl AsRef<[u8]>) {
+        self.input_sum = Some(sum_input(input.as_ref()));
     }
 
     /// Adds the condition that the key's row has exactly this offset, right before the transaction. `None`: that the key has no row.
@@ -188,8 +198,8 @@ impl Transaction {
             attributes[0].push((ID_ATTRIBUTE, id));
         }
         for of_write in &mut attributes {
-            // A copy of a stored event can have the count of another transaction.
-            of_write.retain(|(name, _)| *name != WRITES_ATTRIBUTE);
+            // A copy of a stored event can have the count and the sum of another transaction.
+            of_write.retain(|(name, _)| ![WRITES_ATTRIBUTE, SUM_ATTRIBUTE].contains(name));
             if self.writes.len() > 1 {
                 of_write.push((WRITES_ATTRIBUTE, count.as_bytes()));
             }
@@ -204,6 +214,10 @@ impl Transaction {
         take(&Vec::from_iter(events))
     }
 
+    fn has_id(&self) -> bool {
+        self.id.is_some() || self.writes.first().and_then(Write::find_id).is_some()
+    }
+
     /// Checks everything but the contents of the writes.
     fn check(&self) -> Result<(), Error> {
         self.error.clone().map_or(Ok(()), Err)?;
@@ -215,12 +229,14 @@ impl Transaction {
         let conditions = self.conditions.len();
         let id_of_first = self.writes.first().and_then(Write::find_id);
         let id = self.id.as_deref().or(id_of_first);
-        let problem = if !(1..=BATCH_EVENTS_MAX).contains(&writes) {
-            format!("it has {writes} events, rows and timers; use 1 to {BATCH_EVENTS_MAX}")
+        let problem = if !(1..=WRITES_MAX).contains(&writes) {
+            format!("it has {writes} events, rows and timers; use 1 to {WRITES_MAX}")
         } else if conditions > CONDITIONS_MAX {
             format!("it has {conditions} conditions; use at most {CONDITIONS_MAX}")
         } else if let Some(id) = id.filter(|id| !(1..=ID_BYTES_MAX).contains(&id.len())) {
             format!("its id has {} bytes; use 1 to {ID_BYTES_MAX}", id.len())
+        } else if id.is_none() && self.input_sum.is_some() {
+            "it has an input, but no id".to_owned()
         } else if id_of_first.is_some() && id_of_first != id {
             format!("its first event has another id; leave out the attribute `{ID_ATTRIBUTE}`")
         } else if self.writes[1..].iter().any(|write| write.find_id().is_some()) {
@@ -232,8 +248,34 @@ impl Transaction {
     }
 }
 
-/// Checks that any publisher can encode the events into one entry. Returns the tables that they write, each once.
-fn check_events(events: &[(Event<'_>, Timing<'_>)], now_unix_ns: u64) -> Result<Vec<String>, Error> {
+/// Passes the events to `take`. The first one gets the transaction's sum, if there is one.
+pub(in super::super) fn with_sum<T>(
+    events: &[(Event<'_>, Timing<'_>)],
+    sum: Option<u64>,
+    producer: &str,
+    take: impl FnOnce(&[(Event<'_>, Timing<'_>)]) -> T,
+) -> T {
+    let Some(sum) = sum else { return take(events) };
+    let value = Signature::of(producer).sign(format_args!("{sum:016x}"));
+    let attributes = [events[0].0.attributes, &[(SUM_ATTRIBUTE, value.as_bytes())]].concat();
+    let mut events = events.to_vec();
+    events[0].0.attributes = &attributes;
+    take(&events)
+}
+
+struct Checked {
+    /// The tables that the transaction writes, each once.
+    tables: Vec<String>,
+    /// The sum of its writes, which depends neither on their order nor on the producer.
+    sum: u64,
+}
+
+/// Checks that any publisher can encode the events into one entry, and that the conditions guard them.
+fn check_events(
+    events: &[(Event<'_>, Timing<'_>)],
+    conditions: &[Condition],
+    now_unix_ns: u64,
+) -> Result<Checked, Error> {
     let mut tables = Vec::new();
     let mut rows = BTreeSet::new();
     let mut encoded = Vec::new();
@@ -268,9 +310,12 @@ fn check_events(events: &[(Event<'_>, Timing<'_>)], now_unix_ns: u64) -> Result<
     if encoded.len() > EVENT_BYTES_MAX {
         return Err(Error::EventTooLarge { what: TRANSACTION, bytes: encoded.len(), limit: EVENT_BYTES_MAX });
     }
+    check_guarded(conditions, &encoded)
+        .map_err(|problem| Error::BadName(format!("bad transaction: {problem}")))?;
     tables.sort_unstable();
     tables.dedup();
-    Ok(tables)
+    let sums = checked_events(&encoded).map(|event| event.content().sum(Signature::of("")));
+    Ok(Checked { tables, sum: sums.fold(0, u64::wrapping_add) })
 }
 
 /// Commits [transactions](Transaction), from any number of threads. This value shares its connections with the open
@@ -293,8 +338,8 @@ impl Transactions {
     /// After [`UnknownResult`](Error::UnknownResult), all writes are stored or none. Repeat the transaction if it has an
     /// [id](Transaction::id), or read a row that it writes. Through this [`Cluster`], both first make sure that it can't arrive later.
     ///
-    /// After any other error, this call has stored nothing: a [`Conflict`](Error::Conflict), bad input, a missing permission,
-    /// [full](Error::TablesFull) tables, or no leader in time.
+    /// After any other error, this call has stored nothing: a [`Conflict`](Error::Conflict), a [reused id](Error::IdReused), bad input,
+    /// a missing permission, [full](Error::TablesFull) tables, or no leader in time.
     pub fn commit(&self, transaction: &Transaction) -> Result<Committed, Error> {
         self.commit_with_warnings(transaction).map(|(committed, _)| committed)
     }
@@ -304,8 +349,14 @@ impl Transactions {
     pub fn commit_with_warnings(&self, transaction: &Transaction) -> Result<(Committed, Vec<String>), Error> {
         transaction.check()?;
         let now_unix_ns = self.0.cluster.system.unix_ns();
-        let stored = transaction.with_events(now_unix_ns, |events| {
-            let tables = check_events(events, now_unix_ns)?;
+        transaction.with_events(now_unix_ns, |events| {
+            // The check needs only the size of the sum's attribute.
+            let placeholder = transaction.has_id().then_some(0);
+            let check = |events: &[(Event<'_>, Timing<'_>)]| {
+                check_events(events, &transaction.conditions, now_unix_ns)
+            };
+            let Checked { tables, sum } = with_sum(events, placeholder, "", check)?;
+            let sum = placeholder.map(|_| transaction.input_sum.unwrap_or(sum));
             // An earlier transaction without a result may have no table in common with this one, but must not follow it.
             self.0.settle_all()?;
             self.0.write(&tables, |publisher| {
@@ -314,13 +365,11 @@ impl Transactions {
                 {
                     return Err(Error::BadName(format!("cannot check the conditions: {reason}")));
                 }
-                let committed = publisher.publish_together(events, &transaction.conditions)?;
+                let committed = publisher.publish_together(events, &transaction.conditions, sum)?;
                 let warnings = tables.iter().filter_map(|table| publisher.owner_warning(table));
                 Ok(committed.map(|committed| (committed, warnings.collect())))
-            })
-        })?;
-        let text = "a row does not have the version that the transaction requires";
-        stored.ok_or_else(|| Error::Conflict { text: text.to_owned() })
+            })?
+        })
     }
 }
 

@@ -500,7 +500,8 @@ fn open_producer(state: &mut State, stream: &mut TcpStream, request_id: u64) {
     state.refuse = state.refuse.filter(|code| *code != PublishErrorCode::UnknownProducer);
     let epoch = Epoch(state.epoch);
     let next_sequence = Sequence(state.expected);
-    let opened = ProducerOpened { request_id, producer_id: PRODUCER, epoch, next_sequence };
+    let opened =
+        ProducerOpened { request_id, producer_id: PRODUCER, epoch, next_sequence, marks: Vec::new() };
     send(stream, &ServerMessage::ProducerOpened(opened));
 }
 

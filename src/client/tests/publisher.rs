@@ -120,7 +120,7 @@ fn repeated_events_are_acknowledged_as_duplicates() {
     first.flush().unwrap();
     let mut second = cluster.client().publisher("p").unwrap();
     assert_eq!(second.next_sequence(), 11);
-    second.set_next_sequence(1);
+    second.resend_from(1);
     publish_range(&mut second, 1, 12);
     let acks = flush(&mut second);
     assert_covers(&acks, 1, 12);
@@ -134,7 +134,7 @@ fn repeating_own_events_gives_duplicates() {
     let mut publisher = cluster.client().publisher("p").unwrap();
     publish_range(&mut publisher, 1, 5);
     flush(&mut publisher);
-    publisher.set_next_sequence(4);
+    publisher.resend_from(4);
     publish_range(&mut publisher, 4, 6);
     let acks = flush(&mut publisher);
     assert_eq!(acks.iter().map(|ack| ack.is_duplicate).collect::<Vec<_>>(), [true, true, false]);

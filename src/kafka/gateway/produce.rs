@@ -343,7 +343,7 @@ impl<'a> Publishing<'a> {
                     return refuse(self, "other records are stored under these sequences; use a new epoch");
                 }
                 // A repeated batch is sent again under its old sequences. The cluster acknowledges duplicates without storing them.
-                producer.publisher.set_next_sequence(sequence);
+                producer.publisher.resend_from(sequence);
                 return Ok(Ok(place));
             }
         }

@@ -87,7 +87,7 @@ impl KnownSequences<'_> {
     /// longer knows the offset.
     fn request_first_offset(&self, producer: &mut Producer) -> Result<Option<u64>, Error> {
         let first = self.records.iter().next().and_then(Result::ok).expect("a batch has a valid record");
-        producer.publisher.set_next_sequence(self.sequences.start);
+        producer.publisher.resend_from(self.sequences.start);
         match with_event(self.topic, &first, |event| producer.publisher.publish(event)) {
             Err(Error::NotAcknowledged { reason, .. }) => Err(*reason),
             published => Ok(published?.offset),

@@ -308,9 +308,19 @@ pub static FAMILIES: &[Family] = &[
         BaseUnit::Seconds,
         gauge(
             "ids_remembered",
-            "Age of the newest id of an event that the node has forgotten; 0 if it has forgotten none since its start",
+            "How long ids last in the busiest topic without a rule: the age of the newest one that the node has forgotten; 0 if it has forgotten none since its start",
             Source::Counter(names::IDS_REMEMBERED_MS, 1e3),
         ),
+    ),
+    gauge(
+        "ids_used_ratio",
+        "Used part of the fullest space for ids: a rule's reserve, or that of all other topics; at 1, new ids are refused",
+        Source::Counter(names::IDS_USED_PERCENT, 100.0),
+    ),
+    counter(
+        "ids_reused",
+        "Events and transactions that were refused while the node led, because their ids belong to other events",
+        Source::Counter(names::REUSED_IDS, 1.0),
     ),
     counter(
         "dead_letters",

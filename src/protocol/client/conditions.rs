@@ -1,9 +1,10 @@
-//! The conditions of a transaction. This file has only the types and their encoding.
+//! The conditions of a transaction. This file has the types, their encoding, and a rule that clients and nodes both check.
 
 use super::super::frame::{Field, Fields, ProtocolError, kind, put_list, read_list, wire_struct};
 use crate::base::bytes::ByteWriter;
 use crate::base::ids::Offset;
 use crate::base::limits::{CONDITIONS_MAX, KEY_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::entry::{EventView, KEY_ATTRIBUTE, RowChange, checked_events, target_topic};
 
 /// The version that a row must have.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,6 +16,35 @@ pub struct Condition {
 }
 
 wire_struct!(Condition { table: name(TOPIC_BYTES_MAX), key: bytes(KEY_BYTES_MAX), version });
+
+/// Refuses a condition that seems to guard the transaction's plain events. Those make no row, so a second writer would pass it too.
+///
+/// # Errors
+/// A line for the user.
+pub fn check_guarded(conditions: &[Condition], events: &[u8]) -> Result<(), String> {
+    for Condition { table, key, version } in conditions {
+        let is_delayed = |event: &EventView<'_>| {
+            target_topic(event.topic) == Some(table) && event.row().is_some_and(|timer| timer.value.is_some())
+        };
+        let sent = || {
+            checked_events(events)
+                .filter(|event| (event.topic == table && event.row().is_none()) || is_delayed(event))
+        };
+        // A delete changes the outcome only of a condition that requires a row.
+        let is_change =
+            |row: &RowChange<'_>| row.table == table && (row.value.is_some() || *version > Offset::ZERO);
+        let changes = || checked_events(events).filter_map(|event| event.row()).filter(is_change);
+        let has_key = |event: EventView<'_>| event.attributes.get(KEY_ATTRIBUTE) == Some(key);
+        let seems_to_create =
+            *version == Offset::ZERO && sent().any(has_key) && !changes().any(|row| row.key == key);
+        if seems_to_create || (sent().next().is_some() && changes().next().is_none()) {
+            return Err(format!(
+                "it has a condition on the table '{table}', but the events that it sends there make no row; use `put`"
+            ));
+        }
+    }
+    Ok(())
+}
 
 /// An encoded list of conditions. It borrows its bytes, so that decoding a message allocates nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,7 +9,7 @@
 use std::borrow::Cow;
 
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
-use crate::base::limits::{BATCH_EVENTS_MAX, PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::base::limits::{PRODUCER_NAME_BYTES_MAX, TOPIC_BYTES_MAX, WRITES_MAX};
 use crate::entry::{EventView, Passing};
 
 use super::super::frame::{Field, Fields, ProtocolError, wire_choice, wire_struct};
@@ -198,7 +198,7 @@ wire_struct!(ConsumerDetails<'a> {
 impl<'a> Field<'a> for Advance<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
         let count = usize::from(self.event_count);
-        assert!(count <= BATCH_EVENTS_MAX, "a consumer's request has at most {BATCH_EVENTS_MAX} outputs");
+        assert!(count <= WRITES_MAX, "a consumer's request has at most {WRITES_MAX} outputs");
         out.put_u64(self.request_id);
         out.put_u64(self.producer_id.0);
         out.put_u32(self.epoch.0);
@@ -217,7 +217,7 @@ impl<'a> Field<'a> for Advance<'a> {
             next_sequence: f.sequence("next_sequence")?,
             position: f.offset("position")?,
             attempts: f.u32("attempts")?,
-            event_count: f.count("event_count", BATCH_EVENTS_MAX)? as u16,
+            event_count: f.count("event_count", WRITES_MAX)? as u16,
             bytes: f.rest(),
         })
     }

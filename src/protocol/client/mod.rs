@@ -9,6 +9,7 @@
 mod conditions;
 mod consumers;
 mod hello;
+mod ids;
 mod latency;
 mod leader;
 mod list;
@@ -22,7 +23,7 @@ mod subscribe;
 mod tables;
 mod work;
 
-pub use conditions::{Condition, Conditions};
+pub use conditions::{Condition, Conditions, check_guarded};
 pub use consumers::{
     Advance, AdvanceOutcome, CONSUMERS_PAGE_MAX, ConsumerDetails, ConsumerOpened, ConsumerRow, Opening,
     SEARCHED_BYTES_MAX, SEARCHED_MAX, Waiting,
@@ -31,6 +32,7 @@ pub use hello::{
     CLIENT_MAGIC, CLIENT_NAME_BYTES_MAX, ClientHello, ClientHelloAccept, ClientHelloReply, MemberAddress,
     MemberStart, Purpose,
 };
+pub use ids::{ID_TOPICS_MAX, IdRuleRow, IdTopicRow, IdsChange, IdsReply};
 pub use latency::{
     EventTimes, HISTOGRAM_TIMES_MAX, HISTOGRAMS_MAX, LatencyReply, SLOWEST_MAX, STAGES, TimeCount,
     TimeHistogram,
@@ -115,7 +117,7 @@ wire_enum! {
         OtherKindOfName = 9,
         /// No consumer has this name.
         UnknownConsumer = 10,
-        /// The filter is neither a topic nor a prefix that ends in `*`.
+        /// The filter is neither a topic nor a prefix that ends in `*`, or another value of the request is not valid.
         BadFilter = 11,
     }
 }
@@ -297,8 +299,10 @@ wire_messages! {
             /// A line for each consumer or partition. Only the first [`SEARCHED_MAX`] count.
             names: &'a str as name(SEARCHED_BYTES_MAX),
         },
-        /// Changes the limit of remembered ids. Leader only. The reply is `ChangeMemberReply`.
-        SET_IDS_MAX => SetIdsMax { request_id: u64, ids_max: u32 },
+        /// Changes how long ids last. Leader only. The reply is `ChangeMemberReply`.
+        CHANGE_IDS => ChangeIds { request_id: u64, change: IdsChange<'a> },
+        /// Leader only. The reply is [`ServerMessage::Ids`].
+        LIST_IDS => ListIds { request_id: u64 },
         /// The reply is [`ServerMessage::ArchiveReply`].
         ASK_ARCHIVE => AskArchive { request_id: u64, question: ArchiveQuestion<'a> },
         /// Changes the rules of the archive. Leader only. The reply is `ChangeMemberReply`.
@@ -494,6 +498,8 @@ wire_messages! {
             /// The results are in the order of the request.
             results: Vec<Waiting> as list(SEARCHED_MAX),
         },
+        /// The reply to `ListIds`.
+        IDS => Ids(ids: Box<IdsReply<'a>>),
     }
 }
 
@@ -567,7 +573,7 @@ impl<'a> ClientMessage<'a> {
                 (&[Control], Permission::Read(topic))
             }
             // The node leaves out what the client may not read.
-            Self::AskArchive { .. } => (&[Control], Permission::None),
+            Self::AskArchive { .. } | Self::ListIds { .. } => (&[Control], Permission::None),
             // A client may list from one of its own names on. The batcher leaves out the producers of other clients.
             Self::ListProducers { after, .. } if !after.is_empty() => {
                 (&[Control], Permission::UseProducer(after))
@@ -575,7 +581,7 @@ impl<'a> ClientMessage<'a> {
             Self::ListProducers { .. }
             | Self::TransferLeadership { .. }
             | Self::ChangeMember { .. }
-            | Self::SetIdsMax { .. }
+            | Self::ChangeIds { .. }
             | Self::ChangeArchive { .. }
             | Self::AddMember { .. } => (&[Control], Permission::Administer),
         }
@@ -606,7 +612,8 @@ impl<'a> ClientMessage<'a> {
             | Self::ListTerms { request_id }
             | Self::ReadTable { request_id, .. }
             | Self::FindWaiting { request_id, .. }
-            | Self::SetIdsMax { request_id, .. }
+            | Self::ChangeIds { request_id, .. }
+            | Self::ListIds { request_id }
             | Self::AskArchive { request_id, .. }
             | Self::ChangeArchive { request_id, .. }
             | Self::LatencyQuery { request_id } => *request_id,

@@ -7,7 +7,7 @@
 
 use crate::base::bytes::{ByteReader, ByteWriter};
 use crate::base::ids::{COUNTER_MAX, Epoch, GroupId, Offset, ProducerId, Sequence};
-use crate::entry::{self, Durability, EntryError, EventView};
+use crate::entry::{self, Durability, EntryError, EventView, SumMark};
 
 use super::super::frame::{
     Field, Fields, FrameWriter, ProtocolError, TEXT_BYTES_MAX, kind, put_text_clipped, wire_enum, wire_struct,
@@ -15,8 +15,11 @@ use super::super::frame::{
 use super::list::{List, WireItem};
 use super::{ACK_RUNS_MAX, PUBLISH_EVENTS_MAX};
 
+/// Most marks of a running sum.
+const MARKS_MAX: usize = 6;
+
 /// The reply to opening a producer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProducerOpened {
     pub request_id: u64,
     /// The producer's id. It doesn't change until the cluster forgets the name.
@@ -25,6 +28,8 @@ pub struct ProducerOpened {
     pub epoch: Epoch,
     /// The next expected sequence: 1 for a new producer.
     pub next_sequence: Sequence,
+    /// The running sum of a named publisher at some sequences. With them, a client can check that it repeats the same events.
+    pub marks: Vec<SumMark>,
 }
 
 /// Events of one producer. They have the same layout as in the log.
@@ -54,6 +59,8 @@ wire_enum! {
         /// They are not stored, and are no duplicates: their conditions don't hold, or duplicates of other ids have used up their
         /// sequences.
         NotStored = 5,
+        /// They are not stored, because their ids belong to *other* events, at these offsets. Zero: the offsets are not known.
+        IdReused = 6,
     }
 }
 
@@ -109,6 +116,8 @@ pub enum PublishErrorCode {
     TablesBehind,
     /// This row can't have a due time.
     BadTime,
+    /// The event has a new id, and the cluster has no space to remember it for the promised time. Send it again later.
+    IdsFull,
 }
 
 /// Rejects the events of a frame from `sequence` on. Earlier events of the frame get their own reply.
@@ -123,7 +132,8 @@ pub struct PublishError<'a> {
     pub text: &'a str,
 }
 
-wire_struct!(ProducerOpened { request_id, producer_id, epoch, next_sequence });
+wire_struct!(ProducerOpened { request_id, producer_id, epoch, next_sequence, marks: list(MARKS_MAX) });
+wire_struct!(SumMark { next_sequence, sum });
 
 impl<'a> Field<'a> for Publish<'a> {
     fn put(&self, out: &mut impl ByteWriter) {
@@ -227,15 +237,16 @@ impl WireItem for AckRun {
         let first_offset = counter()?;
         let count = reader.u32().ok().filter(|count| *count > 0)?;
         let kind = AckKind::from_code(reader.u8().ok()?)?;
-        // The offset must be zero exactly for the kinds without an offset. `DuplicateId` allows both.
+        // The offset must be zero exactly for the kinds without an offset. The kinds for ids allow both.
         let offset_known = !matches!(kind, AckKind::DuplicateOffsetUnknown | AckKind::NotStored);
-        (offset_known == (first_offset > 0) || kind == AckKind::DuplicateId).then_some(Self {
-            producer_id: ProducerId(producer_id),
-            first_sequence: Sequence(first_sequence),
-            first_offset: Offset(first_offset),
-            count,
-            kind,
-        })
+        (offset_known == (first_offset > 0) || matches!(kind, AckKind::DuplicateId | AckKind::IdReused))
+            .then_some(Self {
+                producer_id: ProducerId(producer_id),
+                first_sequence: Sequence(first_sequence),
+                first_offset: Offset(first_offset),
+                count,
+                kind,
+            })
     }
 }
 
@@ -266,6 +277,7 @@ impl PublishErrorCode {
             Self::TablesFull => 11,
             Self::TablesBehind => 12,
             Self::BadTime => 13,
+            Self::IdsFull => 14,
         }
     }
 
@@ -291,6 +303,7 @@ impl PublishErrorCode {
             11 => Self::TablesFull,
             12 => Self::TablesBehind,
             13 => Self::BadTime,
+            14 => Self::IdsFull,
             _ => return None,
         };
         // An unused detail must be zero, so that the message has only one encoding.

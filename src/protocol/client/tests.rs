@@ -358,6 +358,10 @@ fn publish_message() -> impl Strategy<Value = ServerMessage<'static>> {
                 producer_id: ProducerId(id),
                 epoch: Epoch(epoch),
                 next_sequence: Sequence(next),
+                marks: vec![
+                    crate::entry::SumMark { next_sequence: Sequence(next), sum: id };
+                    epoch as usize % 7
+                ],
             })
         }),
         (durability(), vec(ack_run(), 0..9)).prop_map(|(durability, runs)| {

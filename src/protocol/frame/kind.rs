@@ -11,10 +11,10 @@
 //! | `0x2b-0x2e` | standby nodes and the archive |
 //! | `0x2f-0x32` | further reports |
 //! | `0x33-0x3f` | reserved for nodes |
-//! | `0x40-0x57`, `0x60-0x7a` | client to node |
-//! | `0x58-0x5f`, `0x7b-0x7f` | reserved for clients |
-//! | `0x80-0xa9` | node to client |
-//! | `0xaa-0xbf` | reserved for replies |
+//! | `0x40-0x57`, `0x60-0x7c` | client to node |
+//! | `0x58-0x5f`, `0x7d-0x7f` | reserved for clients |
+//! | `0x80-0xaa` | node to client |
+//! | `0xab-0xbf` | reserved for replies |
 //! | `0x00`, `0xc0-0xff` | never used |
 //!
 //! The gaps within these ranges are kinds of earlier releases. Give a new message a reserved number.
@@ -32,7 +32,7 @@ macro_rules! kinds {
                 $($code => $name,)*
                 0x23..=0x3f => "reserved for nodes",
                 0x58..=0x7f => "reserved for clients",
-                0xaa..=0xbf => "reserved for answers",
+                0xab..=0xbf => "reserved for answers",
                 _ => "unknown",
             }
         }
@@ -131,13 +131,14 @@ kinds! {
     LIST_TERMS = 0x6b, "list_terms";
     USE_PRODUCER = 0x6c, "use_producer";
     FIND_WAITING = 0x6e, "find_waiting";
-    SET_IDS_MAX = 0x6f, "set_ids_max";
     UNSUBSCRIBE = 0x70, "unsubscribe";
     READ_TABLE = 0x71, "read_table";
     PUBLISH_IF = 0x72, "publish_if";
     ASK_ARCHIVE = 0x76, "ask_archive";
     CHANGE_ARCHIVE = 0x77, "change_archive";
     PUBLISH_TOGETHER = 0x7a, "publish_together";
+    CHANGE_IDS = 0x7b, "change_ids";
+    LIST_IDS = 0x7c, "list_ids";
 
     CLIENT_HELLO_REPLY = 0x80, "client_hello_reply";
     PONG = 0x81, "pong";
@@ -177,6 +178,7 @@ kinds! {
     STORED = 0xa7, "stored";
     STARTS = 0xa8, "starts";
     INVITATION = 0xa9, "invitation";
+    IDS = 0xaa, "ids";
 }
 
 #[cfg(test)]
@@ -186,7 +188,7 @@ mod tests {
         assert!(super::ALL.windows(2).all(|pair| pair[0].0 < pair[1].0));
         for (kind, name) in super::ALL {
             assert_eq!(super::name(*kind), *name);
-            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x7a | 0x80..=0xa9), "{kind:#x}");
+            assert!(matches!(kind, 0x01..=0x32 | 0x40..=0x57 | 0x60..=0x7c | 0x80..=0xaa), "{kind:#x}");
         }
         assert_eq!(super::name(0), "unknown");
         assert_eq!(super::name(0x58), "reserved for clients");

@@ -3,7 +3,7 @@
 //! Timers of its own could differ from those of a node. So each event goes to the same [`Tables`] as there, and only the clock is
 //! replaced. That clock is the same in each run, and serves as both the log time and the Unix time.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::base::clock::NS_PER_S;
 use crate::base::ids::Sequence;
 use crate::client::{Error, Event, StoredEvent};
 use crate::entry::{
-    ClockTimes, EventParts, ID_ATTRIBUTE, RowChange, TIMERS_PRODUCER, check_id, check_key, checked_events,
-    encode_event, set_sequences,
+    ClockTimes, EventParts, ID_ATTRIBUTE, RowChange, Signature, TIMERS_PRODUCER, check_id, check_key,
+    checked_events, encode_event, set_sequences,
 };
 use crate::service::{Place, to_stored};
 use crate::tables::Tables;
@@ -42,8 +42,14 @@ pub(super) struct Log {
     last_index: u64,
     last_sequence: Sequence,
     fired_timers: u64,
-    /// Each id, after its topic.
-    ids: BTreeSet<(String, Vec<u8>)>,
+    /// The first event of each topic and id.
+    ids: BTreeMap<(String, Vec<u8>), Original>,
+}
+
+#[derive(Clone, Copy)]
+struct Original {
+    offset: u64,
+    sum: u64,
 }
 
 impl Log {
@@ -86,8 +92,22 @@ impl Log {
 
         // A duplicate uses up its sequence too.
         self.last_sequence = sequence;
-        let is_new = id.is_none_or(|id| self.ids.insert((topic.to_owned(), id.to_vec())));
-        Ok(if is_new { self.append(&PRODUCER.into(), &encoded) } else { Vec::new() })
+        if let Some((id, event)) = id.zip(checked_events(&encoded).next()) {
+            let new =
+                Original { offset: self.last_offset + 1, sum: event.content().sum(Signature::of(PRODUCER)) };
+            match *self.ids.entry((topic.to_owned(), id.to_vec())).or_insert(new) {
+                original if original.offset == new.offset => {}
+                original if original.sum == new.sum => return Ok(Vec::new()),
+                original => {
+                    return Err(Error::IdReused {
+                        id: id.to_vec(),
+                        sequence: sequence.0,
+                        offset: Some(original.offset),
+                    });
+                }
+            }
+        }
+        Ok(self.append(&PRODUCER.into(), &encoded))
     }
 
     /// Appends encoded events as one entry.

@@ -9,7 +9,8 @@
 
 use super::Producers;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::stream::ids::{IdKey, IdRow, Original};
+use crate::entry::Signature;
+use crate::stream::ids::{FullPool, HashedId, IdEvent, IdLimits, IdPlace, Original};
 use crate::stream::overlay::{Pending, PendingSequence};
 
 /// How the leader must handle a published event.
@@ -119,22 +120,44 @@ impl Producers {
         self.tail().has_ids
     }
 
-    /// The event with this id, in the log or in the current batch.
-    pub fn find_id(&self, key: IdKey) -> Option<Original> {
-        self.overlay.ids.find(key).or_else(|| self.table.ids.find(key))
+    /// What the sums of this producer's events need. `None`: the cluster version has no sums.
+    pub fn signature_of(&self, id: ProducerId) -> Option<Signature> {
+        self.name_of(id).filter(|_| self.tail().has_sums).map(Signature::of)
+    }
+
+    /// Hashes the first event of `bytes`, if it has an id. `signature` comes from [`signature_of`](Self::signature_of).
+    #[inline]
+    pub fn hash_id(bytes: &[u8], signature: Option<Signature>) -> Option<HashedId<'_>> {
+        IdEvent::read(bytes, signature).map(IdEvent::hash)
+    }
+
+    /// The first event with this id, in the log or in the current batch.
+    pub fn find_id(&self, id: &HashedId<'_>) -> Option<Original> {
+        self.table.ids.find_original(&self.overlay.ids, id)
+    }
+
+    /// The leader must refuse a new id if it would enlarge a full pool.
+    pub fn find_full_pool(&self, id: &HashedId<'_>) -> Option<FullPool<'_>> {
+        let IdLimits::ByTime { ids_max } = self.tail().id_limits() else { return None };
+        self.table.ids.find_full_pool(&self.overlay.ids, id, ids_max)
     }
 
     /// Registers the id of the event at this place of the current batch, from 0.
-    pub fn stage_id(&mut self, key: IdKey, producer: ProducerId, sequence: Sequence, place: u64) {
-        let index = self.tail().index.next();
+    pub fn stage_id(&mut self, id: &HashedId<'_>, producer: ProducerId, sequence: Sequence, place: u64) {
         let offset = self.tail().next_offset.plus(place);
-        // The id gets its log time when the entry is applied.
-        self.overlay.ids.add(index, IdRow { key, offset, producer, sequence, log_time_ns: 0 });
+        self.table.ids.stage(&mut self.overlay.ids, id, IdPlace { offset, producer, sequence });
     }
 
-    /// After [`Admit::Append`]: the event is a duplicate by its id. An `advance` entry must use up its sequence, after the current
-    /// batch and before the publisher's next event.
-    pub fn stage_skip(&mut self, id: ProducerId) {
+    /// After [`Admit::Append`]: the event is not stored. An `advance` entry must use up its sequence, after the current batch and before the
+    /// publisher's next event. `refused` is that sequence if the id belongs to another event, and otherwise zero.
+    pub fn stage_skip(&mut self, id: ProducerId, refused: Sequence) {
         self.overlay.stage_skip(id, self.table.get(id));
+        self.overlay.note_refused(id, refused, self.table.get(id));
+    }
+
+    /// The last sequence of a publisher whose event was refused for its id, or zero.
+    pub fn last_refused(&self, id: ProducerId) -> Sequence {
+        let committed = || self.table.get(id).map(|producer| producer.last_refused);
+        self.overlay.get(id).map(|pending| pending.last_refused).or_else(committed).unwrap_or(Sequence::ZERO)
     }
 }

@@ -23,14 +23,16 @@ pub use self::admit::Admit;
 pub use self::open::{OpenError, OpenPlan};
 pub use self::queries::{KnownProducer, StoredService, TABLES_NAME, join_filter};
 use super::clock_steps::ClockSteps;
-use super::groups::{Groups, ProducerRuns, last_positions};
-use super::ids::{IdRow, IdTable, rows_of};
+use super::groups::{Groups, ProducerRuns, last_positions, sum_terms};
+use super::ids::{IdTable, find_ids};
 use super::log_state::LogState;
 use super::overlay::{AppendedAt, Overlay, Pending};
 use super::producer_table::{BrokenRule, ConsumerState, InvalidEvent, OpenOutcome, ProducerTable};
 use super::term_starts::TermStarts;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::entry::{EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
+use crate::entry::{
+    AdvanceItem, EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer, SumMark,
+};
 
 /// The result of a committed `open_producer` entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -43,6 +45,8 @@ pub struct Opened {
     pub next_sequence: Sequence,
     /// For a consumer: its position. It is final too.
     pub consumer: Option<ConsumerState>,
+    /// For a named publisher that has used sequences: the marks of its running sum.
+    pub marks: Option<[SumMark; 6]>,
 }
 
 /// The result of an applied entry, for the client that waits for it.
@@ -124,8 +128,8 @@ impl Producers {
         match header.kind {
             EntryKind::Noop | EntryKind::Trim | EntryKind::BeginTables => {}
             EntryKind::Advance => {
-                for to in entry.positions()?.iter() {
-                    let moved = self.table.move_position(to, now_ns);
+                for item @ AdvanceItem { to, .. } in entry.positions()?.items() {
+                    let moved = self.table.move_position(item, now_ns);
                     moved.map_err(|rule| ApplyError::Position { producer: to.id, rule })?;
                     self.overlay.remove_applied_skip(to.id, header.index);
                 }
@@ -161,7 +165,10 @@ impl Producers {
             self.table.term_starts.note_entry(&header);
         }
 
-        self.table.ids.forget_surplus(self.table.log_state.id_limits());
+        if let Some(configuration) = &configuration {
+            self.table.ids.set_rules(&configuration.id_rules);
+        }
+        self.table.ids.forget_surplus(self.table.log_state.id_limits(), now_ns);
         self.table.expire();
         self.overlay.finish_apply(header.index);
         Ok(applied)
@@ -181,7 +188,9 @@ impl Producers {
                 continue;
             }
             let position = || positions.get_or_insert_with(|| last_positions(events))[usize::from(slot)];
-            let advanced = self.table.advance(producer.id, producer.epoch, runs.clone(), position, now_ns);
+            let sum = || sum_terms(events, slot, producer.name);
+            let advanced =
+                self.table.advance(producer.id, producer.epoch, runs.clone(), position, sum, now_ns);
             advanced.map_err(|InvalidEvent { offset, rule }| {
                 let offset = offset.unwrap_or(header.base_offset);
                 ApplyError::Rule { offset, producer: producer.id, rule }
@@ -190,7 +199,7 @@ impl Producers {
         }
 
         if events.may_have_ids() && self.table.log_state.has_ids {
-            self.apply_ids(header.index, events, now_ns);
+            self.apply_ids(events, now_ns);
         }
         if self.table.log_state.has_history {
             self.table.clock_steps.note_events(header.base_offset, header.timestamp_unix_ns);
@@ -199,18 +208,10 @@ impl Producers {
     }
 
     /// Adds the ids of an applied batch to the table, and removes them from the overlay. Ids in the outputs of consumers don't count.
-    fn apply_ids(&mut self, index: LogIndex, events: &EventsView<'_>, log_time_ns: u64) {
-        // A leader has already hashed the ids for its overlay. A follower has no such rows, and reads the events.
-        let mut rows = self.overlay.ids.take(index);
-        if rows.is_empty() {
-            let is_publisher = |id| self.table.get(id).is_some_and(|producer| producer.consumer.is_none());
-            rows.extend(rows_of(events, &is_publisher));
-        }
-        self.table.ids.preload(&rows, self.table.log_state.id_limits());
-        for row in rows {
-            // If the table already has the id, `add` keeps the earlier event.
-            self.table.ids.add(IdRow { log_time_ns, ..row }, self.table.log_state.id_limits());
-        }
+    fn apply_ids(&mut self, events: &EventsView<'_>, log_time_ns: u64) {
+        let is_publisher = |id| self.table.get(id).is_some_and(|producer| producer.consumer.is_none());
+        let ids = find_ids(events, self.table.log_state.has_sums, is_publisher);
+        self.table.add_ids(&mut self.overlay.ids, &ids, log_time_ns);
     }
 
     fn apply_open(&mut self, header: &EntryHeader, open: OpenProducer<'_>, now_ns: u64) -> Applied {
@@ -225,6 +226,7 @@ impl Producers {
                     epoch: producer.epoch,
                     next_sequence: producer.next_sequence,
                     consumer: producer.consumer,
+                    marks: producer.sums.as_ref().map(|sums| sums.marks()),
                 })
             }
         }
@@ -251,10 +253,11 @@ impl Producers {
             EntryKind::Advance => {
                 let positions = entry.positions()?;
                 self.overlay.end_staging(std::iter::empty());
-                for to in positions.iter() {
+                for AdvanceItem { to, skipped } in positions.items() {
                     // For a publisher, `position` is its next sequence. The overlay doesn't track the positions of consumers.
                     if self.is_publisher(to.id) {
                         self.overlay.skip(to.id, Sequence(to.position.0), at, self.table.get(to.id));
+                        self.overlay.note_refused(to.id, skipped.last_refused, self.table.get(to.id));
                     }
                 }
             }
@@ -278,8 +281,9 @@ impl Producers {
     fn note_events(&mut self, events: &EventsView<'_>, at: AppendedAt) {
         // `stage_id` has already added the ids of staged events. Other entries, such as those of an earlier leader, are read here.
         if events.may_have_ids() && self.has_ids() && self.overlay.staged_count() == 0 {
-            let rows = rows_of(events, &|id| self.is_publisher(id));
-            rows.for_each(|row| self.overlay.ids.add(at.index, row));
+            for (event, place) in find_ids(events, self.tail().has_sums, |id| self.is_publisher(id)) {
+                self.table.ids.stage(&mut self.overlay.ids, &event.hash(), place);
+            }
         }
         let mut groups = Groups::new(events);
         self.overlay.end_staging(groups.in_log_order());

@@ -15,6 +15,7 @@ use super::Producers;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::base::service::ServiceKind;
+use crate::stream::ids::IdUsage;
 use crate::stream::log_state::TablesRow;
 use crate::stream::producer_table::{ConsumerState, DispensableCounts, SavedState};
 
@@ -177,14 +178,8 @@ impl Producers {
         self.tail().may_have_tables && self.tail().tables.is_none()
     }
 
-    /// The number of committed ids that the table remembers.
-    pub fn id_count(&self) -> usize {
-        self.table.ids.len()
-    }
-
-    /// The log time of the newest id that this process has dropped to stay within the limit of ids.
-    pub fn newest_forgotten_id_ns(&self) -> Option<u64> {
-        self.table.ids.forgotten_ns()
+    pub const fn id_usage(&self) -> IdUsage<'_> {
+        IdUsage(&self.table.ids)
     }
 
     /// True if the cluster has never dropped an id. Then an unknown id was never stored.
@@ -192,7 +187,7 @@ impl Producers {
         self.table.ids.is_complete
     }
 
-    /// The committed limit of ids.
+    /// The committed limit for the ids of one topic.
     pub fn ids_max(&self) -> u32 {
         self.table.log_state.ids_max.unwrap_or(self.table.log_state.names_max)
     }

@@ -223,9 +223,8 @@ fn time_text(time_ns: u64) -> String {
     format!("@{}.{:09}", time_ns / 1_000_000_000, time_ns % 1_000_000_000)
 }
 
-fn start_c() -> Command {
-    static DRIVER: LazyLock<PathBuf> =
-        LazyLock::new(|| crate::cpp::compile("cc", "-std=c11", "reads/driver.c"));
+pub fn start_c() -> Command {
+    static DRIVER: LazyLock<PathBuf> = LazyLock::new(|| crate::cpp::compile("cc", "-std=c11", "driver.c"));
     Command::new(&*DRIVER)
 }
 
@@ -259,18 +258,19 @@ impl Libraries {
 }
 
 /// `tercet web` or `tercet kafka`.
-struct Gateway {
-    address: String,
+pub struct Gateway {
+    pub address: String,
     log: PathBuf,
     child: Child,
 }
 
 impl Gateway {
-    fn start(command: &str, cluster: &TestCluster) -> Self {
+    pub fn start(command: &str, cluster: &TestCluster) -> Self {
         let address = unused_address();
         let log = cluster.path(&format!("{command}.log"));
         let mut program = tercet();
         program.args([command, "--servers", &cluster.servers(), "--listen", &address]);
+        program.args((command == "web").then_some("--allow-publish"));
         let child = program.stderr(File::create(&log).expect("a file")).spawn().expect("the binary starts");
         let gateway = Self { address, log, child };
         wait_for("a gateway", || read_log(&gateway.log).contains(" is ready: ").then_some(()));

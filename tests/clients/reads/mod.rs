@@ -4,7 +4,7 @@
 //! a random [`history`] on a real node. Then a [`trial`] reads it through all [`doors`], and compares each outcome with the [`model`].
 
 mod choices;
-mod doors;
+pub mod doors;
 mod history;
 mod model;
 mod trial;

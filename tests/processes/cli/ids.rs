@@ -1,6 +1,7 @@
 //! Events with ids are stored once, whoever publishes them.
 
-use serde_json::json;
+use std::time::Duration;
+
 use tercet::{Ack, Cluster, Error, Event, Publisher};
 
 use super::permissions;
@@ -87,7 +88,8 @@ fn client_cannot_suppress_the_events_of_another() {
     assert_eq!(publish(&mut open("rival"), "t", "rival/42"), (1, false));
     use_certificate(Some(dir.path().join("shop.pem")));
     assert_eq!(publish_lines(&cluster, "{\"id\":42}\n").expect_code(0).json()["duplicates"], 0);
-    assert_eq!(publish(&mut open("shop"), "t", "shop/42"), (2, true));
+    let error = try_publish(&mut open("shop"), "t", "shop/42").expect_err("another body");
+    assert!(matches!(error, Error::IdReused { offset: Some(2), .. }), "{error}");
 }
 
 #[test]
@@ -136,70 +138,30 @@ fn advice_after_an_early_end_passes_no_conflict() {
             lines.as_bytes(),
         )
     };
-    // The full ack log can end the run before the comparison.
     let stderr = publish_from(1, &["--ack-log", "/dev/full"]).stderr;
-    assert!(["line 2: id '2'", "from line 2 on with"].iter().any(|text| stderr.contains(text)), "{stderr}");
-    assert!(stderr.contains("Another run replaces the ack log"), "{stderr}");
+    assert!(
+        stderr.contains("line 2: id '2'") && stderr.contains("Another run replaces the ack log"),
+        "{stderr}"
+    );
 
     publish_from(1, &["--keep-first"]).expect_code(0);
-    publish_from(1, &[]).expect_code(2).expect_line("line 2: id '2'").expect_line("--first-sequence 3 ");
-    publish_from(3, &[]).expect_code(2).expect_line("line 2: id '4'").expect_line("--first-sequence 5 ");
+    publish_from(1, &[]).expect_code(2).expect_line("line 2: id '2'").expect_line("these lines: 4.");
+    publish_from(3, &[]).expect_code(2).expect_line("line 2: id '4'").expect_line("--first-sequence 6 ");
     publish_from(5, &[]).expect_code(0);
 }
 
 #[test]
-fn deleted_event_and_conflict_are_both_reported() {
+fn deleted_event_is_still_compared() {
     let cluster = TestCluster::start_trimmed();
     let first = publish_lines(&cluster, "{\"id\":1}\n").expect_code(0).json()["last_offset"].as_u64();
     wait_for("retention", || {
         cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat());
         (cluster.status()[0]["first_offset"].as_u64() > first).then_some(())
     });
-    publish_lines(&cluster, "{\"id\":2}\n").expect_code(0);
-    let arguments =
-        ["publish", "--servers", &cluster.servers(), "--topic", "t", "--id", "id", "--producer", "p"];
-    // The second run has used sequences.
-    for _ in 0..2 {
-        let stderr =
-            run_with(&arguments, b"{\"id\":1}\n{\"id\":2,\"cents\":5}\n{\"id\":3}\n").expect_code(2).stderr;
-        assert!(stderr.contains("cannot compare line 1") && stderr.contains("line 2: id '2'"), "{stderr}");
-    }
-}
-
-#[test]
-fn warning_names_the_lowest_uncompared_line() {
-    let cluster = TestCluster::start_trimmed();
-    let last =
-        publish_lines(&cluster, "{\"id\":1}\n{\"id\":2}\n").expect_code(0).json()["last_offset"].as_u64();
-    wait_for("retention", || {
-        cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat());
-        (cluster.status()[0]["first_offset"].as_u64() > last).then_some(())
-    });
-    // The comparison follows the offsets, so it reaches line 3 before line 2.
-    let repeated = publish_lines(&cluster, "{\"id\":3}\n{\"id\":2}\n{\"id\":1}\n").expect_code(0);
-    repeated.expect_line("cannot compare line 3").expect_line("from line 2 on");
-}
-
-#[test]
-fn each_kind_of_difference_is_named() {
-    let cluster = TestCluster::start(1);
-    let servers = cluster.servers();
-    let put = |lines: &str| {
-        let arguments =
-            ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--key", "id", "--rows"];
-        run_with(&arguments, lines.as_bytes())
-    };
-    put("{\"id\":1}\n").expect_code(0);
-    let no_row = "{\"id\":2}\n";
-    publish_lines(&cluster, no_row).expect_code(0);
-    let other_body = "{\"id\":1,\"cents\":5}\n";
-    for (lines, warning) in
-        [([other_body, no_row], "rows or times: 2."), ([no_row, other_body], "other bodies: 2.")]
-    {
-        let stderr = put(&lines.concat()).expect_code(2).stderr;
-        // The run can end before it has sent the second line.
-        assert!(stderr.contains(warning) || stderr.contains("done up to line 1;"), "{stderr}");
-    }
+    assert_eq!(publish_lines(&cluster, "{\"id\":1}\n").expect_code(0).json()["duplicates"], 1);
+    publish_lines(&cluster, "{\"id\":1,\"cents\":5}\n")
+        .expect_code(2)
+        .expect_line("line 1: id '1' belongs to another");
 }
 
 #[test]
@@ -217,44 +179,17 @@ fn advice_for_a_missing_row_keeps_the_producer_and_newer_rows() {
 }
 
 #[test]
-fn first_difference_is_reported_before_a_later_row() {
-    let cluster = TestCluster::start(1);
-    let arguments = [
-        "publish",
-        "--servers",
-        &cluster.servers(),
-        "--topic",
-        "t",
-        "--producer",
-        "p",
-        "--input-format",
-        "json",
-    ];
-    let publish = |body: &str| {
-        let with_id = json!({ "body": body, "attributes": [["tercet.id", { "text": "1" }]] });
-        let attributes = json!([["key", { "text": "k" }], ["tercet.row", { "text": "put t" }]]);
-        let row = json!({ "body": body, "attributes": attributes });
-        // After 1,000 lines, a row is listed for the comparison when it is sent, and a line with an id when it is acknowledged.
-        let lines = "{\"body\":\"\"}\n".repeat(1000) + &format!("{with_id}\n{row}\n");
-        run_with(&arguments, lines.as_bytes())
-    };
-    publish("first").expect_code(0);
-    let stderr = publish("second").expect_code(2).stderr;
-    assert!(stderr.contains("line 1001 is not the event"), "{stderr}");
-}
-
-#[test]
-fn id_that_a_duplicate_cannot_get_is_reported() {
+fn other_id_makes_another_event() {
     let cluster = TestCluster::start(1);
     let publish = |options: &str| {
         let command = format!("publish --topic t --servers {} {options}", cluster.servers());
-        run_with(&Vec::from_iter(command.split(' ')), b"{\"a\":1,\"b\":2}\n").expect_code(0)
+        run_with(&Vec::from_iter(command.split(' ')), b"{\"a\":1,\"b\":2}\n")
     };
-    publish("--producer p");
-    publish("--producer p --id a").expect_line("don't get the ids of this run");
-    publish("--producer q --id a");
-    assert_eq!(publish("--producer q --id a").stderr, "");
-    publish("--producer q --id b").expect_line("don't get the ids of this run");
+    publish("--producer p").expect_code(0);
+    publish("--producer p --id a").expect_code(2).expect_line("other options for keys, ids");
+    publish("--producer q --id a").expect_code(0);
+    assert_eq!(publish("--producer q --id a").expect_code(0).stderr, "");
+    publish("--producer q --id b").expect_code(2).expect_line("line 1 is not the event");
 }
 
 #[test]
@@ -267,11 +202,10 @@ fn new_line_with_a_used_sequence_is_reported() {
             ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--producer", producer];
         run_with(&arguments, lines.as_bytes())
     };
-    // The search ends at a later event of the producer, or at the end of the log.
     for (producer, rest) in [("p", "{\"id\":2}\n"), ("q", "")] {
         publish(producer, &format!("{{\"id\":1,\"cents\":5}}\n{rest}")).expect_code(2);
         let corrected = publish(producer, &format!("{{\"id\":3,\"cents\":5}}\n{rest}"));
-        corrected.expect_code(2).expect_line("line 1 is not in the log").expect_line("--first-sequence 2");
+        corrected.expect_code(2).expect_line("line 1 is not the event").expect_line("--first-sequence next");
     }
     cluster.assert_events(b"{\"id\":1}\n{\"id\":2}\n");
 }
@@ -301,16 +235,6 @@ fn file_with_forgotten_ids_can_be_repeated() {
     cluster.assert_events(lines.split_inclusive('\n').step_by(2).collect::<String>().as_bytes());
 }
 
-#[test]
-fn import_warns_of_a_small_table() {
-    let cluster = TestCluster::start_with(1, |settings| {
-        settings.producers.max = 100;
-        settings.producers.names_max = 100;
-    });
-    let lines: String = (0..1000).map(|id| format!("{{\"id\":{id}}}\n")).collect();
-    publish_lines(&cluster, &lines).expect_code(0).expect_line("for imports, use --producer instead of --id");
-}
-
 fn numbered(ids: impl IntoIterator<Item = u64>) -> String {
     ids.into_iter().map(|id| format!("{{\"id\":{id}}}\n")).collect()
 }
@@ -332,9 +256,10 @@ fn last_ids_are_remembered_after_an_import() {
     assert_eq!(count_duplicates(&cluster, 10_000..13_000), 0);
     assert_eq!(count_duplicates(&cluster, 0..1000), 0);
     assert_eq!(count_duplicates(&cluster, [0]), 1);
-    // Another import leaves half of the limit to the others.
-    assert_eq!(count_duplicates(&cluster, 20_000..23_000), 0);
-    assert_eq!([count_duplicates(&cluster, 500..1000), count_duplicates(&cluster, [499])], [500, 0]);
+    // An import into another topic takes none of them.
+    let import = ["publish", "--servers", &cluster.servers(), "--topic", "other", "--id", "id"];
+    run_with(&import, numbered(20_000..23_000).as_bytes()).expect_code(0);
+    assert_eq!(count_duplicates(&cluster, 0..1000), 1000);
 }
 
 #[test]
@@ -356,7 +281,8 @@ fn limit_of_ids_can_be_changed() {
     assert_eq!(count_duplicates(&cluster, 0..2000), 2000);
     assert_eq!(ids(&cluster, &[]), [2000, 2000]);
     ids(&cluster, &["--max", "1000"]);
-    assert_eq!([count_duplicates(&cluster, 500..2000), count_duplicates(&cluster, [499])], [1500, 0]);
+    assert_eq!([count_duplicates(&cluster, 2000..3000), count_duplicates(&cluster, 2000..3000)], [0, 1000]);
+    assert!(ids(&cluster, &[])[0] <= 2000);
     run(&["ids", "--max", "1000001", "--servers", &cluster.servers()]).expect_code(2);
 }
 
@@ -370,28 +296,32 @@ fn used_sequence_is_reported_without_the_log() {
         run_with(&arguments, lines.as_bytes())
     };
     publish("{\"id\":1,\"cents\":5}\n").expect_code(2).expect_line("with --keep-first");
-    publish("{\"id\":2,\"cents\":5}\n").expect_code(2).expect_line("line 1 is not in the log");
-    assert_eq!(publish("{\"id\":1}\n").expect_code(0).stderr, "");
-    // Now the node can't know whether the id is new or forgotten.
+    publish("{\"id\":2,\"cents\":5}\n").expect_code(2).expect_line("line 1 is not the event");
+    // The id is forgotten, but its line is still not stored.
     run(&["ids", "--max", "1", "--servers", &servers]).expect_code(0);
     count_duplicates(&cluster, 10..20);
-    publish("{\"id\":2,\"cents\":5}\n").expect_code(0).expect_line("It is not stored now");
-    assert_eq!(publish("{\"id\":1}\n").expect_code(0).stderr, "");
+    publish("{\"id\":1,\"cents\":5}\n").expect_code(2).expect_line("id '1' belongs to another event");
+    publish("{\"id\":2,\"cents\":5}\n").expect_code(2).expect_line("line 1 is not the event");
 }
 
 #[test]
 fn first_event_of_an_id_can_be_kept() {
     let cluster = TestCluster::start(1);
     let lines =
-        "{\"id\":1,\"n\":1}\n{\"id\":1,\"n\":2}\n{\"id\":2}\n{\"id\":2}\r\n{\"id\":1,\"n\":3}\n{\"id\":3}\n";
+        "{\"id\":1,\"n\":1}\n{\"id\":1,\"n\":2}\n{\"id\":2}\n{\"id\":2}\n{\"id\":1,\"n\":3}\n{\"id\":3}\n";
     let servers = cluster.servers();
     let arguments =
         ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--keep-first", "--producer", "p"];
     let summary = run_with(&arguments, lines.as_bytes()).expect_code(0).text();
-    assert!(summary.contains("3 of them duplicates (2 with another body than the first event)"), "{summary}");
+    assert!(
+        summary.contains("3 of them duplicates (2 that differ from the first event with their id)"),
+        "{summary}"
+    );
     let again = run_with(&[&arguments[..], &["--json"]].concat(), lines.as_bytes()).expect_code(0).json();
     assert_eq!([&again["duplicates"], &again["id_conflicts"]], [6, 2]);
-    run_with(&arguments, lines.replace("}\n", "}\r\n").as_bytes()).expect_code(0);
+    run_with(&arguments, lines.replace("}\n", "}\r\n").as_bytes())
+        .expect_code(2)
+        .expect_line("Other line ends");
     cluster.assert_events(b"{\"id\":1,\"n\":1}\n{\"id\":2}\n{\"id\":3}\n");
 }
 
@@ -407,23 +337,6 @@ fn repeated_file_shows_a_late_conflict() {
     }
     let kept = run_with(&[&arguments[..], &["--keep-first"]].concat(), lines.as_bytes());
     assert_eq!(kept.expect_code(0).json()["id_conflicts"], 1);
-}
-
-#[test]
-fn known_ids_are_read_on_one_connection() {
-    let cluster = TestCluster::start(1);
-    count_duplicates(&cluster, 0..30_000);
-    let accepted = || cluster.status()[0]["counters"]["conductor_accepted"].as_u64().expect("a counter");
-    let servers = cluster.servers();
-    let before = accepted();
-    let arguments =
-        ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--window", "7", "--json"];
-    let lines = numbered((0..300).map(|line| line / 2 * 7919 % 30_000)) + "{\"id\":5,\"n\":2}\n";
-    run_with(&arguments, lines.as_bytes())
-        .expect_code(2)
-        .expect_line("line 301: id '5' belongs to another event, at offset 6");
-    // Also for the publisher and the status.
-    assert!(accepted() - before < 10, "{} connections", accepted() - before);
 }
 
 #[test]
@@ -454,4 +367,83 @@ fn ids_are_found_in_ordinary_exports() {
     let stored = run(&["subscribe", "--until-end", "--json", "--servers", &servers]).json_lines();
     assert!(stored.iter().all(|event| event["attributes"][0][1]["text"] == "1"), "{stored:?}");
     cluster.assert_events(events.as_bytes());
+}
+
+#[test]
+fn full_rule_refuses_only_its_new_ids() {
+    let cluster = TestCluster::start(1);
+    let servers = cluster.servers();
+    let ids =
+        |options: &str| run(&Vec::from_iter(format!("ids --servers {servers} {options}").split_whitespace()));
+    ids("--topic pay.* --max 2").expect_code(2).expect_line("give it a time");
+    ids("--topic pay.* --for 7d --max 4000000").expect_code(2).expect_line("leave none for other topics");
+    ids("--topic pay.* --for 7d --max 2").expect_code(0);
+    let open =
+        || client(&cluster).with_timeout(Duration::from_secs(1)).anonymous_publisher().expect("a leader");
+    let mut publisher = client(&cluster).anonymous_publisher().expect("a leader");
+    assert_eq!(
+        [publish(&mut publisher, "pay.eu", "1"), publish(&mut publisher, "pay.us", "2")],
+        [(1, false), (2, false)]
+    );
+
+    let mut refused = open();
+    let error = try_publish(&mut refused, "pay.eu", "3").expect_err("a full rule");
+    assert!(
+        error.is_temporary() && error.to_string().contains("`tercet ids --topic 'pay.*' --max N`"),
+        "{error}"
+    );
+    assert_eq!(
+        [publish(&mut publisher, "pay.eu", "1"), publish(&mut publisher, "t", "3")],
+        [(1, true), (3, false)]
+    );
+    let shown = ids("").expect_code(0).text();
+    let rows = Vec::from_iter(shown.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")));
+    assert_eq!(rows[1..4], ["pay.* 2 2 7d (rule)", "t 1 100000 1h", "ids in the table: 3 of 4000000"]);
+    wait_for("a finding", || {
+        run(&["status", "--servers", &servers]).text().contains("use 100 % of their space").then_some(())
+    });
+
+    // Only the leader's no-ops move the time on.
+    ids("--topic pay.* --for 3s").expect_code(0);
+    wait_for("space", || refused.flush().ok());
+    ids("--topic pay.* --remove").expect_code(0);
+    ids("--topic pay.* --remove").expect_code(2).expect_line("has no rule");
+}
+
+#[test]
+fn killed_caller_can_repeat_its_window() {
+    let cluster = start_with_limit(1000);
+    // Nothing deletes this producer, as after a crash.
+    let mut killed = client(&cluster).anonymous_publisher().expect("a leader");
+    let send = |publisher: &mut Publisher, ids: std::ops::Range<u32>| {
+        for id in ids.map(|id| id.to_string()) {
+            publisher
+                .send(Event::new("t", &id).with_attributes(&[("tercet.id", id.as_bytes())]))
+                .expect("a leader");
+        }
+        publisher.flush().expect("a leader");
+    };
+    send(&mut killed, 0..500);
+    std::thread::sleep(Duration::from_secs(1));
+    let mut other = client(&cluster).anonymous_publisher().expect("a leader");
+    send(&mut other, 1000..21_000);
+    send(&mut other, 0..500);
+    assert_eq!(client(&cluster).last_offset().expect("a leader"), Some(20_500));
+}
+
+#[test]
+fn refused_event_leaves_a_shared_publisher_usable() {
+    let cluster = TestCluster::start(1);
+    let shared = client(&cluster).publisher("web").expect("a leader").into_shared();
+    let order = |body| Event::new("t", body).with_attributes(&[("tercet.id", b"1001")]);
+    shared.publish(order("ann")).expect("a leader");
+    std::thread::scope(|scope| {
+        scope.spawn(|| (0..200).for_each(|_| shared.flush().expect("the refusals belong to `publish`")));
+        for _ in 0..200 {
+            assert!(matches!(shared.publish(order("ben")), Err(Error::IdReused { offset: Some(1), .. })));
+        }
+    });
+    let sequence = shared.send(order("ben")).expect("a leader");
+    assert_eq!(shared.publish(Event::new("t", "next")).expect("a leader").offset, Some(2));
+    assert!(matches!(shared.close(), Err(Error::IdReused { sequence: refused, .. }) if refused == sequence));
 }

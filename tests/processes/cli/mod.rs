@@ -35,6 +35,7 @@ mod publish;
 mod recovery;
 mod reference;
 mod releases;
+mod repetitions;
 mod restore_points;
 mod security;
 mod selections;

@@ -144,7 +144,7 @@ fn new_lines_under_a_known_name_are_not_lost() {
     publish("logs", &[], b"a\nb\n").expect_code(0);
     publish("logs", &[], b"c\n").expect_code(2).expect_line("--first-sequence next");
     publish("logs", &[], b"a\nc\nd\n").expect_code(2).expect_line("line 2 is not the event");
-    publish("payments", &[], b"a\nb\n").expect_code(2).expect_line("topic 'logs'");
+    publish("payments", &[], b"a\nb\n").expect_code(2).expect_line("line 1 is not the event");
     publish("logs", &["--first-sequence", "2"], b"c\nd\n").expect_code(2).expect_line("line 1 is not");
     assert_log(&cluster, b"a\nb\n");
 
@@ -210,27 +210,6 @@ fn the_last_duplicate_is_compared_before_new_lines() {
 }
 
 #[test]
-fn result_counts_duplicates_that_were_not_compared() {
-    let cluster = TestCluster::start(1);
-    let as_json = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--producer", "p", "--json"];
-    let as_text = &as_json[..as_json.len() - 1];
-    let publish = |arguments: &[&str], count: u64| {
-        let lines: String = (1..=count).map(|n| format!("{n}\n")).collect();
-        run_with(arguments, lines.as_bytes()).expect_code(0)
-    };
-    assert_eq!(publish(&as_json, 1500).json().get("uncompared"), None);
-    assert_eq!(publish(&as_json, 1001).json().get("uncompared"), None);
-    assert_eq!(publish(&as_json, 1600).json()["uncompared"], 499);
-    let summary = publish(as_text, 1002).text();
-    assert!(summary.ends_with("; 1 duplicate was not checked for changes\n"), "{summary}");
-
-    // The advice for an incomplete line skips all earlier lines.
-    let lines = (1..1600).map(|n| format!("{n}\n")).collect::<String>() + "1600 and more\n";
-    let summary = run_with(as_text, lines.as_bytes()).expect_code(2).expect_line("tail -n +1601").text();
-    assert!(summary.contains("; 599 duplicates were not checked"), "{summary}");
-}
-
-#[test]
 fn another_priority_is_a_difference() {
     let cluster = TestCluster::start(1);
     let arguments = ["publish", "--servers", &cluster.servers(), "--producer", "p", "--input-format", "json"];
@@ -243,20 +222,6 @@ fn another_priority_is_a_difference() {
     publish(1).expect_code(0);
     publish(1).expect_code(0);
     publish(0).expect_code(2).expect_line("line 1 is not the event").expect_line("only the missing lines");
-}
-
-/// Earlier versions stored byte order marks, like `--raw`.
-#[test]
-fn files_that_an_earlier_version_stored_are_recognized() {
-    let cluster = TestCluster::start(1);
-    let arguments = ["publish", "--servers", &cluster.servers(), "--topic", "t", "--producer", "p", "--json"];
-    let file = "\u{feff}a\r\nb\r\n".as_bytes();
-    run_with(&[&arguments[..], &["--raw"]].concat(), file).expect_code(0);
-    for more in [&[][..], &["--raw"]] {
-        let again = run_with(&[&arguments[..], more].concat(), file).expect_code(0).json();
-        assert_eq!(again["duplicates"], 2);
-    }
-    assert_log(&cluster, file);
 }
 
 #[test]
@@ -278,7 +243,7 @@ fn growing_files_can_end_in_the_middle_of_a_line() {
     };
     publish("web1", &[], "one\ntwo\nthr").expect_code(0);
     let refused = publish("web1", &[], "one\ntwo\nthree\nfour\n").expect_code(2);
-    let refused = refused.expect_line("line 3 was incomplete when producer 'web1' stored it at offset 3");
+    let refused = refused.expect_line("If the line was still being written");
     let advice = "`tail -n +4` into the same command, without --input, and with `--first-sequence 4 ";
     assert!(refused.stderr.contains(advice), "{}", refused.stderr);
     for lines in ["four\n", "four\nfive\n"] {
@@ -365,12 +330,12 @@ fn printed_events_can_be_published_again() {
     let copy = read("11");
     assert!(contents(&copy) == contents(&original));
 
-    // Both are recognized. Another attribute or time is another event.
+    // Both are recognized. Another attribute or body is another event.
     for again in [&original, &copy] {
         let again = publish(&[&named[..], &["--json"]].concat(), again).expect_code(0).json();
         assert_eq!((&again["acknowledged"], &again["duplicates"]), (&json!(10), &json!(10)));
     }
-    for (old, new) in [("\"text\":\"1\"", "\"text\":\"2\""), ("_ns\":17,", "_ns\":18,"), ("\"c\"", "\"d\"")] {
+    for (old, new) in [("\"text\":\"1\"", "\"text\":\"2\""), ("\"c\"", "\"d\"")] {
         publish(&named, &original.replacen(old, new, 1))
             .expect_code(2)
             .expect_line("line 2 is not the event");
@@ -416,7 +381,7 @@ fn nothing_after_a_bad_event_is_published() {
 }
 
 #[test]
-fn deleted_events_are_not_compared() {
+fn change_of_a_deleted_event_is_refused() {
     let cluster = TestCluster::start_with(1, |settings| {
         settings.log.retention_bytes = Some(8 << 20);
         settings.log.retention_slack_bytes = Some(0);
@@ -429,11 +394,9 @@ fn deleted_events_are_not_compared() {
     cluster.wait_deleted(1);
     let mut running = spawn(&arguments);
     running.feed(b"changed\nb\n");
-    let ended = running.wait().expect_code(0).expect_line("retention has deleted it");
-    assert!(ended.stderr.contains("--first-sequence next"), "{}", ended.stderr);
-    assert_eq!((&ended.json()["duplicates"], &ended.json()["acknowledged"]), (&json!(1), &json!(2)));
-    assert!(ended.stderr.contains("publish only those again"), "{}", ended.stderr);
-    assert_eq!(ended.json()["uncompared"], 1);
+    let ended = running.wait().expect_code(2).expect_line("--first-sequence next, which is 2");
+    assert_eq!(ended.json()["acknowledged"], 0);
+    assert_eq!(run_with(&arguments, b"a\nb\n").expect_code(0).json()["duplicates"], 1);
 }
 
 #[test]

@@ -316,11 +316,14 @@ fn copy_of_a_transaction_gets_a_warning() {
 }
 
 #[test]
-fn copy_warns_of_outputs_with_one_id() {
+fn copy_refuses_other_outputs_with_one_id() {
     let cluster = TestCluster::start(1);
-    let output = |offset| json!({ "offset": offset, "topic": "t", "body": "pay 5", "attributes": [["tercet.id", { "text": "1" }]] });
-    publish_json(&cluster, format!("{}\n{}\n", output(2), output(3)).as_bytes())
-        .expect_line("were not stored");
+    let output = |body| json!({ "offset": 2, "topic": "t", "body": body, "attributes": [["tercet.id", { "text": "1" }]] });
+    let copy = ["publish", "--input-format", "json", "--servers", &cluster.servers()];
+    let lines = format!("{}\n{}\n", output("pay 5"), output("pay 6"));
+    crate::cluster::run_with(&copy, lines.as_bytes())
+        .expect_code(2)
+        .expect_line("line 2: id '1' belongs to another event");
 }
 
 #[test]

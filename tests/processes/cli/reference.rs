@@ -199,6 +199,7 @@ fn every_json_field_is_documented() {
         ("topic keep PATTERN", "topic keep greetings --for 30d"),
         ("topic keep", "topic keep"),
         ("topic erase", "topic erase greetings --all --yes"),
+        ("ids", "ids --topic orders --for 7d"),
         ("producer list", "producer list"),
         ("producer delete", "producer delete me"),
         ("consumer list", "consumer list"),

@@ -37,7 +37,7 @@ fn rows_after_deleted_events_are_compared() {
         cluster.publish([&[b'x'; 1_000_000][..], b"\n"].concat());
         (cluster.status()[0]["first_offset"].as_u64() > first).then_some(())
     });
-    feed(&cluster, IMPORT, prices(3000)).expect_code(0).expect_line("retention has deleted it");
+    feed(&cluster, IMPORT, prices(3000)).expect_code(0);
     let changed = feed(&cluster, IMPORT, prices(3000).replace(":1501}", ":7}")).expect_code(2);
     assert!(changed.stderr.contains("line 1501 is not the event"), "{changed:?}");
     let events =
@@ -58,11 +58,11 @@ fn corrected_options_are_no_duplicates() {
         ("b --producer b --key price --rows", "b --producer b --key symbol --rows"),
         ("e --producer e --key symbol --rows", "e --producer e --key symbol"),
         ("c --producer c", "c --producer c --key symbol"),
-        ("d --id price --key symbol", "d --id price --key symbol --rows --keep-first"),
+        ("d --id price --key symbol", "d --id price --key symbol --rows"),
     ] {
         feed(&cluster, &format!("publish --topic {first}"), prices(3)).expect_code(0);
         let refused = feed(&cluster, &format!("publish --topic {second}"), prices(3));
-        refused.expect_code(2).expect_line("stored with another --key, or without --rows");
+        refused.expect_code(2).expect_line("other options for keys, ids, rows");
     }
     let long = prices(1) + &"x".repeat(1 << 21);
     feed(&cluster, IMPORT, long).expect_code(2).expect_line("` into the same command, without --input");

@@ -185,15 +185,13 @@ fn duplicate_cannot_add_a_due_time() {
         let copy = format!("publish --input-format json --producer {topic}");
         command(&second, &copy, &row).expect_code(0);
         command(&second, &copy, &row).expect_code(0);
-        command(&second, &delay, line).expect_code(2).expect_line("without a due time");
+        command(&second, &delay, line).expect_code(2).expect_line("rows and times, make another event");
     }
-    let keep_first = "publish --topic a --after 1h --id id --keep-first";
-    command(&second, keep_first, b"{\"id\":17,\"try\":2}\n").expect_code(2).expect_line("without a due time");
     for (table, timed) in [("tercet.later.c", "c --after 1h"), ("d", "d --rows --key id --expire 1h")] {
         command(&first, &format!("publish --id id --rows --key id --topic {table}"), line).expect_code(0);
         command(&first, &format!("publish --id id --topic {timed}"), line)
             .expect_code(2)
-            .expect_line("without a due time");
+            .expect_line("rows and times, make another event");
     }
 }
 

@@ -94,7 +94,7 @@ fn pitfall_76_timers_fire_once_unless_cancelled() {
     assert_eq!(wait_fired(&cluster, "twice", &["b"]).len(), 2);
     command(&cluster, "publish --topic twice --after 2ms --producer p", "{\"id\":1}\n")
         .expect_code(2)
-        .expect_line("another time");
+        .expect_line("rows and times, make another event");
 }
 
 #[test]
@@ -288,9 +288,13 @@ fn import_names_the_timer_with_another_body() {
     let exported = printed(&cluster, "export tercet.later.due");
     let import = |lines: &str| command(&cluster, "table import tercet.later.new --timers", lines);
     import(&exported).expect_code(0);
+    // A later export has less time left.
+    import(&exported.replace("\"expires_in_ms\":3", "\"expires_in_ms\":2"))
+        .expect_code(0)
+        .expect_line("3 timers were imported before");
     let refused = import(&exported.replace("second", "other")).expect_code(2);
     refused
-        .expect_line("without their due times: 2. ")
+        .expect_line("with another body: 2. ")
         .expect_line("The other lines up to line ")
         .expect_line("may have forgotten ids");
 }
@@ -301,14 +305,16 @@ fn advice_for_an_incomplete_line_covers_its_timer() {
     let anonymous = "publish --topic due --after 1h --name n";
     let publish = |lines| command(&cluster, &format!("{anonymous} --producer p"), lines);
     publish("thr").expect_code(0);
-    let refused = publish("three\n").expect_code(2).expect_line("`sed -n 1p` into the same command");
-    assert!(!refused.stderr.contains("tail"), "{}", refused.stderr);
+    publish("three\n").expect_code(2).expect_line("`sed -n 1p` into the same command");
     command(&cluster, anonymous, "three\n").expect_code(0);
     assert_eq!(table(&cluster, "export tercet.later.due").json()["value"], "three");
 
     let unnamed = |lines| command(&cluster, "publish --topic due --after 1h --producer q", lines);
     unnamed("thr").expect_code(0);
-    unnamed("three\n").expect_code(2).expect_line("The incomplete line fires too").expect_line("tail -n +2");
+    unnamed("three\n")
+        .expect_code(2)
+        .expect_line("The incomplete line stays stored")
+        .expect_line("tail -n +2");
 }
 
 #[test]

@@ -387,7 +387,7 @@ fn repeated_requests_store_events_once() {
     assert_eq!(other.post(&format!("{SHOP}2"), "two").0, 200);
     assert_eq!(web.post(&format!("{SHOP}3"), "three").0, 200);
     let (status, answer) = web.post(&format!("{SHOP}2"), "zwei");
-    let expected = "producer 'shop' has another event with sequence 2, at offset 2; its next sequence is 4";
+    let expected = "the producer has used sequence 2 for another event; its next sequence is 4";
     assert_eq!((status, &answer["error"]), (409, &json!(expected)));
     let lines = format!("{SHOP}3&lines=true");
     assert_eq!(web.post(&lines, "three\nfour\nfive").1["duplicates"], 1);

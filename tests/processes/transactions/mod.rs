@@ -7,7 +7,7 @@ use std::sync::Barrier;
 use std::time::Duration;
 
 use tercet::base::limits::{
-    BATCH_EVENTS_MAX, CONDITIONS_MAX, EVENT_BODY_BYTES_MAX, EVENT_BYTES_MAX, KEY_BYTES_MAX,
+    CONDITIONS_MAX, EVENT_BODY_BYTES_MAX, EVENT_BYTES_MAX, KEY_BYTES_MAX, WRITES_MAX,
 };
 use tercet::{Cluster, Committed, Due, Error, Event, StartAt, Table, Transaction};
 
@@ -117,7 +117,7 @@ fn largest_transaction_checks_each_condition() {
                 write.require("t", [at as u8; KEY_BYTES_MAX], (wrong == Some(at)).then_some(at as u64 + 1));
             }
             write.put("t", "large", vec![0; first_bytes]);
-            (1..BATCH_EVENTS_MAX).for_each(|_| write.send(Event::new("orders", "")));
+            (1..WRITES_MAX).for_each(|_| write.send(Event::new("orders", "")));
         })
     };
     assert_error(commit_with(Some(1), 0), "conflict");
@@ -125,10 +125,10 @@ fn largest_transaction_checks_each_condition() {
     for wrong in 0..CONDITIONS_MAX {
         assert_error(commit_with(Some(wrong), 0), "conflict");
     }
-    assert_eq!(commit_with(None, EVENT_BODY_BYTES_MAX).expect("a leader").offset, 2);
+    assert_eq!(commit_with(None, EVENT_BODY_BYTES_MAX / 10 * 9).expect("a leader").offset, 2);
     let log = read_log(&client);
-    assert_eq!(log.len(), 1 + BATCH_EVENTS_MAX);
-    assert_eq!(log[1].index, log[BATCH_EVENTS_MAX].index);
+    assert_eq!(log.len(), 1 + WRITES_MAX);
+    assert_eq!(log[1].index, log[WRITES_MAX].index);
 }
 
 #[test]
@@ -142,10 +142,10 @@ fn bad_input_needs_no_cluster() {
         fill(&mut write);
         assert_eq!(assert_error(client.transactions().commit(&write), part).exit_code(), 2, "{part}");
     };
-    assert_error(commit(&client, |_| ()), "it has 0 events, rows and timers; use 1 to 64");
+    assert_error(commit(&client, |_| ()), "it has 0 events, rows and timers; use 1 to 1024");
     assert_error(commit(&client, |write| write.require("t", "k", None)), "it has 0 events");
-    refuse("65 events, rows and timers; use 1 to 64", &|write| {
-        (0..BATCH_EVENTS_MAX).for_each(|_| write.send(event))
+    refuse("1025 events, rows and timers; use 1 to 1024", &|write| {
+        (0..WRITES_MAX).for_each(|_| write.send(event))
     });
     refuse("17 conditions; use at most 16", &|write| {
         (0..=CONDITIONS_MAX).for_each(|_| write.require("t", "k", None))
@@ -188,7 +188,7 @@ fn id_counts_for_any_first_write() {
         let transactions = client.transactions();
         Vec::from_iter(firsts.into_iter().zip(0_u8..).map(|(first, key)| {
             let mut write = build(first);
-            write.id("o17");
+            write.id([b'0' + key]);
             write.require("t", [key], version);
             write.put("t", [key], "");
             transactions.commit(&write).map(|stored| (stored.offset, stored.is_duplicate))
@@ -211,9 +211,7 @@ fn plain_events_and_transactions_share_ids() {
     let client = connect(&cluster);
     let mut publisher = client.publisher("p").expect("a leader");
     let event = Event::new("orders", "");
-    let mut publish = |id: &str| {
-        publisher.publish(event.with_attributes(&[("tercet.id", id.as_bytes())])).expect("a leader")
-    };
+    let mut publish = |id: &str| publisher.publish(event.with_attributes(&[("tercet.id", id.as_bytes())]));
     let transactions = client.transactions();
     let commit_with = |id: &str| {
         let mut write = build(|write| write.send(event));
@@ -221,10 +219,13 @@ fn plain_events_and_transactions_share_ids() {
         write.put("t", id, "");
         transactions.commit(&write).map(|stored| (stored.offset, stored.is_duplicate))
     };
-    assert!(!publish("a").is_duplicate);
-    assert_eq!(commit_with("a"), Ok((1, true)));
+    assert!(!publish("a").expect("a leader").is_duplicate);
+    assert!(matches!(commit_with("a"), Err(Error::IdReused { offset: Some(1), .. })));
     assert_eq!(commit_with("b"), Ok((2, false)));
-    assert_eq!(publish("b").offset, Some(2));
+    assert!(matches!(publish("b"), Err(Error::IdReused { offset: Some(2), .. })));
+    let mut same = build(|write| write.send(event));
+    same.id("a");
+    assert_eq!(transactions.commit(&same).map(|stored| (stored.offset, stored.is_duplicate)), Ok((1, true)));
     assert_eq!(last_offset(&client), 3);
 }
 
@@ -434,4 +435,86 @@ mod deep {
     fn transfers_keep_their_sum_through_50_kills_and_freezes() {
         super::bank::move_money(50);
     }
+}
+
+#[test]
+fn condition_that_guards_nothing_is_refused() {
+    let cluster = TestCluster::start(1);
+    let client = connect(&cluster);
+    let open_account = |has_row: bool| {
+        commit(&client, |write| {
+            write.require("accounts", "ann", None);
+            write.send(Event::new("accounts", "opened").with_attributes(&[("key", b"ann")]));
+            if has_row {
+                write.put("accounts", "ann", "0");
+            }
+        })
+    };
+    let error = open_account(false).expect_err("no row");
+    assert!(matches!(&error, Error::BadName(text) if text.contains("use `put`")), "{error}");
+    let delayed =
+        |write: &mut Transaction| write.send_later(Event::new("accounts", "opened"), Due::after(HOUR));
+    let other_row = |write: &mut Transaction| {
+        write.send(Event::new("accounts", "opened").with_attributes(&[("key", b"ann")]));
+        write.put("accounts", "count", "1");
+    };
+    for fill in [delayed, other_row] {
+        let mut write = build(fill);
+        write.require("accounts", "ann", None);
+        assert_error(client.transactions().commit(&write), "use `put`");
+    }
+    let elsewhere = commit(&client, |write| {
+        write.require("bans", "ann", None);
+        write.send(Event::new("visits", "ann"));
+    });
+    assert_eq!(elsewhere.map(|committed| committed.offset), Ok(1));
+    assert_eq!(open_account(true).map(|committed| committed.offset), Ok(2));
+    assert!(matches!(open_account(true), Err(Error::Conflict { .. })));
+}
+
+#[test]
+fn many_writes_need_version_10() {
+    for version in [9, 10] {
+        let cluster = TestCluster::start_with(1, |settings| settings.cluster_version_max = version);
+        let client = connect(&cluster);
+        commit(&client, |write| (0..64).for_each(|_| write.send(Event::new("in", "")))).expect("a leader");
+        let many =
+            commit(&client, |write| (0..WRITES_MAX).for_each(|key| write.put("t", key.to_string(), "")));
+
+        // The consumer waits for the upgrade.
+        let timeout = if version == 9 { Duration::from_secs(3) } else { LIMIT };
+        let mut consumer =
+            client.clone().with_timeout(timeout).consumer("c", StartAt::Earliest, "in").expect("a leader");
+        let (_, mut outputs) = consumer.begin(LIMIT).expect("a leader").expect("an event");
+        (0..WRITES_MAX).for_each(|_| outputs.send(Event::new("out", "")).expect("space"));
+        let stored = consumer.commit(outputs).and_then(|()| consumer.flush());
+        for result in [many.map(drop), stored] {
+            assert_eq!(
+                result.map_err(|error| error.to_string().contains("need cluster version 10")),
+                if version == 9 { Err(true) } else { Ok(()) }
+            );
+        }
+        let sizes = Vec::from_iter(
+            read_log(&client).chunk_by(|event, next| event.index == next.index).map(<[_]>::len),
+        );
+        assert_eq!(sizes, [64, WRITES_MAX, WRITES_MAX][..if version == 9 { 1 } else { 3 }]);
+    }
+}
+
+#[test]
+fn busy_topic_shortens_no_id_of_another_topic() {
+    let cluster = TestCluster::start(1);
+    let client = connect(&cluster);
+    client.set_ids_max(10).expect("a leader");
+    let transactions = client.transactions();
+    let commit_to = |id: &str, topics: &[&str]| {
+        let mut write = build(|write| topics.iter().for_each(|topic| write.send(Event::new(topic, ""))));
+        write.id(id);
+        transactions.commit(&write).map(|stored| (stored.offset, stored.is_duplicate))
+    };
+    assert_eq!(commit_to("d1", &["audit", "transfers"]), Ok((1, false)));
+    (0..40).for_each(|id| assert_eq!(commit_to(&id.to_string(), &["audit"]), Ok((3 + id, false))));
+    assert_eq!(commit_to("d1", &["audit", "transfers"]), Ok((1, true)));
+    let event = Event::new("transfers", "").with_attributes(&[("tercet.id", b"d1")]);
+    assert!(matches!(client.publisher("p").expect("a leader").publish(event), Err(Error::IdReused { .. })));
 }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use tercet::Event;
 use tercet::base::ids::{ClusterId, GroupId, Offset, Sequence};
-use tercet::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX};
+use tercet::base::limits::EVENT_BYTES_MAX;
 use tercet::entry::{EventParts, encode_event};
 use tercet::protocol::client::AckKind::{self, Duplicate, DuplicateId, NotStored, Written};
 use tercet::protocol::client::{
@@ -78,7 +78,7 @@ impl Connection {
     /// Queues a transaction. `events` repeats for all sequences. `required` has keys of `t`, and their versions.
     fn queue(
         &mut self,
-        producer: ProducerOpened,
+        producer: &ProducerOpened,
         sequences: RangeInclusive<u64>,
         events: &[Event<'_>],
         required: &[(&str, u64)],
@@ -91,7 +91,12 @@ impl Connection {
             encode_event(&mut bytes, &parts).expect("a valid event");
         }
         let ProducerOpened { producer_id, epoch, .. } = producer;
-        let publish = Publish { producer_id, epoch, event_count: sequences.count() as u16, bytes: &bytes };
+        let publish = Publish {
+            producer_id: *producer_id,
+            epoch: *epoch,
+            event_count: sequences.count() as u16,
+            bytes: &bytes,
+        };
         let list = required.iter().map(|&(key, version)| Condition {
             table: "t".into(),
             key: key.into(),
@@ -142,7 +147,7 @@ fn put_k() -> Event<'static> {
 #[test]
 fn retry_gets_the_first_result() {
     let (cluster, mut node) = Connection::start();
-    let producer = node.open("p");
+    let producer = &node.open("p");
     for kind in [Written, Duplicate] {
         node.queue(producer, 1..=2, &[plain(), put_k()], &[("k", 1)]);
         node.expect(&[Ok((kind, 2)), Ok((kind, 3))]);
@@ -164,7 +169,7 @@ fn retry_of_a_conflict_is_no_success_after_forgotten_ids() {
         commit(&client, |write| write.send(plain().with_attributes(&[("tercet.id", id.as_bytes())])))
             .expect("a leader");
     }
-    let producer = node.open("p");
+    let producer = &node.open("p");
     for first in [NOT_STORED, Ok((DuplicateId, 0))] {
         node.queue(producer, 1..=2, &[with_id(), put_k()], &[("k", 0)]);
         node.expect(&[first, NOT_STORED]);
@@ -174,7 +179,7 @@ fn retry_of_a_conflict_is_no_success_after_forgotten_ids() {
 #[test]
 fn id_is_checked_again_at_the_decision() {
     let (_cluster, mut node) = Connection::start();
-    for producer in [node.open("p"), node.open("q")] {
+    for producer in &[node.open("p"), node.open("q")] {
         node.queue(producer, 1..=2, &[with_id(), put_k()], &[("k", 1)]);
     }
     node.expect(&[Ok((Written, 2)), Ok((Written, 3)), Ok((DuplicateId, 2)), NOT_STORED]);
@@ -183,7 +188,7 @@ fn id_is_checked_again_at_the_decision() {
 #[test]
 fn change_of_any_key_outdates_the_question() {
     let (_cluster, mut node) = Connection::start();
-    for producer in [node.open("p"), node.open("q")] {
+    for producer in &[node.open("p"), node.open("q")] {
         node.queue(producer, 1..=2, &[plain(), put_k()], &[("none", 0), ("k", 1)]);
     }
     node.expect(&[Ok((Written, 2)), Ok((Written, 3)), NOT_STORED, NOT_STORED]);
@@ -192,7 +197,7 @@ fn change_of_any_key_outdates_the_question() {
 #[test]
 fn used_up_sequences_precede_the_next_transaction() {
     let (mut cluster, mut node) = Connection::start();
-    let producer = node.open("p");
+    let producer = &node.open("p");
     node.queue(producer, 1..=1, &[with_id()], &[]);
     node.queue(producer, 2..=3, &[with_id(), plain()], &[]);
     node.queue(producer, 4..=5, &[plain()], &[]);
@@ -203,9 +208,9 @@ fn used_up_sequences_precede_the_next_transaction() {
 #[test]
 fn node_stores_no_part_of_an_invalid_transaction() {
     let (cluster, mut node) = Connection::start();
-    let producer = node.open("p");
-    node.queue(producer, 1..=BATCH_EVENTS_MAX as u64 + 1, &[plain()], &[]);
-    node.expect(&[MALFORMED; BATCH_EVENTS_MAX + 1]);
+    let producer = &node.open("p");
+    node.queue(producer, 1..=1, &[Event::new("t", "")], &[("k", 1)]);
+    node.expect(&[MALFORMED]);
     let half = vec![0; EVENT_BYTES_MAX / 2];
     let no_key = Event::new("t", "").with_attributes(&[("tercet.row", b"put t")]);
     let empty_id = plain().with_attributes(&[("tercet.id", b"")]);

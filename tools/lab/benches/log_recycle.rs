@@ -76,6 +76,7 @@ fn first_entry() -> Result<Entry, Failure> {
         producers_max: 1,
         producers_names_max: 0,
         ids_max: 0,
+        id_rules: Default::default(),
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,

@@ -78,6 +78,28 @@ tests:
             exp_annotations:
               summary: The service on b does not work; `tercet status` says why
               playbook: docs/playbooks/service-does-not-work.md
+  - name: ids are almost full, and last for 2 s on the node that has forgotten some
+    interval: 15s
+    input_series:
+      - { series: 'tercet_ids_used_ratio{job="tercet", instance="a"}', values: 0.8x24 }
+      - { series: 'tercet_ids_remembered_seconds{job="tercet", instance="a"}', values: 2x24 }
+      - { series: 'tercet_ids_remembered_seconds{job="tercet", instance="b"}', values: 0x24 }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: TercetIdsAlmostFull
+        exp_alerts:
+          - exp_labels: { job: tercet, severity: warning }
+            exp_annotations:
+              summary: The ids of events use 80% of their space
+              playbook: docs/playbooks/ids-are-full.md
+      - eval_time: 3m
+        alertname: TercetIdsLastBriefly
+        exp_alerts:
+          - exp_labels: { job: tercet, severity: warning }
+            exp_annotations:
+              summary: In a busy topic without a rule, ids last only 2s
+              playbook: docs/playbooks/ids-are-full.md
+
   - name: the tables of one node are almost full, and those of another have stopped
     interval: 15s
     input_series:

@@ -183,6 +183,7 @@ pub mod tests {
             producers_max: 1,
             producers_names_max: 0,
             ids_max: 0,
+            id_rules: Default::default(),
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,

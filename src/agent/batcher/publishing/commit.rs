@@ -110,7 +110,7 @@ impl<C> Publishing<C> {
             WaitingRequest::OpenProducer { request_id, uncounted_attempts } => {
                 match self.opened.iter().find(|opened| opened.index == index) {
                     Some(opened) => {
-                        cx.answer(connection, &opened_reply(request_id, opened, uncounted_attempts))
+                        cx.reply(opened_reply(ReplyTo { connection, request_id }, opened, uncounted_attempts))
                     }
                     None => {
                         // Applying the entry has opened no producer.
@@ -130,19 +130,18 @@ impl<C> Publishing<C> {
     }
 }
 
-fn opened_reply(request_id: u64, opened: &Opened, uncounted: u32) -> ServerMessage<'static> {
-    let Opened { producer_id, epoch, next_sequence, consumer, .. } = *opened;
-    match consumer {
-        None => {
-            ServerMessage::ProducerOpened(ProducerOpened { request_id, producer_id, epoch, next_sequence })
-        }
-        Some(ConsumerState { position, attempts, .. }) => ServerMessage::ConsumerOpened(ConsumerOpened {
-            request_id,
-            producer_id,
-            epoch,
-            next_sequence,
-            position,
-            attempts: attempts.saturating_sub(uncounted),
-        }),
-    }
+fn opened_reply(
+    ReplyTo { connection, request_id }: ReplyTo,
+    opened: &Opened,
+    uncounted: u32,
+) -> BatcherReply {
+    let Opened { producer_id, epoch, next_sequence, consumer, marks, .. } = *opened;
+    let Some(ConsumerState { position, attempts, .. }) = consumer else {
+        let marks = marks.into_iter().flatten().collect();
+        let opened = Box::new(ProducerOpened { request_id, producer_id, epoch, next_sequence, marks });
+        return BatcherReply::ProducerOpened { connection, opened };
+    };
+    let attempts = attempts.saturating_sub(uncounted);
+    let opened = ConsumerOpened { request_id, producer_id, epoch, next_sequence, position, attempts };
+    BatcherReply::message(connection, &ServerMessage::ConsumerOpened(opened))
 }

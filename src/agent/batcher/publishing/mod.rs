@@ -49,7 +49,7 @@ use crate::base::ids::{EntryId, LogIndex, NodeId, Offset, ProducerId, Sequence};
 use crate::base::limits::EVENT_BYTES_MAX;
 use crate::entry::{BatchAccumulator, BatchLimits, Entry, EventView, ProducerRef, SealContext, parse_event};
 use crate::protocol::client::{AckKind, AckRun, ChangeOutcome, PublishErrorCode, ServerMessage};
-use crate::stream::{Admit, IdKey, Opened, Producers};
+use crate::stream::{Admit, HashedId, Opened, Producers};
 
 /// A publish frame that did not fit into its turn.
 struct UnfinishedFrame {
@@ -136,7 +136,7 @@ pub struct Publishing<C> {
     states: States,
     /// The leader's question to its tables about due timers.
     due: ExpiryQuery,
-    /// When a no-op may next move the log's time on, to let producers expire.
+    /// When a no-op may next move the log's time on, to let producers and ids expire.
     next_time_entry_ns: u64,
     /// The producer that each open connection uses.
     connected: BTreeMap<ConnectionId, Box<str>>,
@@ -263,6 +263,11 @@ impl<C: Clock> Publishing<C> {
             let taken = parsed.and_then(|(event, used)| self.take_next(&frame, &event, at + used, cx));
             match taken {
                 Ok(end) => at = end,
+                Err(code @ PublishErrorCode::IdsFull) => {
+                    let text = self.explain_full_ids(&frame, &frame.events[at..], cx);
+                    refuse_events(&frame, sequence, code, Some(text.into()), cx);
+                    break;
+                }
                 Err(code) => {
                     let refusal = cx.refusal_of_puts.as_ref().filter(|refusal| refusal.code == code);
                     let text = refusal.map(|refusal| refusal.text[..].into());
@@ -297,19 +302,24 @@ impl<C: Clock> Publishing<C> {
         }
         let run = |offset, kind| ack_run(id, event.sequence, offset, kind);
         let admit = self.producers.classify(id, frame.epoch, event.sequence);
-        let key = frame.id_bytes.and_then(|_| ids::first_key(event.encoded));
+        let hashed = self.hash_id(frame, &frame.events[end - event.encoded.len()..]);
         // `take_by_id` replies itself, and can use up the event's sequence without storing the event.
-        if (key.is_some() || matches!(admit, Admit::Skipped { .. }))
-            && self.take_by_id(frame, event, admit, key, cx)
+        if (hashed.is_some() || matches!(admit, Admit::Skipped { .. }))
+            && self.take_by_id(frame, event, admit, hashed.as_ref(), cx)
         {
             return Ok(end);
         }
 
         let run = match admit {
-            Admit::Append if frame.rows == Rows::None => {
-                return Ok(end + self.add_to_batch(frame, event, key, &frame.events[end..], cx)?);
+            Admit::Append
+                if hashed.as_ref().is_some_and(|id| self.producers.find_full_pool(id).is_some()) =>
+            {
+                return Err(PublishErrorCode::IdsFull);
             }
-            Admit::Append => return self.add_rows(frame, event, key, end, cx),
+            Admit::Append if frame.rows == Rows::None => {
+                return Ok(end + self.add_to_batch(frame, event, hashed, &frame.events[end..], cx)?);
+            }
+            Admit::Append => return self.add_rows(frame, event, hashed, end, cx),
             Admit::DuplicatePending { offset, index } => {
                 cx.counters.duplicates.increment();
                 // The original may still be in the open batch.
@@ -336,11 +346,11 @@ impl<C: Clock> Publishing<C> {
     }
 
     /// Like [`add_to_batch`](Self::add_to_batch), for a frame with rows. Returns the end of what it took.
-    fn add_rows(
+    fn add_rows<'a>(
         &mut self,
-        frame: &PublishFrame,
+        frame: &'a PublishFrame,
         event: &EventView<'_>,
-        key: Option<IdKey>,
+        hashed: Option<HashedId<'a>>,
         end: usize,
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
@@ -351,18 +361,18 @@ impl<C: Clock> Publishing<C> {
         let following = if cx.refusal_of_puts.is_some() { &[] } else { &frame.events[end..] };
         // Before the cluster's first row, this appends the entry that begins the tables.
         self.begin_tables(cx);
-        let bytes = self.add_to_batch(frame, event, key, following, cx)?;
+        let bytes = self.add_to_batch(frame, event, hashed, following, cx)?;
         self.note_rows(frame.producer_id, &frame.events[end - event.encoded.len()..end + bytes], cx);
         Ok(end + bytes)
     }
 
     /// Adds the event, and the events of `following` that fit. Returns the number of bytes taken from `following`.
-    fn add_to_batch(
+    fn add_to_batch<'a>(
         &mut self,
         frame: &PublishFrame,
         event: &EventView<'_>,
-        key: Option<IdKey>,
-        following: &[u8],
+        hashed: Option<HashedId<'a>>,
+        following: &'a [u8],
         cx: &mut Context,
     ) -> Result<usize, PublishErrorCode> {
         let id = frame.producer_id;
@@ -383,7 +393,7 @@ impl<C: Clock> Publishing<C> {
         pushed.map_err(|_| PublishErrorCode::EventTooLarge { limit_bytes: EVENT_BYTES_MAX as u32 })?;
         let bytes = match frame.id_bytes {
             None => self.batch.events.push_more(following),
-            Some(_) => self.push_more_with_ids(frame, key, event.sequence, following),
+            Some(_) => self.push_more_with_ids(frame, hashed, event.sequence, following),
         };
 
         let count = (self.batch.events.event_count() - before) as u32;
@@ -555,6 +565,7 @@ fn refuse_events(
         | PublishErrorCode::BadTime
         | PublishErrorCode::NeedsUpgrade => &counters.refused_event,
         PublishErrorCode::TablesFull | PublishErrorCode::TablesBehind => &counters.refused_rows,
+        PublishErrorCode::IdsFull => &counters.refused_ids,
     };
     refused.add(count.into());
     cx.reply(BatcherReply::PublishError { connection, producer_id, sequence, count, code, text });

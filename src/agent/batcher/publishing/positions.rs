@@ -13,14 +13,23 @@ use crate::agent::batcher::context::Context;
 use crate::agent::rings::commands::{ConnectionId, PublishFrame};
 use crate::base::clock::Clock;
 use crate::base::ids::{Offset, ProducerId, Sequence};
-use crate::entry::{ConsumerPosition, POSITIONS_MAX, encode_advance};
+use crate::entry::{AdvanceItem, ConsumerPosition, EventView, POSITIONS_MAX, Skipped, encode_advance};
 
 /// The entry is sealed at this many waiters. The limit of positions isn't enough, because all duplicates of a publisher share one position.
 const WAITERS_MAX: usize = 1024;
 
+/// Why an event uses up its sequence without being stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Skip {
+    /// It is a duplicate, or its conditions don't hold.
+    Plain,
+    /// Its id belongs to another event.
+    ReusedId,
+}
+
 #[derive(Default)]
 pub(super) struct OpenPositions {
-    positions: Vec<ConsumerPosition>,
+    positions: Vec<AdvanceItem>,
     waiters: Vec<Waiter>,
     /// When the entry must be sealed at the latest. `None`: there are no positions.
     deadline_ns: Option<u64>,
@@ -40,18 +49,25 @@ impl OpenPositions {
     }
 
     pub(super) fn contains(&self, id: ProducerId) -> bool {
-        self.positions.iter().any(|to| to.id == id)
+        self.positions.iter().any(|item| item.to.id == id)
     }
 
     pub(super) fn add(&mut self, to: ConsumerPosition, deadline_ns: u64) {
-        self.positions.push(to);
+        self.positions.push(to.into());
         self.deadline_ns.get_or_insert(deadline_ns);
     }
 
-    /// Replaces the publisher's earlier position.
-    pub(super) fn add_skip(&mut self, to: ConsumerPosition, deadline_ns: u64) {
-        self.positions.retain(|earlier| earlier.id != to.id);
-        self.add(to, deadline_ns);
+    /// Extends the publisher's earlier skip, if it has one.
+    fn add_skip(&mut self, to: ConsumerPosition, skipped: Skipped, deadline_ns: u64) {
+        match self.positions.iter_mut().find(|earlier| earlier.to.id == to.id) {
+            Some(earlier) => {
+                earlier.to = to;
+                earlier.skipped.sum = earlier.skipped.sum.wrapping_add(skipped.sum);
+                earlier.skipped.last_refused = earlier.skipped.last_refused.max(skipped.last_refused);
+            }
+            None => self.positions.push(AdvanceItem { to, skipped }),
+        }
+        self.deadline_ns.get_or_insert(deadline_ns);
     }
 
     pub(super) fn add_waiter(&mut self, connection: ConnectionId, request: WaitingRequest) {
@@ -67,12 +83,27 @@ impl OpenPositions {
 impl<C: Clock> Publishing<C> {
     /// Skips the sequence of a new event (`Admit::Append`), so that neither the event nor a retry is stored. For a publisher, `position`
     /// carries the next sequence.
-    pub(super) fn use_up_sequence(&mut self, frame: &PublishFrame, sequence: Sequence, cx: &Context) {
+    pub(super) fn use_up_sequence(
+        &mut self,
+        frame: &PublishFrame,
+        event: &EventView<'_>,
+        skip: Skip,
+        cx: &Context,
+    ) {
         let id = frame.producer_id;
-        let position = Offset(sequence.next().0);
-        self.producers.stage_skip(id);
+        let position = Offset(event.sequence.next().0);
+        let sum = self
+            .producers
+            .signature_of(id)
+            .map_or(0, |signature| event.content().term(event.sequence, signature));
+        let last_refused = if skip == Skip::ReusedId { event.sequence } else { Sequence::ZERO };
+        self.producers.stage_skip(id, last_refused);
         let to = ConsumerPosition { id, epoch: frame.epoch, attempts: 0, position };
-        self.batch.positions.add_skip(to, cx.now_ns + cx.settings.batch.delay_max_ns);
+        self.batch.positions.add_skip(
+            to,
+            Skipped { sum, last_refused },
+            cx.now_ns + cx.settings.batch.delay_max_ns,
+        );
     }
 
     /// The client gets its reply when the next `advance` entry is committed.
@@ -97,7 +128,7 @@ impl<C: Clock> Publishing<C> {
         let Ok(id) = cx.raft.propose() else { return };
         assert!(self.batch.events.is_empty(), "positions follow the events that arrived before them");
         let OpenPositions { positions, waiters, .. } = std::mem::take(&mut self.batch.positions);
-        let entry = encode_advance(&self.seal_context(id, cx), positions.into_iter());
+        let entry = encode_advance(&self.seal_context(id, cx), &positions);
         for Waiter { connection, request } in waiters {
             self.waiters.add(id.index, connection, request);
         }

@@ -28,7 +28,7 @@ use crate::stream::{ConsumerState, KnownProducer, OpenError};
 /// Most producers that are deleted to make space for one.
 const DELETED_PER_OPEN_MAX: usize = 32;
 /// The shortest time between two no-ops that move the log's time on.
-const TIME_ENTRY_INTERVAL_NS: u64 = NS_PER_S;
+const TIME_ENTRY_INTERVAL_NS: u64 = NS_PER_S / 10;
 
 /// The refusal of a deletion whose name belongs to the other kind: a consumer in place of a publisher, or the reverse.
 struct WrongKind {
@@ -108,11 +108,7 @@ impl<C: Clock> Publishing<C> {
         cx: &mut Context,
     ) -> Result<(), OpenError> {
         let mut outcome = self.producers.check_open(open);
-        if outcome.is_err()
-            && cx.now_ns >= self.next_time_entry_ns
-            && self.append_request(cx, encode_noop).is_some()
-        {
-            self.next_time_entry_ns = cx.now_ns + TIME_ENTRY_INTERVAL_NS;
+        if outcome.is_err() && self.move_time_on(cx) {
             outcome = self.producers.check_open(open);
         }
         // After an election, publishers need time to reconnect. Until then, their producers only look abandoned.
@@ -142,6 +138,16 @@ impl<C: Clock> Publishing<C> {
             Err(OpenError::TooManyNames { .. }) if open.is_anonymous => Ok(()),
             outcome => outcome.map(|_| ()),
         }
+    }
+
+    /// Appends a no-op, unless it has just done so. Returns whether it has appended one.
+    pub(super) fn move_time_on(&mut self, cx: &mut Context) -> bool {
+        let is_appended =
+            cx.now_ns >= self.next_time_entry_ns && self.append_request(cx, encode_noop).is_some();
+        if is_appended {
+            self.next_time_entry_ns = cx.now_ns + TIME_ENTRY_INTERVAL_NS;
+        }
+        is_appended
     }
 
     /// The leader knows the connection of an anonymous producer. A named one counts as in use if it was active recently.

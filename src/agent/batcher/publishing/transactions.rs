@@ -8,7 +8,8 @@
 
 use std::sync::Arc;
 
-use super::ids::first_key;
+use super::ids::count_known_id;
+use super::positions::Skip;
 use super::{Publishing, WaitingRequest, accepts_events, ack_run, refuse_events, release};
 use crate::agent::batcher::context::{Context, Refusal};
 use crate::agent::rings::commands::{PublishFrame, Rows};
@@ -16,7 +17,7 @@ use crate::base::clock::Clock;
 use crate::base::ids::{Offset, Sequence};
 use crate::entry::{ProducerRef, checked_events, raw_events};
 use crate::protocol::client::{AckKind, AckRun, Condition, PublishErrorCode};
-use crate::stream::Admit;
+use crate::stream::{Admit, HashedId};
 
 fn first_sequence(frame: &PublishFrame) -> Sequence {
     let (first, _) = raw_events(&frame.events).next().expect("a publish frame has an event");
@@ -67,37 +68,45 @@ impl<C: Clock> Publishing<C> {
     }
 
     fn has_known_id(&self, frame: &PublishFrame) -> bool {
-        first_key(&frame.events).is_some_and(|key| self.producers.find_id(key).is_some())
+        self.hash_id(frame, &frame.events).is_some_and(|id| self.producers.find_id(&id).is_some())
     }
 
     /// `holds`: all conditions are known to hold now. Sequences, ids and the space of the tables can change while conditions wait, so
     /// they are checked here.
     pub(super) fn decide(&mut self, frame: PublishFrame, holds: bool, cx: &mut Context) {
         if !self.is_new(&frame, cx) {
-            self.answer_without_storing(frame, cx);
-        } else if self.has_known_id(&frame) {
-            cx.counters.duplicate_ids.increment();
-            self.use_up_sequences(&frame, cx);
+            return self.answer_without_storing(frame, cx);
+        }
+        let hashed = self.hash_id(&frame, &frame.events);
+        if let Some(id) = &hashed
+            && let Some(original) = self.producers.find_id(id)
+        {
+            self.use_up_sequences(&frame, count_known_id(original.differs_from(id), cx), cx);
             self.answer_without_storing(frame, cx);
         } else if !holds {
             cx.counters.conflicts.increment();
-            self.use_up_sequences(&frame, cx);
+            self.use_up_sequences(&frame, Skip::Plain, cx);
             let run = ack_all(&frame, Offset::ZERO, AckKind::NotStored);
             self.reply_after_positions(frame.connection, WaitingRequest::Publish(run), cx);
             release(frame, cx);
         } else if let Some(Refusal { code, text }) = cx.refusal_of_rows(&frame.events).cloned() {
             Self::refuse_frame(frame, code, text, cx);
+        } else if hashed.as_ref().is_some_and(|id| self.producers.find_full_pool(id).is_some()) {
+            let text = self.explain_full_ids(&frame, &frame.events, cx);
+            Self::refuse_frame(frame, PublishErrorCode::IdsFull, text, cx);
         } else {
-            if let Err(code) = self.add_transaction(&frame, cx) {
+            if let Err(code) = self.add_transaction(&frame, hashed, cx) {
                 refuse_events(&frame, first_sequence(&frame), code, None, cx);
             }
             release(frame, cx);
         }
     }
 
-    fn use_up_sequences(&mut self, frame: &PublishFrame, cx: &Context) {
-        for (event, _) in raw_events(&frame.events) {
-            self.use_up_sequence(frame, event.sequence(), cx);
+    /// `first` is the reason of the first event, which has the id.
+    fn use_up_sequences(&mut self, frame: &PublishFrame, first: Skip, cx: &Context) {
+        let reasons = std::iter::once(first).chain(std::iter::repeat(Skip::Plain));
+        for (event, skip) in checked_events(&frame.events).zip(reasons) {
+            self.use_up_sequence(frame, &event, skip, cx);
         }
     }
 
@@ -115,7 +124,12 @@ impl<C: Clock> Publishing<C> {
     }
 
     /// Adds all events to one batch. After an error, it has added none.
-    fn add_transaction(&mut self, frame: &PublishFrame, cx: &mut Context) -> Result<(), PublishErrorCode> {
+    fn add_transaction(
+        &mut self,
+        frame: &PublishFrame,
+        hashed: Option<HashedId<'_>>,
+        cx: &mut Context,
+    ) -> Result<(), PublishErrorCode> {
         let id = frame.producer_id;
         if frame.rows != Rows::None {
             self.begin_tables(cx);
@@ -135,8 +149,8 @@ impl<C: Clock> Publishing<C> {
         if place == 0 {
             self.batch_clock.open(frame.received_ns, cx.now_ns);
         }
-        if let Some(key) = first_key(&frame.events) {
-            self.producers.stage_id(key, id, first_sequence(frame), place);
+        if let Some(hashed) = &hashed {
+            self.producers.stage_id(hashed, id, first_sequence(frame), place);
         }
         self.producers.stage(id, first_sequence(frame), count);
         self.batch.add_run(frame.connection, ack_all(frame, Offset(place), AckKind::Written));

@@ -55,6 +55,8 @@ counter_set!(GaugeCounters {
     ids = names::IDS,
     ids_max = names::IDS_MAX,
     ids_remembered_ms = names::IDS_REMEMBERED_MS,
+    // Of the fullest reserve, or of the space for the topics without a rule.
+    ids_used_percent = names::IDS_USED_PERCENT,
     clients = names::CLIENTS,
     clients_previous_protocol = names::CLIENTS_PREVIOUS_PROTOCOL,
     clients_shared_memory = names::CLIENTS_SHARED_MEMORY,
@@ -235,13 +237,13 @@ impl<C: Clock> Batcher<C> {
     }
 
     pub(in super::super) fn update_id_gauges(&self) {
-        let ids = self.publishing.producers().id_count();
-        let forgotten_ns = self.publishing.producers().newest_forgotten_id_ns();
+        let usage = self.publishing.producers().id_usage();
         // Zero means that no id was forgotten, so the age is rounded up.
         let age_ms = |at_ns| self.cx.log.log_time_ns(self.cx.now_ns).saturating_sub(at_ns) / NS_PER_MS + 1;
-        self.gauges.counters.ids.set(ids as u64);
+        self.gauges.counters.ids.set(usage.count() as u64);
+        self.gauges.counters.ids_used_percent.set(usage.used_percent());
         self.gauges.counters.ids_max.set(self.publishing.producers().ids_max().into());
-        self.gauges.counters.ids_remembered_ms.set(forgotten_ns.map_or(0, age_ms));
+        self.gauges.counters.ids_remembered_ms.set(usage.newest_forgotten_ns().map_or(0, age_ms));
     }
 
     fn update_peer_gauges(&self, slot: usize) {

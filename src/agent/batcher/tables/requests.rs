@@ -7,7 +7,7 @@
 //! This file has no state of its own. It replies to clients, and queues questions for the tables. Through `publishing`, it appends rows
 //! whose conditions hold, and starts to watch tables for writes. Checking a row with a due time advances `cx.now_ns`.
 
-use crate::agent::batcher::context::Refusal;
+use crate::agent::batcher::context::{Refusal, explain_old_version};
 use crate::agent::batcher::publishing::Query;
 use crate::agent::batcher::{Batcher, Publishing};
 use crate::agent::connections::access::LimitedClient;
@@ -15,12 +15,14 @@ use crate::agent::rings::commands::{IdLengths, PublishFrame, ReplyTo, Rows};
 use crate::agent::service::Question;
 use crate::base::clock::Clock;
 use crate::base::ids::Offset;
-use crate::base::limits::{BATCH_EVENTS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX};
+use crate::base::limits::{
+    BATCH_EVENTS_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, KEY_BYTES_MAX, QUERY_BYTES_MAX, WRITES_MAX,
+};
 use crate::base::service::ServiceKind::Tables;
-use crate::entry::{ID_ATTRIBUTE, check_key, checked_events, consumer_of, validate_topic};
+use crate::entry::{ID_ATTRIBUTE, WRITES_MAX_SINCE, check_key, checked_events, consumer_of, validate_topic};
 use crate::protocol::client::{
     Condition, EMPTY_PAGE, Owner, PublishErrorCode, QueryOutcome, ReadKind, ServerMessage, TableRead,
-    encode_list,
+    check_guarded, encode_list,
 };
 use crate::tables::ClientRead;
 
@@ -28,9 +30,9 @@ use crate::tables::ClientRead;
 fn check_transaction(events: &[u8], conditions: &[Condition]) -> Result<(), String> {
     let count = checked_events(events).count();
     let bytes = events.len();
-    if count > BATCH_EVENTS_MAX || bytes > EVENT_BYTES_MAX {
+    if count > WRITES_MAX || bytes > EVENT_BYTES_MAX {
         return Err(format!(
-            "a transaction has {count} events and {bytes} bytes; use at most {BATCH_EVENTS_MAX} and {EVENT_BYTES_MAX}"
+            "a transaction has {count} events and {bytes} bytes; use at most {WRITES_MAX} and {EVENT_BYTES_MAX}"
         ));
     }
     if checked_events(events).skip(1).any(|event| event.attributes.get(ID_ATTRIBUTE).is_some()) {
@@ -39,7 +41,8 @@ fn check_transaction(events: &[u8], conditions: &[Condition]) -> Result<(), Stri
     conditions.iter().try_for_each(|condition| {
         validate_topic(&condition.table).map_err(|error| format!("bad table in a condition: {error}"))?;
         check_key(&condition.key)
-    })
+    })?;
+    check_guarded(conditions, events).map_err(|problem| format!("bad transaction: {problem}"))
 }
 
 /// Why a leader refuses a frame whose ids have these lengths.
@@ -96,7 +99,20 @@ impl<C: Clock> Batcher<C> {
         if let Err(text) = check_transaction(&frame.events, conditions) {
             return Some(Refusal { code: PublishErrorCode::Malformed, text });
         }
-        self.obstacle_to_events(frame)
+        let too_many =
+            self.obstacle_to_writes(frame).map(|text| Refusal { code: PublishErrorCode::NeedsUpgrade, text });
+        too_many.or_else(|| self.obstacle_to_events(frame))
+    }
+
+    /// Why this leader can't put all events of the frame into one entry.
+    pub(in super::super) fn obstacle_to_writes(&self, frame: &PublishFrame) -> Option<String> {
+        let version = self.members.configurations().newest().cluster_version;
+        let is_refused = version < WRITES_MAX_SINCE
+            && self.cx.raft.is_leader()
+            && checked_events(&frame.events).nth(BATCH_EVENTS_MAX).is_some();
+        is_refused.then(|| {
+            explain_old_version(&format!("more than {BATCH_EVENTS_MAX} writes"), WRITES_MAX_SINCE, version)
+        })
     }
 
     /// Passes questions and answers between the conditions and the tables.

@@ -12,10 +12,7 @@ use super::checks;
 use super::load::{self, LoadResult};
 use super::report::Report;
 use crate::base::ids::{LogIndex, NodeId};
-use crate::cli::events::duplicates::Duplicates;
-use crate::cli::events::engine::{Engine, Job};
-use crate::cli::events::input::Input;
-use crate::cli::events::tally::Tally;
+use crate::cli::events::import::Ended;
 use crate::cli::health::checksum_text;
 use crate::cli::local::cluster::NodeProcesses;
 use crate::cli::local::comparison::{Comparison, Faults};
@@ -24,6 +21,9 @@ use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::config::Sources;
 use crate::entry::Durability;
+use crate::ops::import::engine::{self, Job, Progress};
+use crate::ops::import::input::Input;
+use crate::ops::import::tally::Tally;
 use crate::{Cluster, NodeStatus};
 
 /// A week of real earthquakes, see `data/README.md`.
@@ -108,17 +108,18 @@ impl<'a> Demo<'a> {
             // If this fails, the next poll finds the lines.
             let _ = waker.wake();
         });
-        // The first sequence and the first missing sequence are both 1, so no line is compared with a stored event. The demo reads all
-        // events back instead.
-        let duplicates = Duplicates::new(self.client()?, QUAKES_PRODUCER, 1, 1);
-        let job = Job {
+        let job = Job { topic: QUAKES_TOPIC, ..Job::default() };
+        let mut is_interrupted = |_: Progress, _: &crate::Publisher| self.interrupt.is_set();
+        let engine::Report { tally, lines, outcome } =
+            engine::run(&mut publisher, input, job, &mut is_interrupted);
+        let ended = Ended {
             topic: QUAKES_TOPIC,
             producer: Some(QUAKES_PRODUCER),
-            first_sequence: 1,
-            pace: None,
-            interrupt: self.interrupt,
+            publisher: &publisher,
+            tally: &tally,
+            lines: &lines,
         };
-        let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job).run();
+        let outcome = outcome.map_err(|stop| ended.explain(stop));
         outcome.map(|()| tally)
     }
 

@@ -174,6 +174,11 @@ fn configuration_json(configuration: &Configuration) -> Value {
         "producers_max": configuration.producers_max,
         "producers_names_max": configuration.producers_names_max,
         "ids_max": configuration.ids_max,
+        "ids_age_ns": configuration.id_rules.age_ns,
+        "ids_total": configuration.id_rules.total,
+        "id_rules": configuration.id_rules.rules.iter().map(|rule| {
+            json!({ "pattern": rule.pattern, "age_ns": rule.age_ns, "reserve": rule.reserve })
+        }).collect::<Value>(),
         "jumps": configuration.history.jumps.iter().map(describe_jump).collect::<Value>(),
         "voters": ids(&configuration.voters),
         "learners": ids(&configuration.learners),

@@ -11,18 +11,19 @@ use serde_json::json;
 
 use crate::base::units::counted;
 use crate::cli::args::connect::ClusterOptions;
-use crate::cli::events::duplicates::Duplicates;
-use crate::cli::events::engine::{Engine, Job, Stop};
-use crate::cli::events::event::{Fields, id_prefix};
-use crate::cli::events::imported_times::sort_timers;
-use crate::cli::events::input::{Input, InputEnd, Rules, open_input};
+use crate::cli::events::import::{Terminal, open_input};
 use crate::cli::events::rows::write_row;
-use crate::cli::events::tally::Tally;
 use crate::cli::terminal::exit::{FAILED, Failure, INTERRUPTED};
 use crate::cli::terminal::interrupt::Interrupt;
 use crate::cli::terminal::output;
 use crate::client::check_table_name;
 use crate::entry::{LATER_PREFIX, target_topic};
+use crate::ops::import::engine::{self, Job, Report, Stop};
+use crate::ops::import::event::{Fields, id_prefix};
+use crate::ops::import::imported_times::sort_timers;
+use crate::ops::import::input::{Input, InputEnd, Rules};
+use crate::ops::import::lines::list_numbers;
+use crate::ops::import::tally::Tally;
 use crate::{Cluster, Table};
 
 /// `export` prints its lines in pieces of about this size.
@@ -107,8 +108,6 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     interrupt.add_waker(publisher.waker());
     let rules = Rules { is_json: true, needs_objects: true, ..Rules::default() };
     let input = Input::spawn_for(source, rules, &publisher);
-    // The import has no named producer. Its sequences begin at 1, and the cluster has none of them.
-    let mut duplicates = Duplicates::new(cluster.clone(), "", 1, 1);
     let fields = Fields {
         are_exported: true,
         repeats_timers: options.again,
@@ -116,16 +115,10 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
         id_prefix: id_prefix(cluster),
         ..Fields::default()
     };
-    duplicates.fields = fields.into();
-
-    let job = Job { topic: table, producer: None, first_sequence: 1, pace: None, interrupt };
-    let bar = output::progress_bar("lines");
-    let mut last_line = 0;
-    let (tally, outcome) = Engine::new(&mut publisher, input, duplicates, job).run_for_program(&mut |done| {
-        last_line = done;
-        bar.set_position(done);
-    });
-    bar.finish_and_clear();
+    let job = Job { topic: table, is_json: true, fields, ..Job::default() };
+    let mut terminal = Terminal::new(interrupt, "lines");
+    let Report { tally, lines: numbers, outcome } = engine::run(&mut publisher, input, job, &mut terminal);
+    terminal.finish()?;
     // This closes the publisher without waiting, because the engine has all acknowledgements, or has given up.
     publisher.abandon();
 
@@ -142,8 +135,7 @@ pub fn import(cluster: &Cluster, options: &ImportOptions, interrupt: &Interrupt)
     }
     outcome.map_err(|stop| {
         let stored = match &stop {
-            // The cluster acknowledges a different line too, but doesn't store it.
-            Stop::Different(_) => format!("The other lines up to line {last_line} are"),
+            Stop::ReusedIds(_) => format!("The other lines up to line {} are", numbers.after_events(lines) - 1),
             _ => format!("At least {}", counted(lines, "line is", "lines are")),
         };
         let Failure { code, line, .. } = explain_stop(stop);
@@ -216,12 +208,11 @@ fn explain_stop(stop: Stop) -> Failure {
             Failure::usage(format!("{ending}. To skip such lines, use --skip-bad-keys"))
         }
         Stop::Input(ending) => Failure::usage(ending),
-        Stop::Different(difference) => Failure::usage(format!(
-            "the timers in these lines were imported before with another body or key, or copied without their due times: {}. To set \
+        Stop::ReusedIds(reused) => Failure::usage(format!(
+            "the timers in these lines were imported before with another body: {}. To set \
              them again, move those lines to another file, and import that file with --again",
-            difference.list_lines()
+            list_numbers(&reused.lines)
         )),
-        Stop::AckLog(_) => unreachable!("an import has no such log"),
     }
 }
 

@@ -14,9 +14,9 @@ use crate::base::shell::shell_word;
 use crate::base::units::counted;
 use crate::cli::terminal::exit::{FAILED, Failure};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, INCOMPLETE_LETTER, KEY_ATTRIBUTE,
-    LETTER_ERROR_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE, consumer_of, key_of_timer, target_topic,
-    validate_topic,
+    DEAD_LETTER_ATTRIBUTE, DEAD_LETTER_SUFFIX, ID_ATTRIBUTE, INCOMPLETE_LETTER, INPUT_ATTRIBUTE,
+    KEY_ATTRIBUTE, LETTER_ERROR_ATTRIBUTE, RowChange, SUM_ATTRIBUTE, WRITES_ATTRIBUTE, consumer_of,
+    key_of_timer, target_topic, validate_topic,
 };
 use crate::{Cluster, ErrorKind, Event, Publisher, Read, ReadFrom, Reading, StartAt, StoredEvent};
 
@@ -283,7 +283,15 @@ fn event_attributes<'a>(letter: &StoredEvent<'a>) -> impl Iterator<Item = (&'a s
         added.retain(|own| own != name);
         // With its id, the event would be a duplicate of itself.
         added.len() == left
-            && ![POSITION, DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, WRITES_ATTRIBUTE].contains(name)
+            && ![
+                POSITION,
+                DEAD_LETTER_ATTRIBUTE,
+                ID_ATTRIBUTE,
+                INPUT_ATTRIBUTE,
+                SUM_ATTRIBUTE,
+                WRITES_ATTRIBUTE,
+            ]
+            .contains(name)
     })
 }
 

@@ -1,30 +1,21 @@
 //! Commits a transaction that is given as JSON, for `tercet transaction` and `POST /v1/transactions`.
 //!
-//! Both must give the same result and the same warnings, so they only translate what [`commit`] returns. `parse` reads the JSON, the
-//! client library checks and commits the transaction, and `compare` checks a duplicate.
+//! Both must give the same result and the same warnings, so they only translate what [`commit`] returns. `parse` reads the JSON, and
+//! the client library checks and commits the transaction.
 
-mod compare;
 mod parse;
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use self::compare::{Comparison, compare};
 pub use self::parse::{JSON_BYTES_MAX, parse};
-use super::copies;
-use super::event::id_prefix;
-use super::rows::{escape, explain_instant_expiry, explain_overdue_event};
+use super::rows::{explain_instant_expiry, explain_overdue_event};
 use crate::client::{explain_direct_write, explain_lost_time};
 use crate::entry::{ROW_ATTRIBUTE, RowChange, WRITES_ATTRIBUTE};
+use crate::ops::import::copies;
+use crate::ops::import::event::id_prefix;
 use crate::{Cluster, Committed, Error, Event, Timing, Transaction};
-
-/// The result of a transaction that the cluster has acknowledged.
-pub enum Answer {
-    Stored(Stored),
-    /// The id belongs to other writes, so nothing was stored. The text is for the user.
-    ReusedId(String),
-}
 
 pub struct Stored {
     pub committed: Committed,
@@ -33,7 +24,7 @@ pub struct Stored {
     pub logged_warnings: BTreeSet<String>,
 }
 
-pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Answer, Error> {
+pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Stored, Error> {
     // A library needs the prefix in its ids. Such an id would get it twice here, and so be another id.
     let prefix = id_prefix(cluster);
     if !prefix.is_empty()
@@ -44,7 +35,6 @@ pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Answer, Er
         )));
     }
     let (committed, owner_warnings) = cluster.transactions().commit_with_warnings(transaction)?;
-    let offset = committed.offset;
     let mut stored =
         Stored { committed, warnings: BTreeSet::new(), logged_warnings: BTreeSet::from_iter(owner_warnings) };
     // Nothing here reads the timestamps, so they can be zero.
@@ -54,25 +44,8 @@ pub fn commit(cluster: &Cluster, transaction: &Transaction) -> Result<Answer, Er
             stored.warnings.extend(list_copy_warnings(event).into_iter().map(str::to_owned));
             stored.logged_warnings.extend(explain_write(event, *timing));
         }
-        if !stored.committed.is_duplicate {
-            return Ok(Answer::Stored(stored));
-        }
-        match compare(cluster, writes, offset)? {
-            Comparison::Same => {}
-            Comparison::Unknown(reason) => {
-                stored.warnings.insert(format!(
-                    "cannot compare the transaction with the events that have its id, at offset {offset}: {reason}. It is not stored now"
-                ));
-            }
-            Comparison::Different(difference) => {
-                let id = escape(transaction.id.as_deref().unwrap_or_default());
-                return Ok(Answer::ReusedId(format!(
-                    "id '{id}' belongs to another transaction or event, at offset {offset}: {difference}. Nothing was stored; use a new id"
-                )));
-            }
-        }
-        Ok(Answer::Stored(stored))
-    })
+    });
+    Ok(stored)
 }
 
 /// Whether the transaction can wait for full tables. A timer is a put too.

@@ -10,12 +10,12 @@ use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use crate::base::foreign_formats::BYTE_ORDER_MARK;
-use crate::base::limits::{BATCH_EVENTS_MAX, CONDITIONS_MAX, ID_BYTES_MAX};
+use crate::base::limits::{CONDITIONS_MAX, ID_BYTES_MAX, WRITES_MAX};
 use crate::cli::args::parse_delay;
-use crate::cli::events::event::{Value, choose_bytes, decode_attributes, read_attributes};
 use crate::cli::events::place::parse_due_time;
 use crate::cli::events::rows::escape;
 use crate::entry::{ID_ATTRIBUTE, KEY_ATTRIBUTE};
+use crate::ops::import::event::{Value, choose_bytes, decode_attributes, read_attributes};
 use crate::{Due, DueTime, Event, Transaction};
 
 /// The largest transaction fits, even if JSON needs six bytes for each of its bytes.
@@ -26,6 +26,8 @@ pub const JSON_BYTES_MAX: usize = 8 << 20;
 struct TransactionJson {
     #[serde(default, deserialize_with = "refuse_null")]
     id: Option<String>,
+    #[serde(default, deserialize_with = "refuse_null")]
+    input: Option<String>,
     #[serde(default, deserialize_with = "read_conditions")]
     require: Vec<ConditionJson>,
     #[serde(deserialize_with = "read_writes")]
@@ -149,7 +151,7 @@ fn read_conditions<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<ConditionJs
 }
 
 fn read_writes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<WriteJson>, D::Error> {
-    list.deserialize_seq(LimitedList { field: "events", count_max: BATCH_EVENTS_MAX, item: PhantomData })
+    list.deserialize_seq(LimitedList { field: "events", count_max: WRITES_MAX, item: PhantomData })
 }
 
 /// `id_prefix` goes before the id. The error is one line for the user.
@@ -165,9 +167,10 @@ fn parse_object(json: &[u8], id_prefix: &str) -> Result<Transaction, String> {
             r#"use one JSON object, such as {"events":[{"send":{"topic":"t","body":"b"}}]}"#.to_owned()
         );
     }
-    let TransactionJson { id, require, events } =
+    let TransactionJson { id, input, require, events } =
         serde_json::from_slice(json).map_err(|error| error.to_string())?;
     let mut transaction = Transaction::new();
+    input.inspect(|input| transaction.input(input));
     if let Some(id) = id {
         let bytes_max = ID_BYTES_MAX.saturating_sub(id_prefix.len());
         if !(1..=bytes_max).contains(&id.len()) {

@@ -211,6 +211,7 @@ impl<'a> ClusterView<'a> {
         found.extend(check_damage(status));
         found.extend(check_load(status));
         found.extend(check_producers(status));
+        found.extend(check_ids(status));
         found.extend(check_consumers(status));
         found.extend(self.check_lag(status));
         found.extend(self.check_clock(status.node_id));
@@ -563,6 +564,15 @@ fn check_producers(status: &NodeStatus) -> Option<Finding> {
     let note = format!("{count} {what}, and the limit is {limit} (`{setting}`)");
     let advice = "Let clients reuse their names. Delete old ones with `tercet producer delete`";
     Some(finding(note, advice, "too-many-clients.md"))
+}
+
+/// At the limit, events with new ids are refused.
+fn check_ids(status: &NodeStatus) -> Option<Finding> {
+    let percent = counter(status, names::IDS_USED_PERCENT);
+    (status.role == NodeRole::Leader && is_almost_reached(percent, 100)).then(|| {
+        let advice = "`tercet ids` shows where. Give busy topics a shorter time, or give them more space";
+        finding(format!("the ids of events use {percent} % of their space"), advice, "ids-are-full.md")
+    })
 }
 
 /// Reports consumers that don't continue without help. Lag alone is no problem, because nightly jobs, for example, are always behind. Only

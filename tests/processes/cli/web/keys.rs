@@ -37,7 +37,7 @@ fn request_with_a_known_key_is_stored_once() {
     for query in ["sequence=1", "sequence=2", "sequence=2&lines=true"] {
         let path = format!("/v1/events?topic=t&producer=p&{query}");
         let (status, text) = read(servers[0].send("POST", &path, &[], b"without a key"));
-        assert!(status == 409 && text.contains("known id; its next sequence is 3"), "{text}");
+        assert!(status == 409 && text.contains("another event; its next sequence is 3"), "{text}");
     }
     let mut stream = TcpStream::connect(servers[0].address).expect("the server");
     let head = b"POST /v1/events?topic=t HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: M\xfcller\r\n";
@@ -75,7 +75,7 @@ fn events_of_a_deleted_producer_are_not_compared() {
 
     assert_eq!([post("close"), post("open")], [200, 409]);
     assert_eq!(publish("close").expect_code(0).stderr, "");
-    publish("open").expect_code(2).expect_line("offset 2");
+    publish("open").expect_code(2).expect_line("line 1 is not the event");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn new_key_with_a_used_sequence_is_refused() {
     let post = |key| read(web.send("POST", path, &[("Idempotency-Key", key)], b"buy 10"));
     assert_eq!([post("first").0, post("first").0], [200, 200]);
     let (status, text) = post("second");
-    assert!(status == 422 && text.contains("keep its key"), "{text}");
+    assert!(status == 409 && text.contains("for another event"), "{text}");
 
     forget_first_offset(&web);
     assert_eq!([post("first").0, post("second").0], [200, 409]);
@@ -100,7 +100,7 @@ fn names_that_look_generated_are_compared() {
         let path = format!("/v1/events?topic=t&after=1h{name}");
         read(web.send("POST", &path, &[("Idempotency-Key", "k")], b"x")).0
     };
-    assert_eq!(["&name=~a", "&name=~a", "", "&name=~b"].map(post), [200, 200, 200, 422]);
+    assert_eq!(["&name=~a", "&name=~a", "", "&name=~b"].map(post), [200, 200, 422, 422]);
 }
 
 #[test]
@@ -138,11 +138,6 @@ fn corrected_request_is_refused_without_the_log() {
     assert_eq!(post("&producer=p&sequence=1", "a", "order"), 200);
     // Now the node can't know whether an id is new or forgotten.
     run(&["ids", "--max", "1", "--servers", &cluster.servers()]).expect_code(0);
-    assert_eq!([post("", "b", "order"), post("&producer=p&sequence=1", "a", "order")], [200, 200]);
-    let line = r#"{"topic":"t","body":"x","attributes":[["tercet.id",{"text":"c"}]]}"#;
-    let (status, answer) = web.post("/v1/events?producer=p&sequence=1", line);
-    assert!(
-        status == 200 && answer["warning"].as_str().is_some_and(|text| text.contains("not stored now")),
-        "{answer}"
-    );
+    assert_eq!([post("", "b", "order"), post("&producer=p&sequence=1", "a", "order")], [200, 409]);
+    assert_eq!(post("&producer=p&sequence=1", "a", "other order"), 422);
 }

@@ -392,7 +392,7 @@ fn lines_become_rows() {
     };
     assert_eq!(post("producer=a").0, 200);
     let (status, answer) = post("producer=a&rows=true");
-    assert!(status == 409 && answer.to_string().contains("without rows=true"), "{status} {answer}");
+    assert!(status == 409 && answer.to_string().contains("for another event"), "{status} {answer}");
     let (_, answer) = post("producer=b&rows=true");
     assert_eq!([&answer["keys"], &answer["skipped"]], [1, 1]);
     assert_eq!(web.rows("/v1/tables/t").len(), 1);
@@ -461,7 +461,7 @@ fn rows_and_events_take_times() {
     assert_eq!([cancel(&[("If-Match", "\"99\"")]), cancel(&[("If-None-Match", &tag)])], [412, 412]);
     assert_eq!([cancel(&[("If-Match", &tag)]), cancel(&[])], [200, 404]);
     let (_, _, answer) = web.ask("POST", "/v1/events?topic=due&after=1h&name=a", &[("If-Match", &tag)], "");
-    assert!(answer.contains("no effect on events"), "{answer}");
+    assert!(answer.contains("can't check If-Match"), "{answer}");
     for (method, path, warning) in [
         ("PUT", "/v1/tables/t/k?expire=0", "an expiry of 0 deletes the row at once"),
         (

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tercet::StartAt;
-use tercet::base::limits::{BATCH_EVENTS_MAX, CONDITIONS_MAX, EVENT_BODY_BYTES_MAX};
+use tercet::base::limits::{CONDITIONS_MAX, EVENT_BODY_BYTES_MAX, WRITES_MAX};
 
 use super::warnings::copied_row;
 use super::{Web, read};
@@ -12,6 +12,7 @@ use crate::cluster::{CommandOutput, LIMIT, TestCluster, run, run_with, use_certi
 use crate::files::code_block;
 
 const PATH: &str = "/v1/transactions";
+const REUSED: &str = "belongs to another event, at offset";
 
 struct Doors {
     web: Web,
@@ -74,7 +75,7 @@ fn documented_transactions_work() {
     let input = find_object(&script);
     assert_eq!(doors.run(input, &[]).expect_code(0).text(), "1\n");
     assert_eq!(doors.run(input, &[]).expect_code(0).expect_line("duplicate").text(), "1\n");
-    doors.refuse(&input.replace("100", "200"), 2, 422, "events[1] differs");
+    doors.refuse(&input.replace("100", "200"), 2, 422, REUSED);
     doors.refuse(&input.replace("open-bob", "new"), 1, 412, "conflict");
 
     let request = code_block("docs/HTTP.md", "transaction");
@@ -104,7 +105,7 @@ fn each_field_is_stored() {
     ]);
     assert_eq!(doors.web.post(PATH, &input).0, 200);
     let cancel = json!({ "cancel": { "topic": "due", "name_base64": "YQ==" } });
-    assert_eq!(doors.web.post(PATH, with_id(&[cancel])).0, 200);
+    assert_eq!(doors.web.post(PATH, json!({ "events": [cancel] }).to_string()).0, 200);
     assert_eq!(doors.repeat(&input, 1), "");
 
     let client = client(&doors.cluster);
@@ -123,7 +124,7 @@ fn each_field_is_stored() {
 fn bad_input_stores_nothing() {
     let doors = Doors::open(TestCluster::start(1));
     let good = send("t", "a");
-    let condition = json!({ "table": "t", "key": "k", "offset": null });
+    let condition = json!({ "table": "rows", "key": "k", "offset": null });
     let with_fields = |fields: &str| format!(r#"{{{fields},"events":[{good}]}}"#);
     let with_condition = |rest: &str| with_fields(&format!(r#""require":[{{"table":"t","key":"k"{rest}}}]"#));
     let with_write = |write: &str| format!(r#"{{"events":[{good},{write}]}}"#);
@@ -163,11 +164,11 @@ fn bad_input_stores_nothing() {
         json!({ "require": vec![&condition; conditions], "events": vec![&good; events] }).to_string()
     };
     doors.refuse(&sized(CONDITIONS_MAX + 1, 1), 2, 400, &format!("the limit is {CONDITIONS_MAX}"));
-    doors.refuse(&sized(0, 999), 2, 400, &format!("999 items, but the limit is {BATCH_EVENTS_MAX}"));
+    doors.refuse(&sized(0, 1999), 2, 400, &format!("1999 items, but the limit is {WRITES_MAX}"));
     let large = send("t", &"x".repeat(EVENT_BODY_BYTES_MAX * 2 / 3));
     doors.refuse(&with_id(&[large.clone(), large]), 2, 413, "bytes");
     doors.run("", &["--input", "/dev/zero"]).expect_code(2).expect_line("is larger than");
-    assert_eq!(doors.run(&sized(CONDITIONS_MAX, BATCH_EVENTS_MAX), &[]).expect_code(0).text(), "1\n");
+    assert_eq!(doors.run(&sized(CONDITIONS_MAX, WRITES_MAX), &[]).expect_code(0).text(), "1\n");
 }
 
 #[test]
@@ -178,10 +179,7 @@ fn duplicate_is_compared_with_each_write() {
     let input = with_id(&[order.clone(), put.clone()]);
     assert_eq!(doors.web.post(PATH, &input).0, 200);
     let longer = with_id(&[order.clone(), put, send("next", "b")]);
-    doors.refuse(&longer, 2, 422, "another number of writes");
-    // The same producer stores the missing event, but in another transaction.
-    assert_eq!(doors.web.post(PATH, with_id(&[send("next", "b")])).1["offset"], 3);
-    doors.refuse(&longer, 2, 422, "another number of writes");
+    doors.refuse(&longer, 2, 422, REUSED);
     for other in [
         json!({ "put": { "table": "t", "key": "other", "value": "" } }),
         json!({ "put": { "table": "other", "key": "k", "value": "" } }),
@@ -189,9 +187,9 @@ fn duplicate_is_compared_with_each_write() {
         json!({ "delete": { "table": "t", "key": "k" } }),
         json!({ "send": { "topic": "t", "key": "k", "body": "" } }),
     ] {
-        doors.refuse(&with_id(&[order.clone(), other]), 2, 422, "events[1] differs");
+        doors.refuse(&with_id(&[order.clone(), other]), 2, 422, REUSED);
     }
-    doors.refuse(&with_id(&[order]), 2, 422, "another number of writes");
+    doors.refuse(&with_id(&[order]), 2, 422, REUSED);
     assert_eq!(doors.repeat(&input, 1), "");
 }
 
@@ -220,10 +218,10 @@ fn name_of_a_timer_is_not_its_key() {
     };
     doors.run(&delayed("key", "~a"), &[]).expect_code(0);
     assert_eq!(doors.repeat(&delayed("key", "~a"), 1), "");
-    doors.refuse(&delayed("key", "~b"), 2, 422, "differs");
-    doors.refuse(&delayed("name", "~a"), 2, 422, "differs");
+    doors.refuse(&delayed("key", "~b"), 2, 422, REUSED);
+    doors.refuse(&delayed("name", "~a"), 2, 422, REUSED);
     doors.run(&delayed("name", "~a").replace("o17", "o18"), &[]).expect_code(0);
-    doors.refuse(&delayed("body", "").replace("o17", "o18"), 2, 422, "differs");
+    doors.refuse(&delayed("body", "").replace("o17", "o18"), 2, 422, REUSED);
 
     let servers = doors.cluster.servers();
     let publish = |option: &str| {
@@ -250,7 +248,8 @@ fn check_restore_after_read(path: &str) {
     doors.cluster.restore(&backup);
     doors.cluster.leader();
 
-    let input = json!({ "require": [{ "table": "t", "key": "k", "offset": 1 }], "events": [send("t", "")] });
+    let input =
+        json!({ "require": [{ "table": "t", "key": "k", "offset": 1 }], "events": [send("other", "")] });
     let (status, answer) = doors.web.post(PATH, input.to_string());
     assert!(status == 400 && answer.to_string().contains("was restored"), "{answer}");
     let revalidate = || read(doors.web.send("GET", "/v1/tables/t/k", &[("If-None-Match", "\"1\"")], b"")).0;
@@ -296,7 +295,7 @@ fn copied_row_is_not_one_that_expires() {
     doors.run(&input, &[]).expect_code(0).expect_line("loses its due time");
     doors.repeat(&input, 1);
     let corrected = json!({ "put": { "table": "locks", "key": "k", "value": "", "expire": "1h" } });
-    doors.refuse(&with_id(&[corrected]), 2, 422, "events[0] differs");
+    doors.refuse(&with_id(&[corrected]), 2, 422, REUSED);
 
     copy["send"]["topic"] = "other".into();
     doors.run(&json!({ "events": [copy] }).to_string(), &[]).expect_code(0).expect_line("makes no rows");
@@ -322,48 +321,9 @@ fn permissions_apply_to_each_part() {
     assert_eq!(doors.repeat(&input, 1), "");
     doors.refuse(&input.replace('2', "9"), 2, 422, "id 'web/o17'");
     doors.refuse(&input.replace("o17", "web/o17"), 2, 400, "is added for you");
-    doors.refuse(&with_id(&[send("a", "1")]), 2, 422, "another number of writes");
-    let input = with_id(&[send("inbox", "1"), send("b", "2")]);
+    doors.refuse(&with_id(&[send("a", "1")]), 2, 422, REUSED);
+    let input = with_id(&[send("inbox", "1"), send("b", "2")]).replace("o17", "o38");
     doors.run(&input, &[]).expect_code(0);
-    assert!(doors.repeat(&input, 4).contains("may not read"));
-    doors.refuse(&input.replace('2', "9"), 2, 422, "events[1] differs");
-}
-
-/// `.ci/deep` runs this module, because it waits for retention.
-mod deep {
-    use super::{Doors, TestCluster, run, send, with_id};
-    use crate::cli::permissions::start_with_retention;
-    use crate::cluster::use_certificate;
-
-    #[test]
-    fn deleted_original_is_not_blamed_on_permissions() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let permissions = "[shop]\npublish = ['t']\nread = ['t']\n";
-        let cluster = start_with_retention(dir.path(), &["shop"], permissions, Some(1_000_000_000));
-        use_certificate(Some(dir.path().join("shop.pem")));
-        let doors = Doors::open(cluster);
-        let input = with_id(&[send("t", "1")]);
-        doors.run(&input, &[]).expect_code(0);
-        doors.cluster.wait_unreadable("t", 1);
-        assert!(doors.repeat(&input, 1).contains("lack some of them"));
-    }
-
-    #[test]
-    fn duplicate_is_compared_with_the_archive() {
-        let cluster =
-            TestCluster::start_with(1, |settings| settings.log.retention_age_ns = Some(1_000_000_000));
-        run(&["topic", "keep", "kept.*", "--forever", "--servers", &cluster.servers()]).expect_code(0);
-        let doors = Doors::open(cluster);
-        let kept = with_id(&[send("kept.a", "1"), send("kept.b", "2")]);
-        let mixed = with_id(&[send("kept.b", "2"), send("deleted", "3")]);
-        for input in [&kept, &mixed] {
-            doors.run(input, &[]).expect_code(0);
-        }
-        doors.cluster.wait_unreadable("deleted", 4);
-        assert_eq!(doors.repeat(&kept, 1), "");
-        assert!(doors.repeat(&mixed, 3).contains("not stored now"));
-        for input in [kept, mixed] {
-            doors.refuse(&input.replace('2', "9"), 2, 422, "differs");
-        }
-    }
+    assert_eq!(doors.repeat(&input, 4), "");
+    doors.refuse(&input.replace('2', "9"), 2, 422, REUSED);
 }

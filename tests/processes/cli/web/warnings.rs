@@ -52,17 +52,12 @@ fn failed_upload_warns_of_duplicate_rows() {
 }
 
 #[test]
-fn later_warning_replaces_no_earlier_one() {
-    let cluster = TestCluster::start_with(1, |settings| {
-        settings.log.retention_bytes = Some(8 << 20);
-        settings.log.retention_slack_bytes = Some(0);
-    });
+fn error_has_the_warnings_too() {
+    let cluster = TestCluster::start(1);
     let web = Web::start(&cluster, &["--allow-publish"]);
     let upload = |table| web.post("/v1/events?producer=p&sequence=1", copied_row(table).to_string()).1;
     assert_eq!(upload("first")["first_offset"], 1);
-    cluster.publish(("x".repeat(1_000_000) + "\n").repeat(35));
-    cluster.wait_unreadable("first", 1);
-    assert_warns(&upload("second"), &["not stored now", "without its due time"]);
+    assert_warns(&upload("second"), &["events of a table", "without its due time"]);
 }
 
 #[test]

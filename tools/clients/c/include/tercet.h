@@ -34,12 +34,14 @@ enum {
   TERCET_BAD_INPUT = -3,        /* a name, an address, a position or an event is not allowed */
   TERCET_REFUSED = -4,          /* the servers don't serve this client */
   TERCET_PUBLISHER_ENDED = -5,  /* free this publisher or consumer, and open it again */
-  TERCET_LIMIT_REACHED = -6,    /* full tables, too many producers, or acknowledgements that nobody has taken */
+  TERCET_LIMIT_REACHED = -6,    /* full tables or ids, too many producers, or acknowledgements that nobody has taken */
   TERCET_NOT_FOUND = -7,        /* for example, the events are deleted */
   TERCET_DATA_LOSS = -8,        /* events are damaged, lost or out of order: check the nodes */
   TERCET_CONFLICT = -9,         /* a condition doesn't hold, or the cluster can't make this change now */
   TERCET_INTERRUPTED = -10,     /* your check has ended the call */
-  TERCET_SYSTEM = -11           /* the system refused a resource, or the process has forked */
+  TERCET_SYSTEM = -11,          /* the system refused a resource, or the process has forked */
+  TERCET_ID_REUSED = -12,       /* the id belongs to another event or transaction: nothing was stored */
+  TERCET_SEQUENCE_REUSED = -13  /* the sequences belong to other events, or may: nothing was stored */
 };
 
 /* Of the last error on this thread. The text is valid until the next one. */
@@ -501,13 +503,18 @@ void tercet_lock_free(tercet_lock *lock);
 
 /* Transactions (docs/TRANSACTIONS.md). The handle connects at its first call. Open it once, and keep it. */
 int tercet_transactions_open(tercet_cluster *cluster, tercet_transactions **transactions);
-/* Stores 1 to 64 writes together, if all of up to 16 conditions hold. Otherwise: TERCET_CONFLICT. It returns when the
+/* Stores 1 to 1024 writes together, if all of up to 16 conditions hold. Otherwise: TERCET_CONFLICT. It returns when the
  * writes are durable. `id` has 1 to 255 bytes, or is {NULL, 0}. `committed` can be NULL.
  * After TERCET_NOT_ACKNOWLEDGED, the transaction may be stored or not; with an id, it is safe to repeat. After other
  * errors, this call has stored nothing. */
 int tercet_transactions_commit(tercet_transactions *transactions, tercet_bytes id, const tercet_condition *conditions,
                                size_t condition_count, const tercet_write *writes, size_t write_count,
                                tercet_committed *committed);
+/* The same, for writes that depend on what the program has read. A repetition of the id must have the same `input`,
+ * and can have other writes. */
+int tercet_transactions_commit_with_input(tercet_transactions *transactions, tercet_bytes id, tercet_bytes input,
+                                          const tercet_condition *conditions, size_t condition_count,
+                                          const tercet_write *writes, size_t write_count, tercet_committed *committed);
 void tercet_transactions_free(tercet_transactions *transactions);
 
 /* The next line of the library's log, or NULL. Until the first call, warnings go to standard error. */

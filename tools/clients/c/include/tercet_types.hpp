@@ -33,7 +33,9 @@ enum class error_kind {
   data_loss = -TERCET_DATA_LOSS,
   conflict = -TERCET_CONFLICT,
   interrupted = -TERCET_INTERRUPTED,
-  system = -TERCET_SYSTEM
+  system = -TERCET_SYSTEM,
+  id_reused = -TERCET_ID_REUSED,            ///< The id belongs to another event or transaction.
+  sequence_reused = -TERCET_SEQUENCE_REUSED ///< The sequences belong to other events, or may.
 };
 
 /// Why a call failed. `what()` also says what to do.
@@ -357,12 +359,14 @@ private:
   detail::owned<tercet_lock, tercet_lock_free> handle_;
 };
 
-/// Up to 16 conditions and 64 writes, which `transactions::commit` stores together or not at all. It copies all
+/// Up to 16 conditions and 1024 writes, which `transactions::commit` stores together or not at all. It copies all
 /// arguments, and sends nothing. `commit` reports bad input.
 class transaction {
 public:
-  /// Makes the transaction safe to repeat. The id counts in the topic or table of the first write.
+  /// Makes the transaction safe to repeat. Other writes under this id get `id_reused`.
   void id(std::string_view text) { id_ = text; }
+  /// Names what the writes were computed from. A repetition must have the same input, and can have other writes.
+  void input(std::string_view text) { input_ = text; }
   /// The key's row must have exactly this offset. `std::nullopt` or 0: the key must have no row.
   void require(std::string_view table, std::string_view key, std::optional<std::uint64_t> offset) {
     conditions_.push_back({copy(table), copy(key), offset.value_or(0), {}});
@@ -413,6 +417,7 @@ private:
   /// The structs of C point to these values. They never move or change, so copies of a transaction share them.
   std::vector<std::shared_ptr<const void>> kept_;
   std::optional<std::string> id_;
+  std::optional<std::string> input_;
   std::vector<tercet_condition> conditions_;
   std::vector<tercet_write> writes_;
 };
@@ -433,9 +438,11 @@ public:
   /// this call has stored nothing.
   committed commit(const transaction &write) const {
     const tercet_bytes id = write.id_ ? detail::bytes(*write.id_) : tercet_bytes{};
+    const tercet_bytes input = write.input_ ? detail::bytes(*write.input_) : tercet_bytes{};
     tercet_committed found{};
-    detail::check(tercet_transactions_commit(handle_.get(), id, write.conditions_.data(), write.conditions_.size(),
-                                             write.writes_.data(), write.writes_.size(), &found));
+    detail::check(tercet_transactions_commit_with_input(handle_.get(), id, input, write.conditions_.data(),
+                                                        write.conditions_.size(), write.writes_.data(),
+                                                        write.writes_.size(), &found));
     return {found.offset, found.is_duplicate != 0};
   }
 

@@ -111,10 +111,38 @@ extern "C" fn tercet_transactions_commit(
     write_count: usize,
     committed: Out<Committed>,
 ) -> c_int {
+    let input = Bytes { data: std::ptr::null(), size: 0 };
+    tercet_transactions_commit_with_input(
+        transactions,
+        id,
+        input,
+        conditions,
+        condition_count,
+        writes,
+        write_count,
+        committed,
+    )
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn tercet_transactions_commit_with_input(
+    transactions: Option<&Transactions>,
+    id: Bytes,
+    input: Bytes,
+    conditions: *const Condition,
+    condition_count: usize,
+    writes: *const Write,
+    write_count: usize,
+    committed: Out<Committed>,
+) -> c_int {
     guard(|| {
         let mut transaction = Transaction::new();
         if is_given(&id) {
             transaction.id(id.get().ok_or_else(|| bad_input("the id is NULL or has no valid size"))?);
+        }
+        if is_given(&input) {
+            transaction
+                .input(input.get().ok_or_else(|| bad_input("the input is NULL or has no valid size"))?);
         }
         for (place, condition) in list("conditions", &conditions, condition_count)?.iter().enumerate() {
             add_condition(&mut transaction, condition)

@@ -5,7 +5,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyType;
 
 /// In the order of the numbers of [`ErrorKind`], which begin with 1.
-const CLASSES: [&str; 11] = [
+const CLASSES: [&str; 13] = [
     "Unavailable",
     "NotAcknowledged",
     "BadInput",
@@ -17,6 +17,8 @@ const CLASSES: [&str; 11] = [
     "Conflict",
     "Error",
     "SystemFailure",
+    "IdReused",
+    "SequenceReused",
 ];
 
 /// The exception for an error of the client.

@@ -103,7 +103,7 @@ impl Outputs {
         self.with(|outputs| Ok(outputs.is_takeover())).map_err(to_exception)
     }
 
-    /// Adds an event. All outputs of an event together have at most 64 events and 1 MiB. The arguments are
+    /// Adds an event. All outputs of an event together have at most 1024 events and 1 MiB. The arguments are
     /// those of `Publisher.send`.
     #[pyo3(signature = (topic, body, *, attributes=None, priority=0, timestamp_ns=None))]
     fn send(

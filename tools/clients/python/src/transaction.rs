@@ -13,10 +13,11 @@ use crate::selection::Time;
 use crate::table::Row;
 use crate::time::{Delay, Expiry, due_of};
 
-/// Up to 16 conditions and 64 writes, which `Cluster.commit` stores together or not at all. Nothing is sent
+/// Up to 16 conditions and 1024 writes, which `Cluster.commit` stores together or not at all. Nothing is sent
 /// before that call. If a method of the transaction has raised an exception, `commit` raises `BadInput`.
 ///
-/// With an `id`, the transaction is safe to repeat. The id counts in the topic or table of the first write.
+/// With an `id`, the transaction is safe to repeat, and other writes raise `IdReused`. If the writes depend on
+/// what the program has read, name the request in `input`. A repetition must then share only that.
 #[pyclass(module = "tercet")]
 pub struct Transaction {
     transaction: client::Transaction,
@@ -57,11 +58,14 @@ fn offset_of(key: &[u8], version: &Bound<'_, PyAny>) -> PyResult<u64> {
 #[pymethods]
 impl Transaction {
     #[new]
-    #[pyo3(signature = (*, id=None))]
-    fn new(id: Option<Data<'_>>) -> Self {
+    #[pyo3(signature = (*, id=None, input=None))]
+    fn new(id: Option<Data<'_>>, input: Option<Data<'_>>) -> Self {
         let mut transaction = client::Transaction::new();
         if let Some(id) = id {
             transaction.id(id.0);
+        }
+        if let Some(input) = input {
+            transaction.input(input.0);
         }
         Self { transaction, failed_call: OnceLock::new() }
     }

@@ -10,7 +10,7 @@ use tercet::cli::local::comparison::make_body;
 use tercet::{Cluster, Error, Event, Publisher, Waker};
 
 use super::error::{LabError, LabResult};
-use tercet::cli::local::pace::Pace;
+use tercet::base::pace::Pace;
 
 /// Longest wait of the loop. A due event or an acknowledgement ends it early.
 const WAIT: Duration = Duration::from_millis(20);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::harness::load::{AckRun, History};
 use crate::harness::proxy::{Direction, LinkId, Proxy, Traffic};
-use tercet::cli::local::pace::Pace;
+use tercet::base::pace::Pace;
 use tercet::cli::local::ports::free_addresses;
 
 /// Timeout of steps that normally take much less time.

@@ -10,7 +10,8 @@ use std::time::Duration;
 use tercet::base::settings::SecuritySettings;
 use tercet::cli::local::ports::free_addresses;
 use tercet::log::layout::ENTRIES_POSITION;
-use tercet::{Cluster as Client, Reject, StartAt, Subscriber};
+use tercet::protocol::client::IdsChange;
+use tercet::{Cluster as Client, Event, Reject, StartAt, Subscriber};
 
 use super::Lab;
 use crate::harness::cluster::TIMEOUT;
@@ -109,6 +110,14 @@ pub const FAULTS: &[Fault] = &[
             heal(|lab| Ok(lab.cluster.client()?.remove_member(4).map(drop)?))
         },
     ),
+    fault("full ids", ("of their space", "ids-are-full.md", &["TercetIdsAlmostFull"]), |lab| {
+        let client = lab.cluster.client()?;
+        client.change_ids(IdsChange::SetRule { pattern: "payments", age_ns: 1 << 50, reserve: 1 })?;
+        client
+            .anonymous_publisher()?
+            .publish(Event::new("payments", "").with_attributes(&[("tercet.id", b"lab/1")]))?;
+        heal(move |_| Ok(client.change_ids(IdsChange::RemoveRule { pattern: "payments" })?))
+    }),
     fault("frozen follower", ("no answer", "a-node-died.md", &["TercetNodeDown"]), |lab| {
         lab.victim().freeze();
         heal(|lab| {

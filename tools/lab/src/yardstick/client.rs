@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tercet::base::pace::{Pace, SendTimes};
 use tercet::base::prng::Prng;
-use tercet::cli::local::pace::{Pace, SendTimes};
 use tercet::metrics::LatencyRecorder;
 
 /// As in `tercet bench`: the most events in flight.

@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use tercet::base::pace::Pace;
 use tercet::base::prng::Prng;
-use tercet::cli::local::pace::Pace;
 use tercet::metrics::LatencyRecorder;
 
 use super::client::{CHUNK_BYTES, DRAIN, Load, Measured, Reports, WINDOW, unless_blocked};

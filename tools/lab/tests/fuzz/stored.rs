@@ -91,8 +91,8 @@ pub fn check_encoding(view: &EntryView<'_>) {
             encode_state_part(&context, &part, bytes)
         }
         EntryKind::Advance => {
-            let positions: Vec<_> = view.positions().unwrap().iter().collect();
-            encode_advance(&context, positions.into_iter())
+            let positions: Vec<_> = view.positions().unwrap().items().collect();
+            encode_advance(&context, &positions)
         }
         EntryKind::Events => match seal_batch_again(view, &context) {
             Some(entry) => entry,

@@ -24,7 +24,9 @@ use tercet::protocol::client::{
     SubscribeFrom, SubscribeMode, SubscriptionError, SubscriptionErrorCode, TimeCount, TimeHistogram,
     TransferOutcome, Waiting, Work, WorkerRow,
 };
-use tercet::protocol::client::{Condition, Conditions, ReadKind, TableRead};
+use tercet::protocol::client::{
+    Condition, Conditions, IdRuleRow, IdTopicRow, IdsChange, IdsReply, ReadKind, TableRead,
+};
 use tercet::protocol::frame::{HelloFlags, ProtocolOffer, RefuseCode, kind};
 use tercet::protocol::peer::{
     AppendHeader, CheckpointChunk, CopyState, DiskSpace, PeerAddress, PeerAddresses, PeerFrame, PeerHello,
@@ -334,7 +336,21 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
-        ("", ClientMessage::SetIdsMax { request_id: 5, ids_max: 300_000 }),
+        (
+            "",
+            ClientMessage::ChangeIds {
+                request_id: 5,
+                change: IdsChange::Defaults { age_ns: 0, ids_max: 300_000, total: 0 },
+            },
+        ),
+        (
+            " (rule)",
+            ClientMessage::ChangeIds {
+                request_id: 5,
+                change: IdsChange::SetRule { pattern: "pay.*", age_ns: 1 << 40, reserve: 9 },
+            },
+        ),
+        ("", ClientMessage::ListIds { request_id: 5 }),
         ("", ClientMessage::Unsubscribe { subscription: 1 }),
         (" (keys)", ClientMessage::Subscribe(latest)),
         ("", ClientMessage::AddMember { request_id: 5, node, client, peer, is_standby: true }),
@@ -585,6 +601,14 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         producer_id: ProducerId(2),
         epoch: Epoch(1),
         next_sequence: Sequence(7),
+        marks: vec![tercet::entry::SumMark { next_sequence: Sequence(7), sum: 0x1122_3344_5566_7788 }],
+    };
+    let ids = IdsReply {
+        request_id: 5,
+        age_ns: 3_600_000_000_000,
+        total: 4_000_000,
+        rules: vec![IdRuleRow { pattern: "pay.*".into(), age_ns: 1 << 40, reserve: 9, count: 2 }],
+        topics: vec![IdTopicRow { topic: "orders".into(), count: 1707, oldest_age_ns: 95_000_000_000 }],
     };
     let ack = PublishAck { durability: Durability::Disk, runs: List::from_slice(RUNS) };
     let gap = PublishError {
@@ -606,6 +630,7 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
     let text = "a producer's name has 1 to 255 bytes";
     vec![
         ("", ServerMessage::ProducerOpened(opened)),
+        ("", ServerMessage::Ids(Box::new(ids))),
         ("", ServerMessage::Producers { request_id: 5, producers: vec![row] }),
         ("", ServerMessage::PublishAck(ack)),
         ("", ServerMessage::PublishError(gap)),

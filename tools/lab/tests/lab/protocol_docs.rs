@@ -52,6 +52,7 @@ fn configuration() -> Configuration {
         producers_max: 100_000,
         producers_names_max: 0,
         ids_max: 0,
+        id_rules: Default::default(),
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,
@@ -129,7 +130,7 @@ fn entries() -> [(&'static str, Entry); 11] {
     };
     let consumer = encode_open_producer(&after(10, &addresses), consumer).expect("within the limits");
     let position = ConsumerPosition { id: ProducerId(10), epoch: Epoch(1), position: Offset(3), attempts: 0 };
-    let advance = encode_advance(&after(11, &consumer), [position].into_iter());
+    let advance = encode_advance(&after(11, &consumer), &[position.into()]);
     [
         ("entry-configuration", configuration),
         ("entry-noop", noop),

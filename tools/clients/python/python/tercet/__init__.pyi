@@ -21,6 +21,7 @@ __all__ = [
     "DataLoss",
     "Error",
     "Event",
+    "IdReused",
     "LimitReached",
     "Lock",
     "NodeStatus",
@@ -32,6 +33,7 @@ __all__ = [
     "Refused",
     "Reject",
     "Row",
+    "SequenceReused",
     "Subscriber",
     "SystemFailure",
     "Table",
@@ -77,7 +79,7 @@ class PublisherEnded(Error):
     """
 
 class LimitReached(Error):
-    """The cluster has too many producers or members, or its tables are full."""
+    """The cluster has too many producers or members, or no space for more rows or ids."""
 
 class NotFound(Error):
     """There is no such consumer, or the events are deleted."""
@@ -87,6 +89,12 @@ class DataLoss(Error):
 
 class Conflict(Error):
     """A condition of a write or a transaction doesn't hold, or the cluster can't make this change now."""
+
+class IdReused(Error):
+    """The id belongs to another event or transaction. Nothing was stored, and the publisher remains usable."""
+
+class SequenceReused(Error):
+    """The sequences belong to other events, or can't be compared with them. Nothing was stored."""
 
 class SystemFailure(Error):
     """The operating system refused a resource, or the client belongs to the parent process."""
@@ -443,7 +451,7 @@ class Outputs:
         priority: int = 0,
         timestamp_ns: int | None = None,
     ) -> None:
-        """Adds an event. All outputs of an event together have at most 64 events and 1 MiB. The arguments are
+        """Adds an event. All outputs of an event together have at most 1024 events and 1 MiB. The arguments are
         those of `Publisher.send`.
         """
     def get(self, table: str, key: _Data) -> bytes | None:
@@ -680,12 +688,13 @@ class Change:
 
 @final
 class Transaction:
-    """Up to 16 conditions and 64 writes, which `Cluster.commit` stores together or not at all. Nothing is sent
+    """Up to 16 conditions and 1024 writes, which `Cluster.commit` stores together or not at all. Nothing is sent
     before that call. If a method of the transaction has raised an exception, `commit` raises `BadInput`.
 
-    With an `id`, the transaction is safe to repeat. The id counts in the topic or table of the first write.
+    With an `id`, the transaction is safe to repeat, and other writes raise `IdReused`. If the writes depend on
+    what the program has read, name the request in `input`. A repetition must then share only that.
     """
-    def __new__(cls, *, id: _Data | None = None) -> Self: ...
+    def __new__(cls, *, id: _Data | None = None, input: _Data | None = None) -> Self: ...
     def require(self, table: str, key: _Data, version: Row | SupportsIndex | None) -> None:
         """Adds a condition: the key must still have this result of `Table.get`, or a row with this offset. With
         `None`, the key must have no row.

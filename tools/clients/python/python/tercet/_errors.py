@@ -46,7 +46,7 @@ class PublisherEnded(Error):
 
 
 class LimitReached(Error):
-    """The cluster has too many producers or members, or its tables are full."""
+    """The cluster has too many producers or members, or no space for more rows or ids."""
 
     __module__ = "tercet"
 
@@ -65,6 +65,18 @@ class DataLoss(Error):
 
 class Conflict(Error):
     """A condition of a write or a transaction doesn't hold, or the cluster can't make this change now."""
+
+    __module__ = "tercet"
+
+
+class IdReused(Error):
+    """The id belongs to another event or transaction. Nothing was stored, and the publisher remains usable."""
+
+    __module__ = "tercet"
+
+
+class SequenceReused(Error):
+    """The sequences belong to other events, or can't be compared with them. Nothing was stored."""
 
     __module__ = "tercet"
 

@@ -34,7 +34,7 @@ impl Invariant for Acknowledged {
             ));
         }
         // The invariant of ids checks these.
-        if ack.kind == AckKind::DuplicateId {
+        if matches!(ack.kind, AckKind::DuplicateId | AckKind::IdReused) {
             return Ok(());
         }
         let acknowledged_offset =

@@ -1,18 +1,44 @@
-//! No event is stored while an earlier one with its id is remembered. A sequence is used up only by a duplicate, and its
-//! acknowledgement has the offset of an event with that id.
+//! No event is stored while the cluster must remember an earlier one with its id. A sequence is used up only by an event with a known id.
+//! Its acknowledgement has the offset of an event with that id, and says whether that event is the same. A rule keeps its reserve.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{End, Invariant};
-use crate::sim::workload::{Ack, id_of, is_consumer, producer_name, topic_of};
+use crate::sim::workload::{Ack, body_of, id_of, input_of, is_consumer, producer_name, topic_of};
 use tercet::base::ids::{Offset, ProducerId, Sequence};
-use tercet::entry::{ID_ATTRIBUTE, IDS_MAX_SINCE};
+use tercet::entry::{Configuration, ID_ATTRIBUTE, IDS_MAX_SINCE, INPUT_ATTRIBUTE, IdRule, SUMS_SINCE};
 use tercet::protocol::client::AckKind;
 
 /// A topic and an id.
 type Id = (String, Vec<u8>);
 /// A producer and a sequence.
 type Source = (String, u64);
+
+/// The part of a publisher's event that a duplicate must share.
+#[derive(PartialEq, Eq)]
+enum Content {
+    Input(Vec<u8>),
+    Body(Vec<u8>),
+}
+
+impl Content {
+    fn new(input: Option<&[u8]>, body: &[u8]) -> Self {
+        input.map_or_else(|| Self::Body(body.to_vec()), |input| Self::Input(input.to_vec()))
+    }
+}
+
+/// An event with an id in the log.
+struct Stored {
+    id: Id,
+    source: Source,
+    /// `None`: the cluster version had no sums.
+    content: Option<Content>,
+    log_time_ns: u64,
+    /// The place of the configuration in force.
+    configuration: usize,
+    /// How many ids its topic had got before.
+    place_in_topic: usize,
+}
 
 #[derive(Default)]
 pub(super) struct Ids {
@@ -61,14 +87,14 @@ impl Invariant for Ids {
                 ack.producer, ack.sequence
             ));
         }
-        self.duplicates.extend((ack.kind == AckKind::DuplicateId).then_some(*ack));
+        self.duplicates.extend(matches!(ack.kind, AckKind::DuplicateId | AckKind::IdReused).then_some(*ack));
         Ok(())
     }
 
     fn finish(&mut self, end: &End) -> Result<(), String> {
         let stored = find_stored(end)?;
         let skipped = find_skipped(end);
-        let all: BTreeSet<_> = stored.values().map(|(id, _)| id).collect();
+        let all: BTreeSet<_> = stored.values().map(|event| &event.id).collect();
         // The publishers of tables use up sequences by conflicts.
         for (name, sequence) in skipped.iter().filter(|(name, _)| !name.starts_with("anonymous-")) {
             let id = name[1..].parse().ok().and_then(|producer| id_of_event(producer, Sequence(*sequence)));
@@ -76,12 +102,21 @@ impl Invariant for Ids {
                 return Err(format!("{name} sequence {sequence} is used up, but no event has its id"));
             }
         }
-        for Ack { producer, sequence, offset, .. } in &self.duplicates {
+        for Ack { producer, sequence, offset, kind } in &self.duplicates {
             let id = id_of_event(*producer, *sequence);
             let own = (producer_name(*producer), sequence.0);
-            let is_right = *offset == Offset::ZERO || stored.get(offset).map(|(id, _)| id) == id.as_ref();
+            let is_right =
+                *offset == Offset::ZERO || stored.get(offset).map(|event| &event.id) == id.as_ref();
             // After a long time, the cluster may know only a later event with the same id.
-            let is_forgotten = || stored.range(..offset).any(|(_, (_, source))| *source == own);
+            let is_forgotten = || stored.range(..offset).any(|(_, event)| event.source == own);
+            let content = Content::new(input_of(*producer, *sequence), &body_of(*producer, *sequence));
+            let differs =
+                stored.get(offset).map(|event| event.content.as_ref().is_some_and(|first| *first != content));
+            if differs.is_some_and(|differs| differs != (*kind == AckKind::IdReused)) {
+                return Err(format!(
+                    "p{producer} sequence {sequence} is wrongly {kind:?} for the event at offset {offset}"
+                ));
+            }
             if !is_right || !(skipped.contains(&own) || is_forgotten()) {
                 return Err(format!(
                     "p{producer} sequence {sequence} is no duplicate of the event at offset {offset}"
@@ -92,38 +127,119 @@ impl Invariant for Ids {
     }
 }
 
-/// The events with ids, and their producers and sequences. It follows the rules of the table, with a simple list.
-fn find_stored(end: &End) -> Result<BTreeMap<Offset, (Id, Source)>, String> {
-    let mut stored = BTreeMap::new();
-    let mut rows_max = 0;
-    let mut own_max = 0;
-    let mut remembered: Vec<(Id, ProducerId)> = Vec::new();
+const fn ids_max_of(configuration: &Configuration) -> usize {
+    (if configuration.ids_max > 0 { configuration.ids_max } else { configuration.producers_names_max })
+        as usize
+}
+
+fn rule_of<'a>(configuration: &'a Configuration, topic: &str) -> Option<&'a IdRule> {
+    configuration.id_rules.rules.iter().find(|rule| rule.pattern == topic)
+}
+
+/// The table of ids before cluster version 10, as a simple list.
+#[derive(Default)]
+struct CountedIds {
+    rows_max: usize,
+    own_max: usize,
+    remembered: Vec<(Id, ProducerId)>,
+}
+
+impl CountedIds {
+    fn configure(&mut self, configuration: &Configuration) {
+        let max = ids_max_of(configuration);
+        let has_more = configuration.cluster_version >= IDS_MAX_SINCE;
+        (self.rows_max, self.own_max) = if has_more { (max + max / 2, max) } else { (max, max.div_ceil(2)) };
+        self.remembered.drain(..self.remembered.len().saturating_sub(self.rows_max));
+    }
+
+    fn contains(&self, id: &Id) -> bool {
+        self.remembered.iter().any(|(known, _)| known == id)
+    }
+
+    fn add(&mut self, id: Id, producer: ProducerId) {
+        if self.remembered.len() == self.rows_max {
+            let own: Vec<_> = (0..self.rows_max).filter(|at| self.remembered[*at].1 == producer).collect();
+            self.remembered.remove(if own.len() >= self.own_max { own[0] } else { 0 });
+        }
+        self.remembered.push((id, producer));
+    }
+}
+
+/// Whether all configurations from the first event to the later one have promised to remember the id until then.
+fn is_promised(first: &Stored, later: &Stored, configurations: &[Configuration]) -> bool {
+    let age_ns = later.log_time_ns - first.log_time_ns;
+    let newer_ids = later.place_in_topic - first.place_in_topic - 1;
+    configurations[first.configuration..].iter().all(|it| match rule_of(it, &first.id.0) {
+        // A row from before cluster version 10 has no topic.
+        _ if first.content.is_none() => age_ns < it.id_rules.age_ns,
+        Some(rule) => age_ns < rule.age_ns,
+        None => age_ns < it.id_rules.age_ns && newer_ids < ids_max_of(it),
+    })
+}
+
+/// Whether the newest event has made its rule hold more ids than its reserve.
+fn exceeds_reserve(
+    newest: &Stored,
+    stored: &BTreeMap<Offset, Stored>,
+    configurations: &[Configuration],
+) -> bool {
+    let topic = &newest.id.0;
+    let Some(rule) = rule_of(&configurations[newest.configuration], topic) else { return false };
+    // The leader follows a rule from its commit on. That is certain only once another configuration has followed.
+    let same_rules = configurations.iter().rev().take_while(|it| rule_of(it, topic) == Some(rule)).count();
+    let is_held = |event: &&Stored| {
+        event.configuration > configurations.len() - same_rules
+            && newest.log_time_ns - event.log_time_ns < rule.age_ns
+    };
+    stored.values().rev().take_while(is_held).filter(|event| event.id.0 == *topic).count()
+        >= rule.reserve as usize
+}
+
+/// The events with ids. This checks the promises from the log alone.
+fn find_stored(end: &End) -> Result<BTreeMap<Offset, Stored>, String> {
+    let mut stored = BTreeMap::<Offset, Stored>::new();
+    let mut newest = BTreeMap::<Id, Offset>::new();
+    let mut counts = BTreeMap::<&str, usize>::new();
+    let mut configurations = Vec::new();
+    let mut counted = CountedIds::default();
     for entry in end.log() {
-        if let Ok(it) = entry.configuration() {
-            let max = if it.ids_max > 0 { it.ids_max } else { it.producers_names_max } as usize;
-            (rows_max, own_max) = if it.cluster_version >= IDS_MAX_SINCE {
-                (max + max / 2, max)
-            } else {
-                (max, max.div_ceil(2))
-            };
-            remembered.drain(..remembered.len().saturating_sub(rows_max));
+        if let Ok(configuration) = entry.configuration() {
+            if configuration.cluster_version < SUMS_SINCE {
+                counted.configure(&configuration);
+            }
+            configurations.push(configuration);
         }
         let Ok(events) = entry.events() else { continue };
+        let has_sums = configurations.last().is_some_and(|it| it.cluster_version >= SUMS_SINCE);
         for (offset, event) in &events {
             let producer = events.producers().get(event.producer_slot).ok_or("an event has no producer")?;
             let Some(id) = event.attributes.get(ID_ATTRIBUTE).filter(|_| !is_consumer(producer.name)) else {
                 continue;
             };
-            let id = (event.topic.to_owned(), id.to_vec());
-            if remembered.iter().any(|(known, _)| *known == id) {
-                return Err(format!("the event at offset {offset} has an id that is remembered"));
+            let count = counts.entry(event.topic).or_default();
+            let new = Stored {
+                id: (event.topic.to_owned(), id.to_vec()),
+                source: (producer.name.to_owned(), event.sequence.0),
+                content: has_sums.then(|| Content::new(event.attributes.get(INPUT_ATTRIBUTE), event.body)),
+                log_time_ns: entry.header().log_time_ns,
+                configuration: configurations.len() - 1,
+                place_in_topic: std::mem::replace(count, *count + 1),
+            };
+            let is_remembered = newest.insert(new.id.clone(), offset).is_some_and(|first| {
+                let first = &stored[&first];
+                (first.content.is_some() || counted.contains(&new.id))
+                    && (!has_sums || is_promised(first, &new, &configurations))
+            });
+            if is_remembered {
+                return Err(format!("the event at offset {offset} has an id that must be remembered"));
             }
-            if remembered.len() == rows_max {
-                let own: Vec<_> = (0..rows_max).filter(|at| remembered[*at].1 == producer.id).collect();
-                remembered.remove(if own.len() >= own_max { own[0] } else { 0 });
+            if exceeds_reserve(&new, &stored, &configurations) {
+                return Err(format!("the event at offset {offset} exceeds the reserve of its rule"));
             }
-            remembered.push((id.clone(), producer.id));
-            stored.insert(offset, (id, (producer.name.to_owned(), event.sequence.0)));
+            if !has_sums {
+                counted.add(new.id.clone(), producer.id);
+            }
+            stored.insert(offset, new);
         }
     }
     Ok(stored)

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use tercet::base::ids::LogIndex;
-use tercet::entry::{Entry, ID_ATTRIBUTE};
+use tercet::entry::{Entry, ID_ATTRIBUTE, SUMS_SINCE};
 use tercet::{Committed, Error};
 
 /// The table that transactions write.
 pub const ACCOUNTS: &str = "accounts";
 /// The topic of their other events.
 pub const TRANSFERS: &str = "transfers";
-/// Its value is the call's place in [`TransactionHistory::calls`], in decimal digits.
-pub const CALL_ATTRIBUTE: &str = "call";
+/// Its value is the call's place in [`TransactionHistory::calls`], in decimal digits. A duplicate can have another value of it.
+pub const CALL_ATTRIBUTE: &str = "tracestate";
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Write {
     Event,
     Put { key: u8 },
@@ -31,8 +31,23 @@ pub struct Call {
     /// The conditions held after the event at this offset.
     pub read_at: u64,
     pub writes: Vec<Write>,
+    /// The body of its events and rows.
+    pub value: u64,
     /// `None`: the program has crashed, or still waits.
     pub end: Option<CallEnd>,
+}
+
+impl Call {
+    fn has_writes_of(&self, other: &Self) -> bool {
+        let sorted = |call: &Self| {
+            let with_value =
+                |write: &Write| (*write, (!matches!(write, Write::Delete { .. })).then_some(call.value));
+            let mut writes = Vec::from_iter(call.writes.iter().map(with_value));
+            writes.sort_unstable();
+            writes
+        };
+        sorted(self) == sorted(other)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -63,16 +78,25 @@ struct Stored {
     ids: BTreeMap<u64, Vec<u8>>,
     /// No configuration forgets an id before this many others have followed it.
     remembered_ids: usize,
+    /// The first offset of a cluster version with sums.
+    sums_from: Option<u64>,
+    /// The calls by the offsets of their first writes.
+    calls: BTreeMap<u64, usize>,
 }
 
 impl Stored {
     fn read(log: &[Entry]) -> Self {
         let configurations = log.iter().filter_map(|entry| entry.configuration().ok());
-        let limits =
-            configurations.map(|it| if it.ids_max > 0 { it.ids_max } else { it.producers_names_max });
+        let limits = configurations.map(|it| {
+            (if it.ids_max > 0 { it.ids_max } else { it.producers_names_max })
+                .min(it.id_rules.unreserved() / 4)
+        });
         let least_limit = limits.filter(|limit| *limit > 0).min().unwrap_or(0);
         let mut stored = Self { remembered_ids: least_limit as usize / 2, ..Self::default() };
         for entry in log {
+            if entry.configuration().is_ok_and(|it| it.cluster_version >= SUMS_SINCE) {
+                stored.sums_from.get_or_insert(entry.header().base_offset.0);
+            }
             let Ok(events) = entry.events() else { continue };
             for (offset, event) in &events {
                 let offset = offset.0;
@@ -94,12 +118,17 @@ impl Stored {
                 }
             }
         }
+        stored.calls = stored.writes_by_call.iter().map(|(call, writes)| (writes[0].offset, *call)).collect();
         stored
     }
 
     fn holds_after(&self, call: &Call, offset: u64) -> bool {
         let version_of = |key: &u8| *self.versions.get(key)?.range(..=offset).next_back()?.1;
         call.conditions.iter().all(|(key, version)| version_of(key) == *version)
+    }
+
+    fn has_sum(&self, offset: u64) -> bool {
+        self.sums_from.is_some_and(|first| first <= offset)
     }
 
     fn has_id(&self, call: &Call, offsets: Range<u64>) -> bool {
@@ -120,6 +149,15 @@ impl Stored {
         if !self.holds_after(call, first.offset - 1) {
             return Err("it is stored although a condition did not hold");
         }
+        let recent = self
+            .ids
+            .range(..first.offset)
+            .rev()
+            .take(self.remembered_ids)
+            .filter(|(offset, _)| self.has_sum(**offset));
+        if call.id.as_ref().is_some_and(|id| recent.into_iter().any(|(_, found)| found == id.as_bytes())) {
+            return Err("its id is stored twice");
+        }
         Ok(Some(first.offset))
     }
 
@@ -131,19 +169,29 @@ impl Stored {
             changes.map(|(offset, _)| *offset).filter(|offset| !self.holds_after(call, *offset)).min();
         let broken_at = broken_at.ok_or("it got a conflict although its conditions held")?;
         let is_remembered = self.ids.range(during).count() < self.remembered_ids;
-        if is_remembered && self.has_id(call, call.read_at..broken_at + 1) {
+        // Before cluster version 10, an id counts only in the topic of the first write.
+        if is_remembered && self.has_sum(call.read_at) && self.has_id(call, call.read_at..broken_at + 1) {
             return Err("it got a conflict although its id was stored before");
         }
         Ok(())
     }
 
-    fn check_call(&self, number: usize, call: &Call) -> Result<(), &'static str> {
+    fn check_call(&self, number: usize, calls: &[Call]) -> Result<(), &'static str> {
+        let call = &calls[number];
+        // `None`: no transaction with this id is there.
+        let differs_at = |offset: u64| {
+            let first = &calls[*self.calls.get(&offset).filter(|_| self.has_id(call, offset..offset + 1))?];
+            Some(self.has_sum(offset) && !call.has_writes_of(first))
+        };
         let first_offset = self.check_writes(number, call)?;
         let Some(end) = &call.end else { return Ok(()) };
         let expected = match end.result {
             Ok(Committed { offset, is_duplicate: false, .. }) => Some(offset),
-            Ok(Committed { offset, .. }) if self.has_id(call, offset..offset + 1) => None,
+            Ok(Committed { offset, .. }) if differs_at(offset) == Some(false) => None,
             Ok(_) => return Err("it is no duplicate of that event"),
+            Err(Error::IdReused { offset: Some(offset), .. }) if differs_at(offset) != Some(true) => {
+                return Err("it is refused although it repeats that transaction");
+            }
             Err(Error::UnknownResult { .. }) => first_offset,
             Err(Error::Conflict { .. }) => self.check_conflict(call, end.next_call).map(|()| None)?,
             Err(_) => None,
@@ -167,7 +215,7 @@ impl TransactionHistory {
         }
         let stored = Stored::read(log);
         self.calls.iter().enumerate().try_for_each(|(number, call)| {
-            stored.check_call(number, call).map_err(|what| format!("call {number}: {what}: {call:?}"))
+            stored.check_call(number, &self.calls).map_err(|what| format!("call {number}: {what}: {call:?}"))
         })
     }
 }

@@ -118,6 +118,7 @@ impl Shape {
             producers_max: 1000,
             producers_names_max: if self.remembers_names { self.names_max } else { 0 },
             ids_max: 0,
+            id_rules: Default::default(),
             archive: Default::default(),
             history: Default::default(),
             restore_rule: None,

@@ -291,7 +291,7 @@ impl Read for Local<Tap> {
             let mut at = 0;
             received.extend_from_slice(&out[..*count]);
             while let Some((frame, bytes)) = split_frame(&received[at..]).expect("nodes send valid frames") {
-                tap.note_reply(&ServerMessage::decode(frame).expect("nodes send valid messages"));
+                tap.note_reply(&tap.protocol.decode_reply(frame).expect("nodes send valid messages"));
                 at += bytes;
             }
             tap.received = received.split_off(at);

@@ -1,4 +1,5 @@
 //! Programs that commit transactions on a few rows. They also repeat each other's transactions with ids, often while those still run.
+//! A repetition can have its writes in another order, or another value.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +19,10 @@ pub fn run(machine: &Machine, cluster: &Cluster, nodes: u16) -> Result<(), Error
     let step = |accounts: &mut Table| {
         let latest = machine.record.borrow().history.borrow().transactions.calls.last().cloned();
         let call = match latest.filter(|call| call.id.is_some() && machine.chance(300_000)) {
-            Some(call) => Call { end: None, ..call },
+            Some(mut call) => {
+                call.writes.rotate_left(machine.between(0, 1) as usize);
+                Call { end: None, value: call.value + u64::from(machine.chance(300_000)), ..call }
+            }
             None => draw_call(machine, accounts)?,
         };
         // The client sends it again, and this copy arrives later.
@@ -55,12 +59,17 @@ fn draw_call(machine: &Machine, accounts: &mut Table) -> Result<Call, Error> {
             _ => Write::Put { key },
         }
     };
-    let write_count = if machine.chance(10_000) { BATCH_EVENTS_MAX as u64 } else { machine.between(1, 4) };
+    let write_count = if machine.chance(10_000) {
+        BATCH_EVENTS_MAX as u64 + machine.between(0, 1) * machine.between(1, 200)
+    } else {
+        machine.between(1, 4)
+    };
     Ok(Call {
         id: machine.chance(500_000).then(|| format!("t{:x}", machine.between(0, u64::MAX >> 1))),
         conditions: (0..machine.between(0, 3)).map(draw_condition).collect(),
         read_at,
         writes: (0..write_count).map(draw_write).collect(),
+        value: machine.between(0, 1 << 40),
         end: None,
     })
 }
@@ -78,10 +87,11 @@ fn build(call: &Call, number: usize) -> Transaction {
         let attributes = [event.attributes, &[(CALL_ATTRIBUTE, number.as_bytes())]].concat();
         transaction.send_timed(event.with_attributes(&attributes), timing);
     };
-    let value = Some(number.as_bytes());
+    let text = call.value.to_string();
+    let value = Some(text.as_bytes());
     for write in &call.writes {
         match *write {
-            Write::Event => add(Event::new(TRANSFERS, ""), Timing::Now),
+            Write::Event => add(Event::new(TRANSFERS, &text), Timing::Now),
             Write::Put { key } => Event::with_row(ACCOUNTS, &[key], value, |row| add(row, Timing::Now)),
             Write::Delete { key } => Event::with_row(ACCOUNTS, &[key], None, |row| add(row, Timing::Now)),
             Write::PutExpiring { key, ms } => {
@@ -105,7 +115,13 @@ fn commit(machine: &Machine, transactions: &Transactions, call: Call) -> Result<
         calls[number].end = Some(CallEnd { result: result.clone(), next_call: calls.len() });
     }
     match result {
-        Ok(_) | Err(Error::Conflict { .. } | Error::UnknownResult { .. }) => Ok(()),
+        Ok(_)
+        | Err(
+            Error::Conflict { .. }
+            | Error::IdReused { .. }
+            | Error::NeedsUpgrade { .. }
+            | Error::UnknownResult { .. },
+        ) => Ok(()),
         Err(error) => Err(error),
     }
 }

@@ -48,6 +48,10 @@ impl Link {
         Some(link)
     }
 
+    pub(super) fn is_known(&self, message: &ClientMessage<'_>) -> bool {
+        self.protocol.explain_unknown_request(message).is_none()
+    }
+
     pub(super) fn send(&mut self, message: &ClientMessage<'_>) {
         self.protocol.encode_request(message, GROUP, &mut self.outbox);
     }
@@ -95,7 +99,7 @@ impl Link {
     pub(super) fn next<T>(&mut self, take: impl FnOnce(ServerMessage<'_>) -> T) -> Result<Option<T>, String> {
         let split = split_frame(&self.inbox).map_err(|error| error.to_string())?;
         let Some((frame, consumed)) = split else { return Ok(None) };
-        let message = ServerMessage::decode(frame).map_err(|error| error.to_string())?;
+        let message = self.protocol.decode_reply(frame).map_err(|error| error.to_string())?;
         self.check_cluster(&message)?;
         if let ServerMessage::HelloReply(ClientHelloReply::Accept(accept)) = &message {
             self.protocol = protocol_of(accept);

@@ -199,6 +199,19 @@ pub fn id_of(producer: u16, sequence: Sequence) -> Option<String> {
     (!draw.is_multiple_of(4)).then(|| ((sequence.0 + (draw >> 2) % 24) / 4).to_string())
 }
 
+/// The attribute `tercet.input` of an event with an id. Most such events repeat each other. Without it, their bodies differ.
+#[must_use]
+pub fn input_of(producer: u16, sequence: Sequence) -> Option<&'static [u8]> {
+    match (fold64(fold64(78, producer.into()), sequence.0) >> 8) % 8 {
+        0 => None,
+        1 => Some(b"other"),
+        _ => Some(b"usual"),
+    }
+}
+
+/// The only pattern for which the operator sets a rule for ids.
+pub const ID_RULE_PATTERN: &str = TOPICS[0];
+
 /// Whether consumers have outputs for this event.
 #[must_use]
 pub const fn has_outputs(input: Offset) -> bool {

@@ -1,6 +1,7 @@
 //! The operator transfers leadership now and then, as `tercet transfer` does, and adds and removes members. It also
 //! replaces members whose disks were lost, as `tercet member replace` does, until the new disks vote. And it changes the limit of ids.
 
+use super::ID_RULE_PATTERN;
 use super::link::Link;
 use crate::sim::net::SimNet;
 use crate::sim::node::{client_address, peer_address};
@@ -10,8 +11,8 @@ use tercet::base::ids::{Incarnation, NodeId};
 use tercet::base::prng::Prng;
 use tercet::protocol::archive::ArchiveChange;
 use tercet::protocol::client::{
-    ChangeKind, ChangeOutcome, ClientHelloReply, ClientMessage, MemberChange, Purpose, ServerMessage,
-    TransferOutcome,
+    ChangeKind, ChangeOutcome, ClientHelloReply, ClientMessage, IdsChange, MemberChange, Purpose,
+    ServerMessage, TransferOutcome,
 };
 
 /// Timeout of a request, longer than any transfer between fast nodes takes. After it the operator asks another node.
@@ -24,7 +25,7 @@ pub enum Job {
     Add(NodeId),
     AddStandby(NodeId),
     Change(MemberChange),
-    SetIdsMax(u32),
+    ChangeIds(IdsChange<'static>),
     ChangeArchive(ArchiveChange<'static>),
 }
 
@@ -57,7 +58,7 @@ pub struct Operator {
     /// With a connection: the timeout of the request. Without one: the time of the next request.
     deadline_ns: u64,
     transfers_leadership: bool,
-    sets_ids_max: bool,
+    changes_ids: bool,
     pub counts: OperatorCounts,
 }
 
@@ -74,14 +75,14 @@ impl Operator {
             request_id: 0,
             deadline_ns: 400 * NS_PER_MS,
             transfers_leadership,
-            sets_ids_max: false,
+            changes_ids: false,
             counts: OperatorCounts::default(),
         }
     }
 
     #[must_use]
-    pub fn with_ids(self, sets_ids_max: bool) -> Self {
-        Self { sets_ids_max, ..self }
+    pub fn with_ids(self, changes_ids: bool) -> Self {
+        Self { changes_ids, ..self }
     }
 
     #[must_use]
@@ -92,7 +93,7 @@ impl Operator {
     /// Stops the transfers. It still replaces lost disks.
     pub fn stop_transfers(&mut self) {
         self.transfers_leadership = false;
-        self.sets_ids_max = false;
+        self.changes_ids = false;
     }
 
     /// Handles replies and begins a request if one is due. `to_replace` has the new disks that do not vote yet, and `changes`
@@ -139,6 +140,21 @@ impl Operator {
         NodeId(1 + self.prng.below(u64::from(self.nodes)) as u16)
     }
 
+    /// The limits are so small that ids are forgotten and refused, and the times so short that refused events pass soon.
+    fn draw_ids_change(&mut self) -> IdsChange<'static> {
+        let age_ns = self.prng.between(20, 400) * NS_PER_MS;
+        match self.prng.below(8) {
+            0..3 => IdsChange::Defaults { age_ns: 0, ids_max: self.prng.between(5, 80) as u32, total: 0 },
+            3 | 4 => IdsChange::Defaults { age_ns, ids_max: 0, total: self.prng.between(100, 400) as u32 },
+            5 | 6 => IdsChange::SetRule {
+                pattern: ID_RULE_PATTERN,
+                age_ns,
+                reserve: self.prng.between(5, 50) as u32,
+            },
+            _ => IdsChange::RemoveRule { pattern: ID_RULE_PATTERN },
+        }
+    }
+
     fn begin_request(&mut self, now_ns: u64, to_replace: &[(NodeId, Incarnation)], changes: &[Job]) {
         let has_other_job = !to_replace.is_empty() || self.transfers_leadership;
         self.job = match to_replace {
@@ -146,8 +162,8 @@ impl Operator {
             _ if !changes.is_empty() && (!has_other_job || self.prng.chance(500_000)) => {
                 Some(changes[self.prng.below(changes.len() as u64) as usize])
             }
-            [] if self.sets_ids_max && self.prng.chance(250_000) => {
-                Some(Job::SetIdsMax(self.prng.between(5, 80) as u32))
+            [] if self.changes_ids && self.prng.chance(250_000) => {
+                Some(Job::ChangeIds(self.draw_ids_change()))
             }
             [] if self.transfers_leadership => Some(Job::Transfer(self.random_node())),
             [] => None,
@@ -211,7 +227,13 @@ impl Operator {
                 link.send(&ClientMessage::TransferLeadership { request_id, to });
             }
             Job::Change(change) => link.send(&ClientMessage::ChangeMember { request_id, change }),
-            Job::SetIdsMax(ids_max) => link.send(&ClientMessage::SetIdsMax { request_id, ids_max }),
+            Job::ChangeIds(change) => {
+                let message = ClientMessage::ChangeIds { request_id, change };
+                // Otherwise the request ends with its timeout.
+                if link.is_known(&message) {
+                    link.send(&message);
+                }
+            }
             Job::ChangeArchive(change) => link.send(&ClientMessage::ChangeArchive { request_id, change }),
             Job::Add(node) | Job::AddStandby(node) => {
                 let client = &client_address(node).to_string();
@@ -244,7 +266,7 @@ impl Operator {
 
     fn changed(&mut self, outcome: &ChangeOutcome<'_>) -> Step {
         match outcome {
-            ChangeOutcome::Done if matches!(self.job, Some(Job::SetIdsMax(_) | Job::ChangeArchive(_))) => {
+            ChangeOutcome::Done if matches!(self.job, Some(Job::ChangeIds(_) | Job::ChangeArchive(_))) => {
                 Step::Leave
             }
             ChangeOutcome::Done => {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::link::Link;
-use super::{Ack, Fact, body_of, id_of, producer_name, topic_of};
+use super::{Ack, Fact, ID_RULE_PATTERN, body_of, id_of, input_of, producer_name, topic_of};
 use crate::sim::net::SimNet;
 use crate::sim::node::client_address;
 use crate::sim::report::Violation;
 use tercet::base::clock::NS_PER_MS;
 use tercet::base::ids::{Epoch, NodeId, Offset, ProducerId, Sequence, Term};
 use tercet::base::prng::Prng;
-use tercet::entry::{EventParts, ID_ATTRIBUTE, encode_event};
+use tercet::entry::{EventParts, ID_ATTRIBUTE, INPUT_ATTRIBUTE, encode_event};
 use tercet::protocol::client::{
     AckKind, AckRun, ClientHelloReply, ClientMessage, GoodbyeReason, Publish, PublishErrorCode, Purpose,
     ServerMessage,
@@ -327,6 +327,14 @@ impl Publisher {
                 for place in 0..u64::from(error.count) {
                     self.remove_unanswered(error.sequence.0 + place);
                 }
+                let blames_rule =
+                    error.code == PublishErrorCode::IdsFull && error.text.starts_with("the rule");
+                if blames_rule && topic_of(self.producer, error.sequence) != ID_RULE_PATTERN {
+                    return Step::Fail(Violation::new(
+                        "each id is stored once",
+                        format!("another topic is refused: {}", error.text),
+                    ));
+                }
                 self.refused(now_ns, error.code)
             }
             ServerMessage::LeaderUpdate(leader) => {
@@ -471,6 +479,11 @@ impl Publisher {
                 self.next_to_send = self.first_unacknowledged;
                 Step::Continue
             }
+            PublishErrorCode::IdsFull => {
+                self.next_to_send = self.first_unacknowledged;
+                self.deadline_ns = now_ns + 20 * NS_PER_MS;
+                Step::Continue
+            }
             // A delayed request of this publisher has opened the producer again.
             PublishErrorCode::Fenced { .. } => Step::Reopen,
             PublishErrorCode::UnknownProducer if self.term < self.committed_term => Step::Leave(None),
@@ -569,12 +582,13 @@ impl Publisher {
                 .filter(|first| *first <= sequence.0)
                 .and_then(|_| id_of(self.producer, sequence));
             let id = id.as_ref().map(|id| (ID_ATTRIBUTE, id.as_bytes()));
+            let input = id.and(input_of(self.producer, sequence)).map(|input| (INPUT_ATTRIBUTE, input));
             let parts = EventParts {
                 sequence,
                 timestamp_unix_ns: now_ns,
                 priority: 0,
                 topic,
-                attributes: id.as_slice(),
+                attributes: &Vec::from_iter(id.into_iter().chain(input)),
                 body: &body,
             };
             encode_event(&mut bytes, &parts).expect("the event is valid");

@@ -116,6 +116,7 @@ pub fn configuration(voters: u16) -> Configuration {
         producers_max: 10,
         producers_names_max: 0,
         ids_max: 0,
+        id_rules: Default::default(),
         archive: Default::default(),
         history: Default::default(),
         restore_rule: None,
@@ -486,6 +487,11 @@ impl Bench {
         let frames = self.replies().into_iter().filter_map(|reply| match reply {
             BatcherReply::Message { connection, frame } => {
                 assert_eq!(connection, CLIENT);
+                Some(&*frame.leak())
+            }
+            BatcherReply::ProducerOpened { opened, .. } => {
+                let mut frame = Vec::new();
+                ServerMessage::ProducerOpened(*opened).encode(tercet::base::ids::GroupId(0), &mut frame);
                 Some(&*frame.leak())
             }
             _ => None,

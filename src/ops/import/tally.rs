@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::imported_times::ImportedTimes;
-use crate::Ack;
 use crate::base::units::counted;
+use crate::client::Ack;
 use crate::client::explain_direct_write;
 use crate::entry::RowChange;
 
@@ -26,10 +26,8 @@ pub struct Tally {
     pub acknowledged: u64,
     /// Lines that were in the log before this run.
     pub duplicates: u64,
-    /// Duplicates whose ids belong to events with other bodies.
+    /// Lines that are not stored, because their ids belong to other events. They count as duplicates too.
     pub id_conflicts: u64,
-    /// Duplicates that were not compared with their stored events. Such a line may differ, and is not stored.
-    pub uncompared: u64,
     /// Lines that were skipped because they have no valid key.
     pub skipped: u64,
     /// Why the first of the skipped lines has no valid key.
@@ -106,8 +104,7 @@ impl Tally {
 
     /// The counts of finished lines that may be missing in the log, with their names in JSON. Zeros are left out.
     pub fn list_omissions(&self) -> Vec<(&'static str, u64)> {
-        let counts =
-            [("skipped", self.skipped), ("id_conflicts", self.id_conflicts), ("uncompared", self.uncompared)];
+        let counts = [("skipped", self.skipped), ("id_conflicts", self.id_conflicts)];
         counts.into_iter().filter(|(_, count)| *count > 0).collect()
     }
 
@@ -124,7 +121,7 @@ impl Tally {
     }
 
     pub fn to_json(&self) -> Value {
-        let mut result = json!({
+        json!({
             "published": self.published,
             "acknowledged": self.acknowledged,
             "duplicates": self.duplicates,
@@ -134,11 +131,7 @@ impl Tally {
             "first_offset": self.first_offset.unwrap_or(0),
             "last_offset": self.last_offset.unwrap_or(0),
             "elapsed_ms": (self.elapsed().as_secs_f64() * 1e6).round() / 1e3,
-        });
-        if self.uncompared > 0 {
-            result["uncompared"] = self.uncompared.into();
-        }
-        result
+        })
     }
 
     pub fn to_line(&self) -> String {
@@ -151,16 +144,10 @@ impl Tally {
             if self.is_last_left_out { "; left out the last line, which has no newline yet" } else { "" };
         let conflicts = match self.id_conflicts {
             0 => String::new(),
-            count => format!(" ({count} with another body than the first event)"),
-        };
-        let uncompared = match self.uncompared {
-            0 => String::new(),
-            count => {
-                format!("; {} not checked for changes", counted(count, "duplicate was", "duplicates were"))
-            }
+            count => format!(" ({count} that differ from the first event with their id)"),
         };
         format!(
-            "{} of {} events acknowledged{offsets}, {} of them duplicates{conflicts}, in {:.3} s ({:.0}/s){}{uncompared}{rest}",
+            "{} of {} events acknowledged{offsets}, {} of them duplicates{conflicts}, in {:.3} s ({:.0}/s){}{rest}",
             self.acknowledged,
             self.published,
             self.duplicates,
@@ -176,7 +163,7 @@ mod tests {
     use std::time::Instant;
 
     use super::Tally;
-    use crate::Ack;
+    use crate::client::Ack;
 
     #[test]
     fn duplicates_and_offsets_are_counted() {

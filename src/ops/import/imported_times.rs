@@ -8,10 +8,9 @@
 use std::time::{Duration, SystemTime};
 
 use super::event::InputEvent;
-use super::rows::is_long_overdue;
 use crate::base::units::counted;
+use crate::client::{Due, DueTime, Row};
 use crate::entry::target_topic;
-use crate::{Due, DueTime, Row};
 
 /// The sort key of a timer in an export. Delays and times of day can't be compared, so all delays come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -27,6 +26,11 @@ impl Rank {
             DueTime::At(time) => Self::At { time, offset },
         }
     }
+}
+
+/// Whether a time of day is over a minute in the past. A program can compute a time that has just passed, but an older time is suspicious.
+pub fn is_long_overdue(due: DueTime) -> bool {
+    matches!(due, DueTime::At(time) if time.elapsed().is_ok_and(|late| late > Duration::from_secs(60)))
 }
 
 pub fn sort_timers(rows: &mut [Row]) {

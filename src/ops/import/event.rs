@@ -14,11 +14,11 @@ use serde::{Deserialize, Deserializer};
 use super::copies;
 use super::field::{find_field, to_text};
 use crate::base::limits::{self, ATTRIBUTES_COUNT_MAX, ID_BYTES_MAX};
+use crate::client::{Cluster, Due, DueTime, Event, Timing};
 use crate::entry::{
-    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE, RowChange,
-    check_key, target_topic,
+    DEAD_LETTER_ATTRIBUTE, ID_ATTRIBUTE, INPUT_ATTRIBUTE, KEY_ATTRIBUTE, POSITION_ATTRIBUTE, ROW_ATTRIBUTE,
+    RowChange, check_key, target_topic,
 };
-use crate::{Cluster, Due, DueTime, Event, Timing};
 
 /// The longest key of an event that is no row. Half of the space remains for other attributes.
 pub const KEY_BYTES_MAX: usize = limits::ATTRIBUTES_BYTES_MAX / 2;
@@ -83,8 +83,6 @@ pub struct InputEvent<'a> {
     pub due: Option<Due>,
     /// The offset that an exported timer had, or zero.
     pub exported_offset: u64,
-    /// The line comes from a log.
-    pub is_copy: bool,
     pub copy_warnings: Vec<&'static str>,
 }
 
@@ -101,7 +99,8 @@ struct Line {
     priority: u8,
     timestamp_unix_ns: Option<u64>,
     // These fields say where the original was stored. The copy gets its own values.
-    offset: Option<IgnoredAny>,
+    #[serde(default, rename = "offset")]
+    _offset: IgnoredAny,
     #[serde(default, rename = "index")]
     _index: IgnoredAny,
     #[serde(default, rename = "producer")]
@@ -139,13 +138,13 @@ struct DelayedLine {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Value {
+pub enum Value {
     Text(String),
     Base64(String),
 }
 
 /// Parses the attributes, and fails as soon as there are too many. Otherwise a long line could need ten times its size in memory.
-pub(super) fn read_attributes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<(String, Value)>, D::Error> {
+pub fn read_attributes<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<(String, Value)>, D::Error> {
     struct Limited;
     impl<'de> Visitor<'de> for Limited {
         type Value = Vec<(String, Value)>;
@@ -184,7 +183,6 @@ impl<'a> InputEvent<'a> {
             timestamp_unix_ns: None,
             due: None,
             exported_offset: 0,
-            is_copy: false,
             copy_warnings: Vec::new(),
         }
     }
@@ -203,7 +201,6 @@ impl<'a> InputEvent<'a> {
             attributes.retain(|(name, _)| name != ID_ATTRIBUTE);
         }
         Ok(Self {
-            is_copy: line.offset.is_some(),
             copy_warnings: copies::list_warnings(&topic, &attributes),
             topic,
             body: Cow::Owned(body),
@@ -257,6 +254,8 @@ impl<'a> InputEvent<'a> {
                     let offset = event.exported_offset;
                     let name = crc32fast::hash(&key);
                     event.set(ID_ATTRIBUTE, format!("{prefix}timer/{offset}-{timestamp_unix_ns}-{name:x}"));
+                    // A later export has the same timer with less time left.
+                    event.set(INPUT_ATTRIBUTE, format!("{:x}", crate::entry::sum_input(&event.body)));
                 }
                 event.due = Some(Due::from(time).named(key));
             }
@@ -357,7 +356,7 @@ impl<'a> InputEvent<'a> {
     }
 }
 
-pub(super) fn decode_attributes(given: Vec<(String, Value)>) -> Result<Vec<(String, Vec<u8>)>, String> {
+pub fn decode_attributes(given: Vec<(String, Value)>) -> Result<Vec<(String, Vec<u8>)>, String> {
     let mut attributes = Vec::new();
     for (name, value) in given {
         let value = match value {
@@ -373,11 +372,7 @@ pub(super) fn decode_attributes(given: Vec<(String, Value)>) -> Result<Vec<(Stri
 }
 
 /// The bytes of a field that has either a text or Base64.
-pub(super) fn choose_bytes(
-    name: &str,
-    text: Option<String>,
-    base64: Option<String>,
-) -> Result<Vec<u8>, String> {
+pub fn choose_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(text)) => decode(&format!("{name}_base64"), &text),

@@ -11,15 +11,13 @@ const COPY_OF_ROWS: &str = "the input has events of a table. Their copy lacks th
     newer values. Under another topic it makes no rows, or with --rows no deletes. To copy a table, use `tercet table export` and \
     `tercet table import`";
 const COPY_OF_TRANSACTIONS: &str = "the input has writes of transactions, which are copied one by one. If it lacks some of their writes, \
-    add those yourself: repeating a transaction stores nothing once its id is copied";
+    add those yourself: a transaction is refused once its id is copied";
 const COPY_OF_RETRIES: &str = "the input has events from `tercet consumer retry`. If this cluster also gets their originals or their dead \
     letters, its consumers can handle these events twice. With --rows, they can replace newer values. To prevent both, leave out \
     the lines with tercet.dead_letter";
 const COPY_OF_LETTERS: &str = "the input has dead letters, which name offsets of their old log. `tercet consumer retry` publishes them \
     even if they were retried there, and `tercet topic erase --offset` can't match them with their events; check them yourself. \
     The copies have no ids, so only --producer makes this command safe to repeat";
-pub const COPY_OF_KNOWN_IDS: &str = "some copied events were not stored, because their ids are known. That is right if they were copied \
-    before. But outputs of consumers and very old events can share an id; to copy those, remove tercet.id from their lines";
 
 /// Whether an event is a dead letter if it is published to this topic.
 pub fn is_dead_letter(topic: &str, attributes: &[(String, Vec<u8>)]) -> bool {

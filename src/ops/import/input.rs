@@ -5,21 +5,17 @@
 //! The last message says why the input has ended.
 
 use std::fmt;
-use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
-use crate::Publisher;
 use crate::base::foreign_formats::{
     BYTE_ORDER_MARK, ForeignFormat, detect_foreign_format, detect_format_without_objects,
 };
 use crate::base::limits::EVENT_BODY_BYTES_MAX;
-use crate::cli::terminal::exit::Failure;
-use crate::cli::terminal::output;
+use crate::client::Publisher;
 
 const READ_BYTES: usize = 64 << 10;
 const STACK_BYTES: usize = 64 << 10;
@@ -204,19 +200,6 @@ impl Input {
             }
         }
     }
-}
-
-/// `-` is standard input.
-pub fn open_input(path: &Path) -> Result<Box<dyn Read + Send>, Failure> {
-    if path == Path::new("-") {
-        return Ok(Box::new(output::Stdin));
-    }
-    let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
-    let file = File::open(path).map_err(unreadable)?;
-    if file.metadata().map_err(unreadable)?.is_dir() {
-        return Err(Failure::usage(format!("cannot read {}: it is a directory", path.display())));
-    }
-    Ok(Box::new(file))
 }
 
 /// Splits the source into chunks of complete lines. `deliver` returns false when the receiver is dropped. Its result doesn't matter for the

@@ -1,15 +1,28 @@
-/* A driver in C, with only the commands for reading. tests/clients/main.rs describes them. No field of a command is encoded. */
+/* A driver in C, with only the commands for reading and repeating. tests/clients/main.rs describes them. No field of a command is encoded. */
 #define _DEFAULT_SOURCE
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <tercet.h>
 
-enum { FIELDS_MAX = 16, FIRST_FILTER = 4 };
+enum { FIELDS_MAX = 16, FIRST_FILTER = 4, WRITES_MAX = 4 };
 
 static tercet_cluster *cluster;
 static tercet_subscriber *subscriber;
 static tercet_consumer *consumer;
+static tercet_publisher *publisher;
+
+/* The transaction that is being built. Its texts are never freed. */
+static struct {
+  tercet_bytes id, input;
+  tercet_write writes[WRITES_MAX];
+  tercet_options options[WRITES_MAX];
+  tercet_attribute attributes[WRITES_MAX];
+  size_t count;
+} transaction;
+
+/* The fields that follow `ok`. */
+static char details[64];
 
 static void print_field(tercet_bytes bytes) {
   const unsigned char *data = bytes.data;
@@ -71,6 +84,52 @@ static int open_reader(const char *name, const char *start, const char *end, con
   return result < 0 ? result : set_end(end);
 }
 
+static tercet_bytes copy(const char *field) { return field ? tercet_text(strdup(field)) : (tercet_bytes){0}; }
+
+/* `event` has the fields of an event, with at most one attribute. */
+static int publish(const char *const *event, int waits) {
+  const tercet_attribute attribute = {copy(event[4]), copy(event[5])};
+  const tercet_options options = {.attributes = &attribute, .attribute_count = event[4] != NULL};
+  if (!waits) return tercet_publisher_send(publisher, tercet_text(event[0]), tercet_text(event[1]), &options, NULL);
+  tercet_ack ack = {0};
+  const int result = tercet_publisher_publish(publisher, tercet_text(event[0]), tercet_text(event[1]), &options, &ack);
+  snprintf(details, sizeof details, " %" PRIu64 " %" PRIu64 " %d", ack.sequence, ack.offset, ack.is_duplicate);
+  return result;
+}
+
+static int commit_transaction(void) {
+  tercet_transactions *transactions = NULL;
+  tercet_committed committed = {0};
+  int result = tercet_transactions_open(cluster, &transactions);
+  if (result < 0) return result;
+  result = tercet_transactions_commit_with_input(transactions, transaction.id, transaction.input, NULL, 0,
+                                                 transaction.writes, transaction.count, &committed);
+  tercet_transactions_free(transactions);
+  snprintf(details, sizeof details, " %" PRIu64 " %d", committed.offset, committed.is_duplicate);
+  return result;
+}
+
+static int call_transaction(const char *const *fields) {
+  const size_t place = transaction.count;
+  if (strcmp(fields[0], "tx_commit") == 0) return commit_transaction();
+  if (strcmp(fields[0], "tx_new") == 0) {
+    memset(&transaction, 0, sizeof transaction);
+    transaction.id = copy(fields[1]);
+    transaction.input = copy(fields[2]);
+  } else if (strcmp(fields[0], "tx_send") == 0) {
+    transaction.attributes[place] = (tercet_attribute){copy(fields[5]), copy(fields[6])};
+    transaction.options[place] =
+        (tercet_options){.attributes = &transaction.attributes[place], .attribute_count = fields[5] != NULL};
+    transaction.writes[transaction.count++] = (tercet_write){
+        .kind = TERCET_WRITE_SEND, .topic = copy(fields[1]), .body = copy(fields[2]), .options = &transaction.options[place]};
+  } else {
+    const tercet_due expiry = {.kind = TERCET_AFTER, .ns = atoll(fields[4]) * 1000000};
+    transaction.writes[transaction.count++] = (tercet_write){
+        .kind = TERCET_WRITE_PUT, .topic = copy(fields[1]), .key = copy(fields[2]), .body = copy(fields[3]), .due = expiry};
+  }
+  return 0;
+}
+
 /* Runs a command whose answer is `ok` or an error. */
 static int call(const char *const *fields, size_t count) {
   const char *command = fields[0];
@@ -80,11 +139,21 @@ static int call(const char *const *fields, size_t count) {
   if (strcmp(command, "close_reader") == 0) return close_reader();
   if (strcmp(command, "commit") == 0) return tercet_consumer_commit(consumer);
   if (strcmp(command, "flush_consumer") == 0) return tercet_consumer_flush(consumer);
+  if (strcmp(command, "publisher") == 0) {
+    tercet_publisher_free(publisher);
+    return tercet_publisher_open(cluster, fields[1][0] ? fields[1] : NULL, &publisher);
+  }
+  if (strcmp(command, "set_next_sequence") == 0) return tercet_publisher_set_next_sequence(publisher, number(fields[1]));
+  if (strcmp(command, "send") == 0) return publish(fields + 1, 0);
+  if (strcmp(command, "publish") == 0) return publish(fields + 1, 1);
+  if (strcmp(command, "flush") == 0) return tercet_publisher_flush(publisher);
+  if (strncmp(command, "tx_", 3) == 0) return call_transaction(fields);
   abort();
 }
 
 static void answer(const char *const *fields, size_t count) {
   const tercet_stored_event *event = NULL;
+  details[0] = '\0';
   const int is_next = strcmp(fields[0], "next") == 0;
   const int is_begin = strcmp(fields[0], "begin") == 0;
   const int result = is_next    ? tercet_subscriber_next(subscriber, atoll(fields[1]), &event)
@@ -94,7 +163,7 @@ static void answer(const char *const *fields, size_t count) {
     printf("error %d", -result);
     print_field(tercet_text(tercet_error_text()));
   } else if (!is_next && !is_begin) {
-    printf("ok");
+    printf("ok%s", details);
   } else if (result == 0) {
     printf("none");
   } else {
@@ -116,5 +185,6 @@ int main(void) {
     answer(fields, count);
   }
   close_reader();
+  tercet_publisher_free(publisher);
   tercet_cluster_free(cluster);
 }

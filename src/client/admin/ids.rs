@@ -1,0 +1,46 @@
+//! Shows and changes how long the ids of events last.
+
+use super::Admin;
+use super::members::judge_rule_change;
+use crate::base::limits::{IDS_MAX, TOPIC_BYTES_MAX};
+use crate::client::cluster::Cluster;
+use crate::client::error::Error;
+use crate::protocol::client::{ClientMessage, IdsChange};
+
+impl Cluster {
+    /// Sets how many ids a topic without a rule keeps at most, from 1 to 1,000,000. Each needs 100 to 250 bytes on every node.
+    ///
+    /// # Errors
+    /// The number is out of range, or there is no leader in time.
+    pub fn set_ids_max(&self, max: u32) -> Result<(), Error> {
+        if !(1..=IDS_MAX).contains(&max) {
+            return Err(Error::BadName(format!("bad limit of ids {max}: use 1 to {IDS_MAX}")));
+        }
+        self.change_ids(IdsChange::Defaults { age_ns: 0, ids_max: max, total: 0 })
+    }
+
+    /// Returns when the change is committed. [`Error::BadName`]: the leader has refused it.
+    #[doc(hidden)]
+    pub fn change_ids(&self, change: IdsChange<'_>) -> Result<(), Error> {
+        if let IdsChange::SetRule { pattern, .. } | IdsChange::RemoveRule { pattern } = change
+            && !(1..=TOPIC_BYTES_MAX).contains(&pattern.len())
+        {
+            return Err(Error::BadName(format!("bad pattern: use 1 to {TOPIC_BYTES_MAX} bytes")));
+        }
+        Admin::new(self)?
+            .ask(|request_id, _| ClientMessage::ChangeIds { request_id, change }, judge_rule_change)
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn list_ids(&self) -> Result<crate::protocol::client::IdsReply<'static>, Error> {
+        Admin::new(self)?.ask(
+            |request_id, _| ClientMessage::ListIds { request_id },
+            |answer| match answer {
+                crate::protocol::client::ServerMessage::Ids(ids) => {
+                    Some(super::Verdict::Done((**ids).to_owned()))
+                }
+                _ => None,
+            },
+        )
+    }
+}

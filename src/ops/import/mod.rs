@@ -1,0 +1,13 @@
+//! Publishes lines as events: for `publish`, `table import`, `demo` and `web`.
+//!
+//! `input` splits the lines, `event` parses them, `engine` sends them, and `tally` counts the results.
+
+pub mod copies;
+pub mod engine;
+pub mod event;
+mod field;
+pub mod imported_times;
+pub mod input;
+pub mod lines;
+pub mod lost_times;
+pub mod tally;

@@ -1,0 +1,3 @@
+//! Operations that the commands and `tercet web` share. They return data, and print nothing.
+
+pub mod import;
