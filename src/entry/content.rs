@@ -28,6 +28,8 @@ layout! {
         pub next_sequence: Sequence, from 1;
         /// The sum of their terms, modulo 2^64.
         pub sum: u64;
+        /// The last of them whose event was refused for its id. 0: none was.
+        pub last_refused: Sequence;
     }
 }
 

@@ -464,8 +464,9 @@ impl ProducerTable {
         }
         let has_sums = self.log_state.has_sums;
         self.update(id, now_ns, |producer| {
+            let last_refused = producer.last_refused;
             if has_sums && let Some(sums) = producer.sums_mut() {
-                sums.add(expected, sum());
+                sums.add(expected, sum(), last_refused);
             }
             for run in runs {
                 producer.next_sequence = run.end_sequence();
@@ -511,10 +512,11 @@ impl ProducerTable {
                     });
                 }
                 let next_sequence = Sequence(to.position.0);
+                let last_refused = producer.last_refused.max(skipped.last_refused);
                 if has_sums && let Some(sums) = producer.sums_mut() {
-                    sums.add(next_sequence, skipped.sum);
+                    sums.add(next_sequence, skipped.sum, last_refused);
                 }
-                producer.last_refused = producer.last_refused.max(skipped.last_refused);
+                producer.last_refused = last_refused;
                 producer.next_sequence = next_sequence;
             }
         });

@@ -21,7 +21,7 @@ pub(super) struct SequenceSums {
 
 impl SequenceSums {
     pub(super) const fn begin_at(next_sequence: Sequence) -> Self {
-        let first = SumMark { next_sequence, sum: 0 };
+        let first = SumMark { next_sequence, sum: 0, last_refused: Sequence::ZERO };
         Self { first, openings: [first; 3], previous: first, latest: first }
     }
 
@@ -33,9 +33,9 @@ impl SequenceSums {
     }
 
     /// An entry has used the sequences before `next_sequence`, whose terms have this sum.
-    pub(super) const fn add(&mut self, next_sequence: Sequence, sum: u64) {
+    pub(super) const fn add(&mut self, next_sequence: Sequence, sum: u64, last_refused: Sequence) {
         self.previous = self.latest;
-        self.latest = SumMark { next_sequence, sum: self.latest.sum.wrapping_add(sum) };
+        self.latest = SumMark { next_sequence, sum: self.latest.sum.wrapping_add(sum), last_refused };
     }
 
     pub(super) const fn marks(&self) -> [SumMark; 6] {

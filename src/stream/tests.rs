@@ -337,7 +337,6 @@ fn appended_open_fences_older_epochs() {
         epoch: Epoch(2),
         next_sequence: Sequence(4),
         consumer: None,
-        marks: None,
     };
     assert_eq!(
         leader.apply(&open.view()),

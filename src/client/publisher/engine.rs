@@ -290,9 +290,7 @@ impl Engine {
     pub(super) fn finish(&mut self) {
         if !self.is_closed && !std::thread::panicking() {
             self.queue.finish();
-            if let Err(error) =
-                self.verify_repetition().and_then(|()| self.queue.requests.report_refusal(|_| true))
-            {
+            if let Err(error) = self.queue.requests.report_refusal(|_| true) {
                 warn(format_args!("{} has ended with an error: {error}", self.queue.requests.describe()));
             }
         }

@@ -394,7 +394,7 @@ impl Publisher {
     /// A lower one repeats events. The same events are acknowledged as duplicates, and others get
     /// [`SequenceReused`](Error::SequenceReused). If you [`send`](Self::send) all events of the producer again, a checksum decides. A part
     /// of them, such as the one event of [`publish`](Self::publish), is compared with the log. That needs the permission to read, and
-    /// retention must not have deleted the events. Even `try_send` of the first new event waits for this comparison.
+    /// retention must not have deleted the events. Even `poll`, and `try_send` of the first new event, wait for this comparison.
     ///
     /// # Panics
     /// Events are in flight.
@@ -408,6 +408,8 @@ impl Publisher {
         let Ok(mut engine) = self.handle.lock() else { return };
         assert!(engine.outbox().is_empty(), "events are in flight: call `flush` before `set_next_sequence`");
         if let Err(error) = engine.verify_repetition() {
+            let unverified = engine.queue.requests.repetition.as_ref().filter(|it| it.held_count() > 0);
+            let error = unverified.map(|repetition| repetition.explain_obstacle(&error)).unwrap_or(error);
             let sequence = engine.outbox().next_sequence().prev();
             engine.queue.requests.refusals.push_back(core::Refusal { sequence, error });
         }

@@ -25,6 +25,7 @@ impl Core {
         let Self { outbox, acks, refusals, repetition, .. } = self;
         outbox.take_answered(|outbox: &Outbox, acked: Acked| {
             let event = outbox.first_event();
+            let acked = repetition.as_ref().map_or(acked, |repetition| repetition.correct(&event, acked));
             if acked.kind == AckKind::IdReused {
                 let id = event.attributes.get(ID_ATTRIBUTE).unwrap_or_default().to_vec();
                 let offset = (acked.offset != Offset::ZERO).then_some(acked.offset.0);

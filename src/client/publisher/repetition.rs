@@ -13,7 +13,7 @@ use crate::base::ids::{Offset, ProducerId, Sequence};
 use crate::base::limits::FILTERS_MAX;
 use crate::client::cluster::Cluster;
 use crate::client::error::Error;
-use crate::entry::{EventView, Signature, SumMark};
+use crate::entry::{EventView, ID_ATTRIBUTE, Signature, SumMark};
 use crate::protocol::client::AckKind;
 
 /// Beyond this many events, neighbours share a block. An error then names a range of sequences instead of one.
@@ -131,6 +131,31 @@ impl Repetition {
 
     pub(super) fn is_finished(&self) -> bool {
         self.unverified.first == self.end
+    }
+
+    /// If the cluster has forgotten an event's id, its answer is a guess. The marks know the last refusal before each of them. So each
+    /// range that they verify reports a refusal if it had any.
+    pub(super) fn correct(&self, event: &EventView<'_>, mut acked: Acked) -> Acked {
+        let is_guess = acked.offset == Offset::ZERO && acked.kind != AckKind::NotStored;
+        if is_guess && event.attributes.get(ID_ATTRIBUTE).is_some() {
+            if self.marks.iter().any(|mark| mark.last_refused == event.sequence) {
+                acked.kind = AckKind::IdReused;
+            } else if acked.kind == AckKind::IdReused {
+                acked.kind = AckKind::DuplicateId;
+            }
+        }
+        acked
+    }
+
+    /// The error for the unverified events, if the program doesn't wait for another comparison.
+    pub(super) fn explain_obstacle(&self, obstacle: &Error) -> Error {
+        let Unverified { first, next, .. } = self.unverified;
+        Error::SequenceReused {
+            first: first.0,
+            last: next.prev().0,
+            next_sequence: self.end.0,
+            obstacle: Some(obstacle.to_string()),
+        }
     }
 
     /// Takes the answer to the next repeated event. Moves the acknowledgements to `verified` if the event completes a range of marks.

@@ -140,7 +140,8 @@ impl SharedPublisher {
     /// Waits until every event that was sent before this call is acknowledged, also those of other threads.
     ///
     /// # Errors
-    /// Those of [`Publisher::flush`](super::Publisher::flush).
+    /// Those of [`Publisher::flush`](super::Publisher::flush). The first `flush` of any thread gets the [`IdReused`](Error::IdReused) of a
+    /// sent event. For the result of one event, use [`publish`](Self::publish).
     pub fn flush(&self) -> Result<(), Error> {
         let engine = self.0.lock()?;
         let end = engine.outbox().next_sequence();

@@ -46,7 +46,9 @@ impl Waiters {
             waiter.is_woken.iter().for_each(|is_woken| is_woken.store(true, Ordering::Relaxed));
             waiter.thread.unpark();
         }
-        let oldest = waiters.iter().map(|waiter| waiter.end).min();
+        // A thread in `publish` leaves the waiters while it explains a timeout, but still needs its acknowledgement.
+        let awaited = core.awaited.iter().map(|sequence| sequence.next());
+        let oldest = waiters.iter().map(|waiter| waiter.end).chain(awaited).min();
         let is_needed = |run: &AckRange| oldest.is_some_and(|end| run.last_sequence().next() >= end);
         while core.acks.pop_front_if(|run| !is_needed(run)).is_some() {}
     }

@@ -133,7 +133,7 @@ pub struct PublishError<'a> {
 }
 
 wire_struct!(ProducerOpened { request_id, producer_id, epoch, next_sequence, marks: list(MARKS_MAX) });
-wire_struct!(SumMark { next_sequence, sum });
+wire_struct!(SumMark { next_sequence, sum, last_refused });
 
 impl<'a> Field<'a> for Publish<'a> {
     fn put(&self, out: &mut impl ByteWriter) {

@@ -359,7 +359,11 @@ fn publish_message() -> impl Strategy<Value = ServerMessage<'static>> {
                 epoch: Epoch(epoch),
                 next_sequence: Sequence(next),
                 marks: vec![
-                    crate::entry::SumMark { next_sequence: Sequence(next), sum: id };
+                    crate::entry::SumMark {
+                        next_sequence: Sequence(next),
+                        sum: id,
+                        last_refused: Sequence(id)
+                    };
                     epoch as usize % 7
                 ],
             })

@@ -30,9 +30,7 @@ use super::overlay::{AppendedAt, Overlay, Pending};
 use super::producer_table::{BrokenRule, ConsumerState, InvalidEvent, OpenOutcome, ProducerTable};
 use super::term_starts::TermStarts;
 use crate::base::ids::{Epoch, LogIndex, Offset, ProducerId, Sequence};
-use crate::entry::{
-    AdvanceItem, EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer, SumMark,
-};
+use crate::entry::{AdvanceItem, EntryError, EntryHeader, EntryKind, EntryView, EventsView, OpenProducer};
 
 /// The result of a committed `open_producer` entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -45,8 +43,6 @@ pub struct Opened {
     pub next_sequence: Sequence,
     /// For a consumer: its position. It is final too.
     pub consumer: Option<ConsumerState>,
-    /// For a named publisher that has used sequences: the marks of its running sum.
-    pub marks: Option<[SumMark; 6]>,
 }
 
 /// The result of an applied entry, for the client that waits for it.
@@ -226,7 +222,6 @@ impl Producers {
                     epoch: producer.epoch,
                     next_sequence: producer.next_sequence,
                     consumer: producer.consumer,
-                    marks: producer.sums.as_ref().map(|sums| sums.marks()),
                 })
             }
         }

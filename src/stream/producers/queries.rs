@@ -15,6 +15,7 @@ use super::Producers;
 use crate::base::ids::{Epoch, Offset, ProducerId, Sequence};
 use crate::base::limits::STORED_FILTER_BYTES_MAX;
 use crate::base::service::ServiceKind;
+use crate::entry::SumMark;
 use crate::stream::ids::IdUsage;
 use crate::stream::log_state::TablesRow;
 use crate::stream::producer_table::{ConsumerState, DispensableCounts, SavedState};
@@ -176,6 +177,12 @@ impl Producers {
     /// Whether the leader may append a `begin_tables` entry: the cluster version has tables, and no entry has begun them yet.
     pub fn can_begin_tables(&self) -> bool {
         self.tail().may_have_tables && self.tail().tables.is_none()
+    }
+
+    /// The committed marks of a named publisher's running sum.
+    pub fn marks_of(&self, id: ProducerId) -> Vec<SumMark> {
+        let sums = self.table.get(id).and_then(|producer| producer.sums.as_ref());
+        sums.map(|sums| sums.marks().to_vec()).unwrap_or_default()
     }
 
     pub const fn id_usage(&self) -> IdUsage<'_> {

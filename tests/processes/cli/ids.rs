@@ -447,3 +447,19 @@ fn refused_event_leaves_a_shared_publisher_usable() {
     assert_eq!(shared.publish(Event::new("t", "next")).expect("a leader").offset, Some(2));
     assert!(matches!(shared.close(), Err(Error::IdReused { sequence: refused, .. }) if refused == sequence));
 }
+
+#[test]
+fn refusal_outlasts_its_id() {
+    let cluster = start_with_limit(100);
+    let servers = cluster.servers();
+    let publish = |first: &str, lines: &str| {
+        let arguments = ["publish", "--servers", &servers, "--topic", "t", "--id", "id", "--producer", "p"];
+        run_with(&[&arguments[..], &["--first-sequence", first]].concat(), lines.as_bytes()).expect_code(2)
+    };
+    let first = "{\"id\":0}\n{\"id\":0}\n{\"id\":0,\"cents\":5}\n";
+    publish("1", first).expect_line("line 3: id '0'");
+    // These duplicates make the cluster forget the producer's first offsets.
+    publish("4", &(numbered((2..200).map(|line| line / 2)) + "{\"id\":99,\"cents\":5}\n"));
+    count_duplicates(&cluster, 1000..1500);
+    publish("1", first).expect_line("line 3: id '0'");
+}

@@ -109,9 +109,12 @@ impl<C> Publishing<C> {
             WaitingRequest::Delete(reply) => cx.answer(connection, &reply),
             WaitingRequest::OpenProducer { request_id, uncounted_attempts } => {
                 match self.opened.iter().find(|opened| opened.index == index) {
-                    Some(opened) => {
-                        cx.reply(opened_reply(ReplyTo { connection, request_id }, opened, uncounted_attempts))
-                    }
+                    Some(opened) => cx.reply(opened_reply(
+                        ReplyTo { connection, request_id },
+                        opened,
+                        &self.producers,
+                        uncounted_attempts,
+                    )),
                     None => {
                         // Applying the entry has opened no producer.
                         let error = OpenError::TooMany { limit: producers_max };
@@ -133,11 +136,12 @@ impl<C> Publishing<C> {
 fn opened_reply(
     ReplyTo { connection, request_id }: ReplyTo,
     opened: &Opened,
+    producers: &Producers,
     uncounted: u32,
 ) -> BatcherReply {
-    let Opened { producer_id, epoch, next_sequence, consumer, marks, .. } = *opened;
+    let Opened { producer_id, epoch, next_sequence, consumer, .. } = *opened;
     let Some(ConsumerState { position, attempts, .. }) = consumer else {
-        let marks = marks.into_iter().flatten().collect();
+        let marks = producers.marks_of(producer_id);
         let opened = Box::new(ProducerOpened { request_id, producer_id, epoch, next_sequence, marks });
         return BatcherReply::ProducerOpened { connection, opened };
     };

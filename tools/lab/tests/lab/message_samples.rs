@@ -56,7 +56,7 @@ pub fn samples() -> Vec<(String, Vec<u8>)> {
     }
     let probe = append_frame(Vec::new());
     all.push(("append (probe)".to_owned(), encode_peer(&probe)));
-    for (note, message) in client_samples().into_iter().chain(ARCHIVE_REQUESTS) {
+    for (note, message) in client_samples().into_iter().chain(id_samples()).chain(ARCHIVE_REQUESTS) {
         let mut bytes = Vec::new();
         message.encode(GROUP, &mut bytes);
         all.push((format!("{}{note}", kind::name(message.kind())), bytes));
@@ -336,6 +336,15 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
         ("", ClientMessage::UseProducer { name: "publish-1" }),
         ("", ClientMessage::ReadTable { request_id: 5, is_current: true, offset: Offset::ZERO, read }),
         ("", ClientMessage::FindWaiting { request_id: 5, names: "mailer" }),
+        ("", ClientMessage::Unsubscribe { subscription: 1 }),
+        (" (keys)", ClientMessage::Subscribe(latest)),
+        ("", ClientMessage::AddMember { request_id: 5, node, client, peer, is_standby: true }),
+        ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
+    ]
+}
+
+fn id_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
+    vec![
         (
             "",
             ClientMessage::ChangeIds {
@@ -351,10 +360,6 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
             },
         ),
         ("", ClientMessage::ListIds { request_id: 5 }),
-        ("", ClientMessage::Unsubscribe { subscription: 1 }),
-        (" (keys)", ClientMessage::Subscribe(latest)),
-        ("", ClientMessage::AddMember { request_id: 5, node, client, peer, is_standby: true }),
-        ("", ClientMessage::DeleteConsumer { request_id: 5, name: "mailer" }),
     ]
 }
 
@@ -601,7 +606,11 @@ fn publish_samples() -> Vec<(&'static str, ServerMessage<'static>)> {
         producer_id: ProducerId(2),
         epoch: Epoch(1),
         next_sequence: Sequence(7),
-        marks: vec![tercet::entry::SumMark { next_sequence: Sequence(7), sum: 0x1122_3344_5566_7788 }],
+        marks: vec![tercet::entry::SumMark {
+            next_sequence: Sequence(7),
+            sum: 0x1122_3344_5566_7788,
+            last_refused: Sequence(3),
+        }],
     };
     let ids = IdsReply {
         request_id: 5,
