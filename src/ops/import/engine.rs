@@ -157,6 +157,9 @@ pub fn run(publisher: &mut Publisher, input: Input, job: Job<'_>, observer: &mut
     };
     engine.warn(engine.job.lost_times.warn_at_start());
     let outcome = engine.publish_lines();
+    // Another error has ended the run first. Its advice continues after these lines.
+    let reused = engine.reused_ids.take();
+    engine.warn(reused.map(|reused| format!("{reused}. Such a line is not stored")));
     engine.warn(engine.job.lost_times.warn_at_end());
     // A duplicate doesn't restore a row that was deleted or changed since its first run.
     if engine.job.fields.are_rows && engine.tally.duplicates > engine.tally.id_conflicts {

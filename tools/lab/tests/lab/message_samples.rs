@@ -344,21 +344,10 @@ fn client_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
 }
 
 fn id_samples() -> Vec<(&'static str, ClientMessage<'static>)> {
+    let change = |change| ClientMessage::ChangeIds { request_id: 5, change };
     vec![
-        (
-            "",
-            ClientMessage::ChangeIds {
-                request_id: 5,
-                change: IdsChange::Defaults { age_ns: 0, ids_max: 300_000, total: 0 },
-            },
-        ),
-        (
-            " (rule)",
-            ClientMessage::ChangeIds {
-                request_id: 5,
-                change: IdsChange::SetRule { pattern: "pay.*", age_ns: 1 << 40, reserve: 9 },
-            },
-        ),
+        ("", change(IdsChange::Defaults { age_ns: 0, ids_max: 300_000, total: 0 })),
+        (" (rule)", change(IdsChange::SetRule { pattern: "pay.*", age_ns: 1 << 40, reserve: 9 })),
         ("", ClientMessage::ListIds { request_id: 5 }),
     ]
 }
