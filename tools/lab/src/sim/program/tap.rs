@@ -102,6 +102,8 @@ impl Tap {
             _ if record.outage.is_some_and(|outage| outage.hits(&message, now_ns)) => return false,
             // Its groups have checks of their own.
             _ if record.kind == Kind::Gateway => {}
+            // Programs with different numbers share this consumer, and the invariant of the tables checks it.
+            ClientMessage::OpenConsumer { .. } if matches!(record.kind, Kind::State { .. }) => {}
             ClientMessage::OpenConsumer { request_id, name, .. } => {
                 let partition = split_partition(name).map_or(0, |parts| parts.partition);
                 self.sent.insert(request_id, Sent::Open { partition });
@@ -310,8 +312,12 @@ impl Write for Local<Tap> {
             let header = FrameHeader::decode(bytes).ok().flatten().expect("the client writes whole headers");
             let length = header.length_bytes as usize;
             let frame = split_frame(bytes).ok().flatten().map(|(frame, _)| frame);
-            let message = frame
-                .map(|frame| tap.protocol.decode_request(frame).expect("the client sends valid messages"));
+            // Without the hello's reply, the tap doesn't know the protocol.
+            let other = if tap.is_accepted { tap.protocol } else { Protocol::Previous };
+            let message = frame.map(|frame| {
+                let message = tap.protocol.decode_request(frame).or_else(|_| other.decode_request(frame));
+                message.expect("the client sends valid messages")
+            });
             if message.is_some_and(|message| !tap.note_request(message)) {
                 return Ok(length);
             }
