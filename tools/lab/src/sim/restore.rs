@@ -37,6 +37,8 @@ impl Cluster {
         }
         self.world.borrow_mut().replace_cluster();
         self.world.borrow_mut().far_host = None;
+        // A restore keeps all topics, and any node can lack a part of the archive for a while.
+        self.world.borrow_mut().causes.has_bad_disks = true;
         self.coverage.count(rare::RESTORED);
         Ok(last.expect("a cluster has a node"))
     }
