@@ -55,6 +55,7 @@ fn shop() {
     });
     terminal.run("/orders/c7-1").expect_shown();
     terminal.run("tercet table get").expect_shown();
+    terminal.run("tercet ids").expect_part("payments");
     terminal.assert_all_used_except(&["cargo build", "--id event_id"]);
 }
 
@@ -62,19 +63,21 @@ fn shop() {
 fn imports_leave_the_ids_of_others() {
     const IDS_MAX: u32 = 200;
     let cluster = TestCluster::start(1);
-    let publish = |file: &str, ids: Range<u32>| {
-        let mut terminal = Terminal::open("docs/BUILD_AN_APPLICATION.md", &cluster);
-        terminal.write(file, &String::from_iter(ids.map(|id| format!("{{\"event_id\":{id}}}\n"))));
-        terminal.run(file)
+    let with_input = |ids: Range<u32>| {
+        let terminal = Terminal::open("docs/BUILD_AN_APPLICATION.md", &cluster);
+        terminal
+            .write("webhooks.ndjson", &String::from_iter(ids.map(|id| format!("{{\"event_id\":{id}}}\n"))));
+        terminal
     };
     run(&["ids", "--max", &IDS_MAX.to_string(), "--servers", &cluster.servers()]).expect_code(0);
-    publish("webhooks.ndjson", 0..IDS_MAX / 2).expect_part(" 0 of them duplicates");
+    with_input(0..IDS_MAX / 2).run("--id event_id").expect_part(" 0 of them duplicates");
     for first in [1000, 2000, 3000] {
-        publish("may.ndjson", first..first + 1000)
+        with_input(first..first + 1000)
+            .shell("tercet publish --topic imports --id event_id < webhooks.ndjson")
             .expect_part("1000 of 1000")
             .expect_part(" 0 of them duplicates");
     }
-    publish("webhooks.ndjson", 0..IDS_MAX / 2).expect_part("100 of them duplicates");
+    with_input(0..IDS_MAX / 2).run("--id event_id").expect_part("100 of them duplicates");
 }
 
 #[test]

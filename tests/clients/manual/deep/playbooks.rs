@@ -52,6 +52,7 @@ fn back_up_and_restore() {
     terminal.run("-21 --config").expect_part("up to offset 1707").expect_shown_words();
     cluster.nodes[0].start();
     terminal.run("topic keep orders").expect_part("is kept for 2600d, from offset 1 on");
+    terminal.run("topic keep '*' --stop");
     terminal.replace("bb5f7824241862a832c5311ad1cd53b8", cluster.id());
     terminal.replace("10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001", cluster.servers());
     terminal.shell(&terminal.adapt(&find_block(PAGE, "text", "TERCET_SERVERS=")));
