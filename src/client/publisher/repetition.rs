@@ -242,7 +242,7 @@ impl Repetition {
             next_sequence: self.end.0,
             obstacle,
         };
-        // The marks can prove a difference that the log no longer shows.
+        // The marks can prove a difference even if the events are deleted.
         let cannot_compare = |reason: String| {
             reused(unverified.first, unverified.next, (!unverified.is_different).then_some(reason))
         };
