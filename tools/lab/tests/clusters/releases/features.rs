@@ -16,7 +16,7 @@
 //! steps check that these don't count.
 
 use std::path::Path;
-use std::sync::Once;
+use std::sync::{Mutex, Once, PoisonError};
 
 use serde_json::{Value, json};
 use tercet::base::settings::Durability;
@@ -56,10 +56,19 @@ fn for_each_release(check: fn(&Path)) {
         std::thread::scope(|scope| {
             for release in chunk {
                 let thread = std::thread::Builder::new().name(file_name(release).to_owned());
-                thread.spawn_scoped(scope, move || check(release)).unwrap();
+                thread.spawn_scoped(scope, move || check_alone(release, check)).unwrap();
             }
         });
     }
+}
+
+/// A node of a `memory` cluster records its log's end in `/dev/shm`, under its incarnation. Two copies of a stored node would share
+/// that record, and one would find that its log is too short.
+fn check_alone(release: &Path, check: fn(&Path)) {
+    static MEMORY_CLUSTER: Mutex<()> = Mutex::new(());
+    let is_in_memory = file_name(release).ends_with("-memory.gz");
+    let _only_copy = is_in_memory.then(|| MEMORY_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner));
+    check(release);
 }
 
 fn file_name(release: &Path) -> &str {
