@@ -67,7 +67,7 @@ impl History {
             // A single node needs no heartbeats, and they would cost most of a history's CPU time.
             settings.election.heartbeat_interval_ns = NS_PER_S / 2;
         });
-        let client = Cluster::new(&cluster.servers()).expect("an address").with_timeout(LIMIT);
+        let client = new_client(&cluster);
         let model = Model::new(FILTER_PARTS);
         let writers = Writers::open(&client, model.next_offset());
         Self { writers, cluster, client, model, stopped: Vec::new(), choices, steps: Vec::new() }
@@ -396,6 +396,8 @@ impl History {
         let next_text = next_offset.to_string();
         run(&["restore", "--input", &backup, "--next-offset", &next_text, "--config", node.config()])
             .expect_code(0);
+        // A running client refuses the conditions of transactions in another cluster.
+        self.client = new_client(&self.cluster);
         self.start_node();
         self.model.jump_to(next_offset);
 
@@ -444,6 +446,10 @@ impl History {
         self.model.trim(log_start);
         self.note(&format!("stop retention; the log starts at {log_start}"));
     }
+}
+
+fn new_client(cluster: &TestCluster) -> Cluster {
+    Cluster::new(&cluster.servers()).expect("an address").with_timeout(LIMIT)
 }
 
 /// Returns the offsets of each file that it has damaged. During a rewrite, two files have the same event.
