@@ -3,9 +3,8 @@
 //! All topics share one log, so a search for a rare topic would read every entry. With the lists, it skips the parts without that topic.
 //! A list also outlives its segment, and then shows whether a reader has missed deleted events.
 //!
-//! A list only repeats the log. So the reader never syncs it, and a list that is missing or damaged is made again. Its name contains its
-//! whole header, so a start opens no list. A backup or a restore writes lists of deleted events, and syncs them, because its log can't give
-//! them again.
+//! A list that is missing or damaged is made again while its segment exists. After a trim that is impossible, so each list is synced. Its
+//! name contains its whole header, so a start opens no list.
 //!
 //! A list has one *row* for each topic, with the number of its events and their first and last offset. A *place* is the boundary between
 //! two entries. This module writes and deletes files only in the directory `topics`.
@@ -405,7 +404,11 @@ impl<D: Disk> TopicLists<D> {
 
     fn write(&mut self, start: Place, end: Place, rows: &[u8]) -> Result<(), DiskError> {
         let list = ListHeader::new(start, end, rows);
-        write_list(&self.disk, &self.dir, &list, rows)?;
+        write_durably(
+            &self.disk,
+            self.dir.parent().expect("the lists are in a group"),
+            [Ok((list, rows))].into_iter(),
+        )?;
         self.valid.insert(self.valid.partition_point(|other| other.next_index < end.index), list);
         Ok(())
     }
@@ -460,7 +463,6 @@ pub fn copy_deleted_lists<D: Disk>(
     write_durably(disk, group_dir, lists.map(read))
 }
 
-/// Writes and syncs lists of deleted events. They need the sync, because the log no longer has the entries to make them again.
 fn write_durably<D: Disk, R: AsRef<[u8]>>(
     disk: &D,
     group_dir: &Path,
